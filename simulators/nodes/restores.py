@@ -43,8 +43,10 @@ from simulators.nodes.operator import Operator
 ARCHIVE: Final = Path("/archive")
 """Where a member keeps its archive."""
 _RETURN_S: Final = 1.0
+_DELAY_S_MAX: Final = 1.0
+"""Below cluster version 6, a member that joins hears of the time, and takes it for older by the delay."""
 _POLICY: Final = Policy(bump=2 * 10**15)
-"""The new cluster gets revisions as large as a real clock gives (S55)."""
+"""The new cluster gets revisions as large as the scale of release 0.6 gives (S55)."""
 
 
 class RestoreMethod(StrEnum):
@@ -129,6 +131,16 @@ class Disaster:
         self.model.restore(_POLICY.bump, is_point_in_time=self.is_point_in_time)
         cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
         await self._start(first)
+
+    def check_time(self) -> list[str]:
+        """S50: each member must know that the cluster was restored, by a time from after the loss of the old one."""
+        found = []
+        for name in self.cluster.names:
+            node, settings = self.cluster.node(name), self.cluster.members[name].host.settings
+            time_ms = node.restore_time.time_ms()
+            if time_ms < (settings.epoch_s + self.at - _DELAY_S_MAX) * 1000:
+                found.append(f"{name} has the time {time_ms} ms for a restore at {self.at:.3f} s")
+        return found
 
     def _random64(self) -> int:
         return self.randomness.randrange(1, 2**64)

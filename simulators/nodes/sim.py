@@ -255,7 +255,7 @@ def _check_run(report: Report, workload: Workload, disaster: Disaster | None, ol
     lifetimes = _lifetimes(cluster, history, disaster)
     first, last = lifetimes[0], lifetimes[-1]
     if disaster is not None:
-        report.found += disaster.found
+        report.found += disaster.found + disaster.check_time()
         world.happened[disaster.restore_method.value] += 1
     report.found += check_end(cluster, last.played)
     report.found += check_times(cluster.node(cluster.names[0]).machine, last.ledger, last.played)

@@ -19,7 +19,7 @@ from attrs import define, evolve, field
 
 from coord.disk import RealDisk
 from coord.errors import ApiError, Kind
-from coord.mvcc.revisions.revision_floor import CLOCK_MIN_S
+from coord.mvcc.revisions.revision_floor import SHORT
 from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
 from coord.protocol.ops import Method
@@ -92,7 +92,7 @@ class Site:
         """Set up empty machines with the flags of one cluster."""
         for name in names:
             log = TracingLog(name, self.trace, self.report.happened)
-            settings = SimSettings(name, names, self.network, options={"founds_newest": True}, epoch_s=CLOCK_MIN_S)
+            settings = SimSettings(name, names, self.network, options={"founds_newest": True}, epoch_s=SHORT.min_s)
             if self.has_keys:
                 settings.options["key"] = self.network.keys[name] = key_of(name)
             self.machines[name] = Machine(SimHost(self._random64(), settings, log))

@@ -14,7 +14,7 @@ from importlib import resources
 from itertools import count
 from pathlib import Path
 
-from coord.protocol.entries import WritesHeader, encode_version, encode_writes
+from coord.protocol.entries import WritesHeader, encode_floor, encode_version, encode_writes
 from coord.protocol.features import FEATURES, NEWEST
 from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
@@ -85,6 +85,8 @@ def store_parts() -> Iterator[tuple[str, bytes]]:
     rig.entry([0, GRANT, None, [30, 5]], resolved={0: (1, 5, 30)})
     rig.entry([1, PUT, None, [b"a", b"1", 5]], [2, TXN, None, [[], [[1, [b"b", b"2"]]], []]], client=client, low=1)
     rig.write(8, 1, 7, 1)
+    rig.apply(encode_version(NEWEST))
+    rig.apply(encode_floor(0, 9_000))
     with_users = Rig()
     with_users.apply(encode_version(NEWEST))
     for op, *arguments in ((11, "ann", ""), (16, "app"), (18, "app", 2, b"a", b"b"), (14, "ann", "app")):

@@ -31,6 +31,8 @@ class ClusterState:
     cluster_id: int = 0
     version: int = 1
     compact_revision: int = NEVER_COMPACTED
+    restored_ms: int = 0
+    """The Unix time of the last restore, recovery or resume. It is 0 below cluster version 6."""
     members: dict[int, Member] = field(factory=dict)
     outgoing: frozenset[int] = frozenset()
     removed: frozenset[int] = frozenset()

@@ -82,6 +82,8 @@ def copy_state(
     if keys := [[member.id, member.key] for _, member in sorted(cluster.members.items()) if member.key]:
         hashed += keys, cluster.requires_keys
     hashed += quotas.copy()
+    if cluster.restored_ms:
+        hashed.append(cluster.restored_ms)
     return StateCopy(
         encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy(), leases.sessions.copy()
     )

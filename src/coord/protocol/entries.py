@@ -201,9 +201,13 @@ def encode_version(cluster_version: int, auth_revision: int = 0) -> bytes:
     return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version, *more], b"")
 
 
-def encode_floor(revision: int) -> bytes:
-    """Return the entry that raises the revision to this one, unless it is there already (S55)."""
-    return encode_entry(EntryKind.NOOP, [NOOP_FLOOR, revision], b"")
+def encode_floor(revision: int, restored_ms: int = 0) -> bytes:
+    """Return the entry that raises the revision to this one, unless it is there already (S55).
+
+    It also stores the time of the restore, if the revision rises or the cluster has no such time.
+    """
+    more = [restored_ms] if restored_ms else []
+    return encode_entry(EntryKind.NOOP, [NOOP_FLOOR, revision, *more], b"")
 
 
 def encode_issued_tokens(issued: Sequence[Any]) -> bytes:

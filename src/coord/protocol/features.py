@@ -315,6 +315,8 @@ ROUND_TRIPS: Final = Feature(
 RECEIVING_NOTICES: Final = Feature("receiving-notices", 1, ("coord.cddl receiving-notice", "coord.cddl server-message"))
 USER_DETAILS: Final = Feature("user-details", 1, ("coord.cddl result", "coord.cddl user-details-result"))
 REVISION_FLOORS: Final = Feature("revision-floors", 5, ("coord.cddl floor-header",))
+RESTORE_TIMES: Final = Feature("times-of-restores", 6, ("coord.cddl floor-header", "file store meta"))
+NOTED_RESTORES: Final = Feature("noted-restores", 1, ("coord.cddl locks-result", "file lineage at 1"))
 LASTING_BYTES: Final = Feature("allowance-of-lasting-bytes", 5)
 SPARED_LEASES: Final = Feature(
     "imports-spare-leases",
@@ -390,6 +392,8 @@ FEATURES: Final = (
     LASTING_BYTES,
     USER_DETAILS,
     SPARED_LEASES,
+    RESTORE_TIMES,
+    NOTED_RESTORES,
     KEPT_LEASES,
 )
 

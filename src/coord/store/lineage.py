@@ -37,6 +37,10 @@ class Lineage:
     other_revision: int = 0
     first_index: int = 0
     """Where the log of the cluster began, if a recovery or a restore of release 0.6 or later made this directory."""
+    restored_ms: int = 0
+    """When this member saw its cluster begin from old data, or go on in place of another. Release 0.6 drops it."""
+    restored_floor: int = 0
+    """In the second case, the floor at which it went on."""
 
     def continued(self, made: Replacement, first_index: int) -> Lineage:
         """Return the lineage of the cluster that is made from this one. It also replaces all that this one did.
@@ -46,6 +50,12 @@ class Lineage:
         replaced = (one for one in self.replacements if one.new == made.old != one.stopped)
         earlier = [evolve(one, new=made.new, choice=0, floor=0, first_revision=0) for one in replaced]
         return Lineage((*earlier, made)[-REPLACEMENTS_MAX:], first_index=first_index)
+
+    def serving(self, replacements: tuple[Replacement, ...]) -> Lineage:
+        """Return it with these replacements, and without what only a stopped member keeps."""
+        return Lineage(
+            replacements, first_index=self.first_index, restored_ms=self.restored_ms, restored_floor=self.restored_floor
+        )
 
     def new_id(self, random: int) -> int:
         """Return the id for a cluster that has none yet. `random` is a random id."""
@@ -60,7 +70,8 @@ class Lineage:
         """Return the items of the file."""
         quorums = [[one.needed, [list(urls) for urls in one.voters]] for one in self.quorums]
         later = quorums, self.revision, list(self.other_urls), self.other_revision, self.first_index
-        return [[one.to_wire() for one in self.replacements], self.stopped, list(self.member_urls), *later]
+        restored = self.restored_ms, self.restored_floor
+        return [[one.to_wire() for one in self.replacements], self.stopped, list(self.member_urls), *later, *restored]
 
     @classmethod
     def from_items(cls, items: list[Any]) -> Lineage:
@@ -70,6 +81,6 @@ class Lineage:
         if not later:
             # It did not note who votes, so each URL counts as a voter.
             return cls(*of_0_5, (Quorum((len(member_urls) + 1) // 2, tuple((url,) for url in member_urls)),))
-        rows, revision, other_urls, other_revision, first_index, *_ = later
+        rows, revision, other_urls, other_revision, first_index, *restored = later
         quorums = tuple(Quorum(needed, tuple(map(tuple, voters))) for needed, voters in rows)
-        return cls(*of_0_5, quorums, revision, tuple(other_urls), other_revision, first_index)
+        return cls(*of_0_5, quorums, revision, tuple(other_urls), other_revision, first_index, *restored[:2])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from coord.codec import decode
+from coord.mvcc.machine import META_KEY
 from coord.protocol.entries import encode_floor, encode_version
 from coord.protocol.ops import Op
 from tests.mvcc.rig import Rig
@@ -28,6 +30,28 @@ def test_the_entry_does_nothing_while_a_member_may_run_an_older_release() -> Non
     rig.apply(encode_version(4))
     rig.apply(encode_floor(FLOOR))
     assert rig.machine.revision == 1
+
+
+def test_the_time_of_a_restore_is_stored_once_and_again_with_each_jump() -> None:
+    rig = Rig()
+    rig.apply(encode_version(6))
+    without = rig.machine.copy_state().cluster
+    times = []
+    for floor, time_ms in ((0, 7), (0, 8), (FLOOR, 5), (FLOOR, 9)):
+        rig.apply(encode_floor(floor, time_ms))
+        assert rig.machine.copy_state().cluster != without
+        rig.reload()
+        times.append(rig.machine.restored_ms)
+    assert times == [7, 7, 5, 5]
+
+
+def test_below_version_6_the_row_has_only_what_release_0_6_reads() -> None:
+    rig = Rig()
+    rig.apply(encode_version(6))
+    rig.apply(encode_floor(0, 7))
+    rig.apply(encode_version(5))
+    rig.apply(encode_floor(FLOOR, 8))
+    assert len(decode(rig.rows()["meta"][META_KEY])) == 7
 
 
 def test_only_the_leases_of_holders_and_waiters_end_and_only_once() -> None:

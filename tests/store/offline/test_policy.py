@@ -11,13 +11,14 @@ from coord.cli.main import main
 from coord.disk import ReadOnlyDisk
 from coord.errors import NodeError
 from coord.mvcc.revisions.restore import JUMP
+from coord.mvcc.revisions.revision_floor import SHORT
 from coord.store.offline.policy import BUMPED_REVISION_MAX, BY_HAND, ETCD_RUNBOOK, INIT_FROM, RECOVER_HOST, Policy
 from coord.store.offline.reader import open_member
 from tests.store.offline.directories import make_directory
 from tests.store.offline.test_restore import make_snapshot
 
 NOW_S = 1_800_000_000
-FLOOR = NOW_S * 10**6
+FLOOR = (NOW_S - 1_767_225_600) * 10**5
 
 
 @pytest.mark.parametrize(
@@ -33,7 +34,11 @@ FLOOR = NOW_S * 10**6
         (ETCD_RUNBOOK, 7, 0, 7 + JUMP, ""),
         (Policy(bump=8 * JUMP), 7, NOW_S, FLOOR, ""),
         (Policy(bump=JUMP), FLOOR - JUMP, NOW_S, FLOOR, ""),
-        (Policy(bump=3 * JUMP), FLOOR - JUMP, NOW_S, FLOOR + 2 * JUMP, " 2000 s ahead"),
+        (Policy(bump=3 * JUMP), FLOOR - JUMP, NOW_S, FLOOR + 2 * JUMP, " 20000 s ahead"),
+        (Policy(found=FLOOR - 1), 7, NOW_S, FLOOR, ""),
+        (Policy(found=FLOOR + 5, found_in="there"), 7, NOW_S, FLOOR + 5 + JUMP, "revision of there"),
+        (Policy(found=10**14, found_in="there"), 7, NOW_S, NOW_S * 10**6, "as that of there has"),
+        (Policy(has_long_revisions=True), 7, NOW_S, NOW_S * 10**6, ""),
     ],
 )
 def test_the_revision_and_its_warning(policy: Policy, old: int, now_s: int, revision: int, warning: str) -> None:
@@ -58,5 +63,5 @@ def test_each_command_begins_at_its_own_time(tmp_path: Path, capfd: pytest.Captu
         began_s = time.time()
         assert main([*words, f"--data-dir={path}"]) == 0
         with open_member(ReadOnlyDisk(), path) as stored:
-            assert began_s < stored.machine.revision / 10**6 < time.time()
+            assert SHORT.floor(began_s) < stored.machine.revision < SHORT.floor(time.time())
             assert f"The revision is now {stored.machine.revision}." in capfd.readouterr().out

@@ -74,6 +74,8 @@ class LocksResponse:
     locks: list[LockStatus]
     more: bool
     now_ms: int
+    restored_ms: int = 0
+    """When the cluster was last restored, recovered or resumed, or 0. It lies far ahead if a clock was wrong."""
 
     def __bool__(self) -> bool:
         return bool(self.locks) or true_with_warning("test `.locks`")
@@ -149,7 +151,7 @@ def _requests(wire: Any) -> list[LockRequest]:
 
 def _locks(header: Header, wire: Any) -> LocksResponse:
     found = [LockStatus(one[0], one[1], one[2], _requests(one[3]), _requests(one[4]), *one[5:7]) for one in wire[0]]
-    return LocksResponse(header, found, wire[1], wire[2])
+    return LocksResponse(header, found, *wire[1:4])
 
 
 def _instance(wire: Any) -> InstanceStatus:

@@ -88,6 +88,13 @@ class EtcdView:
                 digest.update(b"%s %d %d %s%s" % (bucket, len(key), len(value), key, value))
         return digest.digest()
 
+    def last_revision(self) -> int:
+        """Return the revision of the file, without decoding its records."""
+        with self._decoding("keys"):
+            for rows in filter(None, self.bolt.pairs(self._buckets[b"key"])):
+                self._revision = read_row_key(rows[-1][0])[0]
+        return self._meta().revision
+
     def _records(self) -> Iterator[Pair]:
         with self._decoding("keys"):
             for rows in self.bolt.pairs(self._buckets[b"key"]):

@@ -42,10 +42,11 @@ def foreign_meta(meta: Meta) -> bytes:
 def restored_meta(row: bytes, cluster_id: int, revision: int, version_min: int = 0) -> bytes:
     """Return the row for the new cluster. With a `cluster_id` of 0, it has none yet.
 
-    S27: it begins at `revision`, and all before it counts as compacted.
+    S27: it begins at `revision`, and all before it counts as compacted. The time of an earlier restore is left
+    out, so that the new cluster takes its own.
     """
-    index, term, _, _, _, version, *rest = decode_trusted(row)
-    return encode([index + JUMP, term, revision, revision, cluster_id, max(version, version_min), *rest])
+    index, term, _, _, _, version, maximum, *_ = decode_trusted(row)
+    return encode([index + JUMP, term, revision, revision, cluster_id, max(version, version_min), maximum])
 
 
 def restored_lease(row: bytes) -> bytes:

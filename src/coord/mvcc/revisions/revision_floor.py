@@ -2,32 +2,52 @@
 
 Fencing tokens are revisions, so the choice must be above all that related clusters have given out. The data cannot
 tell how many that were: Monday's backup knows nothing of the cluster that was restored from Tuesday's. Only the time is
-common to them. So the floor is the Unix time in microseconds. No cluster makes a million revisions a second, so each
+common to them. So the floor rises with the clock, faster than a cluster makes revisions on average, and each cluster
 stays below the floor of any later moment.
 
 That holds only while no cluster begins ahead of the clock. So a fixed jump must not be added "to be safe":
 
 1. At noon, a restore begins at noon's floor.
-2. At 12:01, a recovery adds 10⁹ to that. This is the floor of 12:16.
-3. At 12:02, the first backup is restored again. It begins at the floor of 12:02, and the tokens fall.
+2. At 12:01, a recovery adds 10⁹ to that. This is the floor of 14:46.
+3. At 12:02, the first backup is restored on another host. It begins at the floor of 12:02, and the tokens fall.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from attrs import frozen
+
 from coord.mvcc.revisions.restore import JUMP
 
-REVISIONS_PER_S: Final = 10**6
-CLOCK_MIN_S: Final = 10**9
-"""In 2001. An earlier clock was never set. A simulator adds this to its virtual time."""
-CLOCK_MAX_S: Final = 8 * 10**9
-"""In 2223. It leaves 10¹⁵ revisions below 2⁵³, up to which clients that read JSON numbers as floats are exact."""
+LONG_REVISION_MIN: Final = 10**14
+"""Lua's JSON rounds numbers from here on, so that its clients watch from a wrong revision."""
 
 
-def clock_floor(now_s: float) -> int:
-    """Return the floor at a Unix time, or 0 if that time cannot be right."""
-    return int(now_s * REVISIONS_PER_S) if CLOCK_MIN_S <= now_s <= CLOCK_MAX_S else 0
+@frozen
+class Scale:
+    """Counts `per_s` revisions a second since the Unix time `zero_s`. No clock outside `min_s … max_s` is right."""
+
+    zero_s: int
+    per_s: int
+    min_s: int
+    max_s: int
+
+    def floor(self, now_s: float) -> int:
+        """Return the floor at a Unix time, or 0 if that time cannot be right."""
+        return int((now_s - self.zero_s) * self.per_s) if self.min_s <= now_s <= self.max_s else 0
+
+
+_YEAR_2026_S: Final = 1_767_225_600
+SHORT: Final = Scale(_YEAR_2026_S, 10**5, _YEAR_2026_S + 86400, _YEAR_2026_S + 99 * 10**7)
+"""It begins above the fixed jumps of 0.5, and ends in 2057, with 10¹² revisions left below `LONG_REVISION_MIN`."""
+LONG: Final = Scale(0, 10**6, 10**9, 8 * 10**9)
+"""That of release 0.6. It ends in 2223, with 10¹⁵ revisions left below 2⁵³, up to which floats are exact."""
+
+
+def scale_of(revision: int) -> Scale:
+    """Return the scale for a cluster whose highest known revision is this one."""
+    return LONG if revision >= LONG_REVISION_MIN else SHORT
 
 
 def first_revision(revision: int, now_s: float, jump: int = JUMP) -> int:
@@ -36,5 +56,5 @@ def first_revision(revision: int, now_s: float, jump: int = JUMP) -> int:
     One host or one log entry must make this choice for all members. If the clock is not ahead of `revision`, it says
     nothing, and the revision rises by `jump`.
     """
-    floor = clock_floor(now_s)
+    floor = scale_of(revision).floor(now_s)
     return floor if floor > revision else revision + jump

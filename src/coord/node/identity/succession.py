@@ -18,7 +18,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.errors import DiskFullError, Kind, NodeError
 from coord.limits import PEER_LINKS_MAX
-from coord.mvcc.revisions.revision_floor import clock_floor, first_revision
+from coord.mvcc.revisions.revision_floor import LONG, first_revision
 from coord.node.identity.keyring import Keyring
 from coord.node.identity.own_cluster import OwnCluster
 from coord.node.identity.succession_rule import (
@@ -273,7 +273,7 @@ class Succession:
             begin, end = status.served
             self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
         if not is_known:
-            status = evolve(status, revision=min(status.revision, clock_floor(self.wall_clock()) + _AHEAD_OF_CLOCK_MAX))
+            status = evolve(status, revision=min(status.revision, LONG.floor(self.wall_clock()) + _AHEAD_OF_CLOCK_MAX))
         # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
         return _Answer(url, status.shifted(asked_ms), reply.key, is_known)
 
@@ -333,7 +333,7 @@ class Succession:
     def _save(self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None = None) -> None:
         before = self.directory.lineage
         why = evolve(own, replacements=replacements).stopped_by
-        lineage = Lineage(replacements, first_index=before.first_index)
+        lineage = before.serving(replacements)
         if why is not None:
             lineage = self._stopped_lineage(own, replacements, answer)
         if replacements == own.replacements and lineage.other_urls == before.other_urls:

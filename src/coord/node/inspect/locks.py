@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import groupby, islice
 from typing import Any, Final
 
@@ -58,6 +58,7 @@ class LockLists:
     leases: Lessor
     leader_proxy: LeaderProxy
     waits: LockWaits
+    restored_ms: Callable[[], int]
     _since_ms: dict[tuple[int, bytes], int] = field(factory=dict)
     """For the holders of the last list. A page asks every second, and a search of history can be long."""
 
@@ -100,7 +101,8 @@ class LockLists:
                 break
         if not lease:
             self._since_ms = known
-        return b"\x83" + listed.encoded() + encode(listed.is_cut) + encode(int(self.leases.wall_clock() * 1000))
+        times = encode(int(self.leases.wall_clock() * 1000)) + encode(self.restored_ms())
+        return b"\x84" + listed.encoded() + encode(listed.is_cut) + times
 
     def _may_see(self, user: str, queue: LockQueue, budget: SliceBudget) -> Steps[bool]:
         is_long = len(queue.contenders) > slice_keys()

@@ -171,7 +171,7 @@ class Lookahead:
         elif kind == EntryKind.IMPORT_STEP:
             self._note(_Effect.GRANTS_LEASE)
             self._note(_Effect.RESTRICTS_ALL)
-        elif kind == EntryKind.NOOP and type(header) is list and header[0] == NOOP_FLOOR:
+        elif kind == EntryKind.NOOP and type(header) is list and header[0] == NOOP_FLOOR and header[1]:
             self._note(_Effect.ENDS_LOCKS)
 
     def _read_frame(self, frame: Frame, max_txn_ops: int) -> None:

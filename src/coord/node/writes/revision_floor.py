@@ -10,6 +10,7 @@ from attrs import define
 from coord import errors
 from coord.node.context import Part
 from coord.node.ports import Sink
+from coord.node.writes.restore_time import RestoreTime
 from coord.protocol.entries import encode_floor
 from coord.protocol.features import REVISION_FLOORS
 from coord.protocol.id_run import Ids
@@ -22,6 +23,7 @@ class RevisionFloor(Part):
     """The floor comes with the choice between the two clusters. `tell_leader` makes the leader ask for that choice."""
 
     floor: Callable[[], int]
+    restore_time: RestoreTime
     propose: Callable[[bytes], bool]
     is_leading: Callable[[], bool]
     tell_leader: Callable[[], None]
@@ -35,11 +37,12 @@ class RevisionFloor(Part):
         self.warnings.pop(_WARNING, None)
         if not self.is_due:
             return
+        restored_ms = self.restore_time.note_floor(self.floor())
         if not REVISION_FLOORS.is_on(self.machine.version):
             why = "fencing tokens may be below those of the cluster that this one has stopped"
             self.warnings[_WARNING] = f"{why}: 'coord upgrade finish' raises them"
         elif self.is_leading():
-            self.propose(encode_floor(self.floor()))
+            self.propose(encode_floor(self.floor(), restored_ms))
         else:
             self.tell_leader()
 

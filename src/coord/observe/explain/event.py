@@ -24,7 +24,7 @@ _LEVELS: Final = {"warn": "warning", "warning": "warning", "error": "error"}
 _KNOWN_LEVELS: Final = {name: _LEVELS.get(spec.level.name.lower(), "") for name, spec in CATALOGUE.items()}
 _LISTED_MAX: Final = 5
 _NUMBER_MAX: Final = 2**63
-"""After a restore, a revision counts microseconds since 1970 (S55)."""
+"""After a restore, a revision can have 16 digits (S55)."""
 _DURATION_MS_MAX: Final = 10**12
 _YEAR_3000_S: Final = 32_503_680_000
 

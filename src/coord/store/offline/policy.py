@@ -13,10 +13,10 @@ from attrs import evolve, frozen
 from coord.config import ServeConfig
 from coord.errors import NodeError
 from coord.mvcc.revisions.restore import JUMP
-from coord.mvcc.revisions.revision_floor import CLOCK_MAX_S, REVISIONS_PER_S, clock_floor, first_revision
+from coord.mvcc.revisions.revision_floor import LONG, LONG_REVISION_MIN, first_revision, scale_of
 from coord.store.snapshot.contents import Contents
 
-BUMPED_REVISION_MAX: Final = CLOCK_MAX_S * REVISIONS_PER_S
+BUMPED_REVISION_MAX: Final = LONG.floor(LONG.max_s)
 WAIT_FOR_HOLDERS: Final = (
     "The new cluster does not know who took a lock in the writes that are lost. Wait out the longest TTL of your "
     "sessions, from the stop of the old cluster, before clients may lock again."
@@ -31,6 +31,11 @@ class Policy:
     """Whether the revision follows this host's clock (S55). Otherwise it makes a fixed jump."""
     bump: int = 0
     """The least jump that the operator has asked for."""
+    found: int = 0
+    """The highest revision that earlier clusters have left on this host."""
+    found_in: str = ""
+    has_long_revisions: bool = False
+    """Whether the operator has asked for the scale of release 0.6."""
     skipped: int = 0
     """How many recoveries may have happened since the backup. The new id, and a fixed jump, are above theirs."""
     requires_keys: bool | None = None
@@ -45,24 +50,32 @@ class Policy:
         if self.bump and old + self.bump > BUMPED_REVISION_MAX:
             raise NodeError(f"--bump-revision={self.bump} leads above revision {BUMPED_REVISION_MAX}: lower it")
         jump = (1 + self.skipped) * JUMP
-        chosen = first_revision(old, now_s, jump) if self.reads_clock else old + jump
+        chosen = first_revision(self._highest(old), now_s, jump) if self.reads_clock else old + jump
         return max(chosen, old + self.bump)
 
     def revision_warnings(self, old: int, now_s: float) -> Iterator[str]:
         """Yield why fencing tokens may fall, now or at the next restore, although the clock should prevent that."""
         if not self.reads_clock:
             return
-        floor = clock_floor(now_s)
-        if floor <= old:
+        highest = self._highest(old)
+        scale = scale_of(highest)
+        floor = scale.floor(now_s)
+        source = self.found_in if self.found > old else "the data"
+        if old < LONG_REVISION_MIN <= self.found:
+            yield f"The revision has more than 14 digits, as that of {source} has. Lua's clients round such numbers."
+        if floor <= highest:
             yield (
                 "Warning: the revision could not follow this host's clock, which is wrong, or behind the revision of "
-                "the data. Fencing tokens may be below those of another restore or recovery. Check the clock."
+                f"{source}. Fencing tokens may be below those of another restore or recovery. Check the clock."
             )
         elif (ahead := old + self.bump - floor) > 0:
             yield (
-                f"Warning: --bump-revision puts the revision {ahead / REVISIONS_PER_S:.0f} s ahead of the clock. "
+                f"Warning: --bump-revision puts the revision {ahead / scale.per_s:.0f} s ahead of the clock. "
                 "Another restore within that time can lower fencing tokens, unless it jumps further."
             )
+
+    def _highest(self, old: int) -> int:
+        return max(old, self.found, LONG_REVISION_MIN if self.has_long_revisions else 0)
 
     def access_warnings(self, contents: Contents, config: ServeConfig) -> Iterator[str]:
         """Yield where the backup or the settings let in more than the other did."""

@@ -20,11 +20,12 @@ from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.printable import join_lines
 from coord.store.member_folder import data_path
-from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS
+from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS, Policy
 from coord.store.offline.reader import OfflineMember, open_member
 from coord.store.offline.recover import force_new_cluster
 from coord.store.offline.replay import time_text
 from coord.store.offline.resume import resume_cluster
+from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.recovery_check import check_recovery, joined, names_of
 from coord.tools.setup import copies
@@ -53,7 +54,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     with file_errors(), open_member(RealDisk(), path) as survivor:
         check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
         _confirm(survivor, line)
-        revision, notes = force_new_cluster(RealDisk(), survivor, _random64)
+        revision, notes = _force(survivor, _config(line), BY_HAND)
         names = _others(survivor)
         keys = survivor.keys
         words = [_recovered(survivor, revision), *notes]
@@ -61,6 +62,12 @@ def _recover(line: Parsed, settings: Settings) -> None:
         words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
+
+
+def _force(survivor: OfflineMember, config: ServeConfig, policy: Policy) -> tuple[int, list[str]]:
+    traces = Traces.around(config)
+    revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=traces.inform(policy))
+    return revision, [*notes, *traces.remember(revision)]
 
 
 def _random64() -> int:
@@ -87,7 +94,7 @@ def _recover_host(line: Parsed) -> None:
         _confirm(survivor, line)
 
     def force(survivor: OfflineMember) -> None:
-        revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=RECOVER_HOST)
+        revision, notes = _force(survivor, host.config, RECOVER_HOST)
         for text in (_recovered(survivor, revision), *notes, WAIT_FOR_HOLDERS):
             show_message(text)
 

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from attrs import evolve
+
 from coord.atomic_file import write_atomically
 from coord.cli.command import Command, Group
 from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
@@ -26,6 +28,7 @@ from coord.errors import ConfigError
 from coord.store.offline.policy import IN_POD
 from coord.store.offline.restore import restore
 from coord.store.snapshot.contents import Contents
+from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.kubernetes.api import ApiServer
 from coord.tools.kubernetes.hooks import Hook, Values
@@ -65,10 +68,11 @@ def _member(line: Parsed, settings: Settings) -> None:
 
 def _restore(config: ServeConfig, file: Path, path: Path) -> Contents:
     random64 = partial(random.SystemRandom().randrange, 1, 2**64)
+    traces = Traces.around(config, file)
     with open_snapshot(str(file)) as (read, name):
-        contents = restore(RealDisk(), read, name, path, founders_of(config, IN_POD), random64)
+        contents = restore(RealDisk(), read, name, path, founders_of(config, traces.inform(IN_POD)), random64)
         compare(read, path)
-    return contents
+    return evolve(contents, notes=[*contents.notes, *traces.remember(contents.restored_revision)])
 
 
 def _teams_value(text: str) -> dict[str, Any]:

@@ -42,7 +42,7 @@ def backup_of(line: Parsed) -> Backup:
     def restore(config: ServeConfig) -> None:
         show_message("Restoring the backup")
         founders = founders_of(config, policy)
-        contents, words = restore_file(line, file, Path(config.data_dir), founders)
+        contents, words = restore_file(line, file, config, founders)
         for text in (*words, *_who_gets_in(contents), WAIT_FOR_HOLDERS):
             show_message(text)
 

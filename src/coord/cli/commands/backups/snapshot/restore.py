@@ -15,7 +15,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from coord.cli.command import Command
-from coord.cli.commands.backups.snapshot.files import compare, file_of, open_snapshot
+from coord.cli.commands.backups.snapshot.files import PIPE, compare, file_of, open_snapshot
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -25,6 +25,8 @@ from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
+from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
+from coord.protocol.features import RESTORE_TIMES
 from coord.sizes import size_bytes
 from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
@@ -33,6 +35,7 @@ from coord.store.offline.restore import NewCluster, check_free
 from coord.store.offline.restore import restore as restore_snapshot
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.file import Read
+from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import bad_arguments, file_errors
 
 _OPTIONS = (
@@ -75,6 +78,7 @@ FILE_FLAGS: Final = (
     ),
     Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
     Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
+    Flag("long-revisions", "Choose a revision of 16 digits, above those of a restore or recovery by coord 0.6."),
 )  # fmt: skip
 """The flags that `bump_of` and `restore_file` read."""
 
@@ -167,9 +171,12 @@ def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
     return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, policy)
 
 
-def restore_file(line: Parsed, file: str, path: Path, founders: NewCluster) -> tuple[Contents, list[str]]:
-    """Make the data directory `path`. Return what the backup holds, and what to tell the operator."""
-    rng = random.SystemRandom()
+def restore_file(line: Parsed, file: str, config: ServeConfig, founders: NewCluster) -> tuple[Contents, list[str]]:
+    """Make the data directory of a node. Return what the backup holds, and what to tell the operator."""
+    rng, path = random.SystemRandom(), Path(config.data_dir)
+    traces = Traces.around(config, None if file == PIPE or Path(file).is_fifo() else Path(file))
+    policy = evolve(founders.policy, has_long_revisions=line.on("long-revisions"))
+    founders = evolve(founders, policy=traces.inform(policy))
     with (
         file_errors(),
         open_snapshot(file, is_checked=not line.on("skip-hash-check")) as backup,
@@ -178,7 +185,13 @@ def restore_file(line: Parsed, file: str, path: Path, founders: NewCluster) -> t
         contents = restore_snapshot(RealDisk(), read, name, path, founders, lambda: rng.randrange(1, 2**64))
         compared = compare(read, path)
     done = f"Restored {contents.keys} keys into {path}. The revision is now {contents.restored_revision}."
-    return contents, [done, *notes, *compared, *contents.notes]
+    words = [done, *notes, *compared, *contents.notes, *traces.remember(contents.restored_revision)]
+    if not RESTORE_TIMES.is_on(contents.meta.cluster_version) and contents.restored_revision < LONG_REVISION_MIN:
+        words.append(
+            "If coord 0.6 has restored or recovered this cluster since the backup, its fencing tokens had 16 digits, "
+            "and the new ones are lower. In that case, restore again with --long-revisions."
+        )
+    return contents, words
 
 
 def _restore(line: Parsed, settings: Settings) -> None:
@@ -195,7 +208,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
         if (place := Path(config.data_dir).absolute()).match(str(MEMBER_DATA)):
             make_member_folder(RealDisk(), place.parents[1])
     path, others = Path(config.data_dir), founders.others
-    contents, words = restore_file(line, file_of(line), path, founders)
+    contents, words = restore_file(line, file_of(line), config, founders)
     revision = contents.restored_revision
     words += founders.policy.access_warnings(contents, config)
     if others:
@@ -213,8 +226,8 @@ restore = Command(
     Make the data directory of a new cluster from a snapshot file of coord or etcd. It needs no node.
 
     Do this for one member only, with the settings that its node has. Start that node first. When it is ready,
-    start the others with empty data directories: they get the data from it. The revision jumps to the Unix time in
-    microseconds, so that watches, caches and fencing tokens never go back. Leases have their full TTL again. Users
+    start the others with empty data directories: they get the data from it. The revision jumps ahead with the
+    clock, so that watches, caches and fencing tokens never go back. Leases have their full TTL again. Users
     stay, but have to log in again.
 
     With --archive, the state is that of a later moment than the backup.

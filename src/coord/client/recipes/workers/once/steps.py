@@ -25,7 +25,7 @@ from coord.client.recipes import catalog
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.outages import WAIT_LOG, is_outage
 from coord.client.recipes.runner.steps import Answer, Pause, Steps
-from coord.client.recipes.workers.once import forgotten, records, versions
+from coord.client.recipes.workers.once import forgotten, records, restores, versions
 from coord.client.recipes.workers.once.clock_skew import Skew, skew_of
 from coord.client.recipes.workers.once.completion import Completion
 from coord.client.recipes.workers.once.periods import Cron, Schedule, firing_at, schedule_of, start_of
@@ -267,7 +267,30 @@ class Caller(Work):
             if job.schedule is not None and known.others(job.schedule):
                 yield from self._note_skip(job.schedule, skew, tries_once)
             raise
+        if job.schedule is not None and job.at_most_once:
+            yield from self._refuse_lost_period(job.schedule, skew, tries_once)
         return revision
+
+    def _refuse_lost_period(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
+        """Raise `RunFailed` if its period began before a restore. It must have the lock, which a restore would end."""
+        job, key = self.job, self.job.prefix + restores.KEY
+        try:
+            of_leader = yield from self._ask(tries_once, locks.locks(job.prefix))
+        except Unimplemented:
+            return
+        now_s = job.unix_time()
+        if not of_leader.restored_ms:
+            return
+        (noted,) = yield from self._read([op.get(key)], tries_once)
+        until_s, correction = restores.unknown_until(of_leader, restores.decode(noted.kvs), schedule, now_s, skew)
+        if correction is not None:
+            yield from self._ask(tries_once, requests.txn([], [op.put(key, correction.encode())], [], fence=self.guard))
+        if start_of(job.id, schedule.zone) <= until_s:
+            raise RunFailed(
+                f"{self.name} may have run for {job.id} already, because the cluster was restored, recovered or "
+                "resumed since that period began: check its work by hand, and to run it, call it once without "
+                "--at-most-once or at_most_once=True"
+            )
 
     def _read_mark(self, skew: Skew, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
         """Return the mark and its revision. Raises `AlreadyDone`."""
