@@ -70,6 +70,7 @@ RUNNING_NODES = {
     "tools.setup.checks",
     "tools.setup.copies",
     "tools.recovery_check",
+    "tools.earlier_revisions",
     "tools.setup.exchange",
     "tools.setup.layout",
     "tools.setup.membership",

@@ -1,4 +1,4 @@
-"""S55: after a restore, revisions have 16 digits. Everything that carries one keeps it exact."""
+"""S55: after a restore, revisions can have 16 digits. Everything that carries one keeps it exact."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def restored(tmp_path: Path) -> Server:
     node = Server(tmp_path)
     file, _ = make_snapshot(tmp_path, OLDEST)
     own = f"--name={node.name}", f"--initial-advertise-peer-urls={node.peer_url}"
-    assert main(["snapshot", "restore", str(file), f"--data-dir={node.data}", *own]) == 0
+    assert main(["snapshot", "restore", str(file), f"--data-dir={node.data}", "--long-revisions", *own]) == 0
     return node
 
 

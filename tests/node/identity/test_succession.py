@@ -8,6 +8,7 @@ from attrs import evolve
 
 from coord.codec import decode, encode
 from coord.errors import DecodeError, DiskFullError
+from coord.mvcc.revisions.revision_floor import SHORT
 from coord.node.identity.hello_check import check_hello
 from coord.node.identity.succession import ClusterStopped
 from coord.node.identity.succession_rule import (
@@ -314,7 +315,8 @@ def test_the_chosen_cluster_gets_a_floor_unless_it_is_far_ahead() -> None:
     def floor(own: ClusterStatus, revision: int, other: ClusterStatus, other_revision: int) -> int:
         return with_floor(evolve(own, revision=revision), evolve(other, revision=other_revision), NOW_S)[0].floor
 
-    assert floor(new(3), 10**9, old(), 10**9 - 5) == floor(new(1), 5, old(), 10**15) == NOW_S * 10**6
+    assert floor(new(3), 10**9, old(), 10**9 - 5) == SHORT.floor(NOW_S)
+    assert floor(new(1), 5, old(), 10**15) == NOW_S * 10**6
     assert floor(new(3), 5, old(), 3 * 10**15) > 3 * 10**15
     assert floor(new(3), 10**9, old(), 5) == floor(new(3), 5, old(), 0) == floor(new(), 5, old(), 9) == 0
     assert floor(old(None, evolve(MADE, choice=2)), 5, new(2), 10**15) == 0

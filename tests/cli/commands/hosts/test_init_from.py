@@ -79,7 +79,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     assert (HOME / "ca.key").read_text() == key
     with open_member(RealDisk(), HOME / "data") as survivor:
         assert [one.key for one in survivor.machine.members.values()] == [fingerprint_of(HOME / "members.host.key")]
-        assert survivor.machine.revision > 10**15, "S55"
+        assert 10**12 < survivor.machine.revision < 10**14, "S55"
     before = contents(HOME / "data")
     assert init(f"--from={backup}", "--ca=saved") == init() == 0
     assert len(starts) == 3
@@ -175,7 +175,7 @@ def test_a_recovery_drops_the_lost_members_and_remembers_them(calls: list[str], 
         with open_member(RealDisk(), Path("data")) as survivor:
             assert len(survivor.machine.members) == 1
             revisions.append(survivor.machine.revision)
-    assert revisions[0] == revisions[1] > 10**15
+    assert revisions[0] == revisions[1] > 10**12
     assert (calls, len(starts)) == (["stop", "stop"], 2)
     assert main(["recover", "--show"]) == 0
 

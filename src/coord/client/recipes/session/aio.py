@@ -224,7 +224,8 @@ class Session(LeaseHolder):
         - `timezone`: the zone of the schedule, such as `"Europe/Berlin"`. The job stores it. By default it is the one
           that the job has, and for a new job this host's.
         - `id`: a text in place of a period, such as the version of a migration.
-        - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`.
+        - `at_most_once`: never repeat a run that began. If that has not succeeded, raise `RunFailed`. So does a period
+          that began before a restore of the cluster, and has no record.
         - `wait`: as for `lock`, but by default ten periods, or a day for an id.
 
         The other callers wait for the success. If the work raises, its caller gets the error, and the next one runs it.

@@ -78,7 +78,7 @@ FILE_FLAGS: Final = (
     ),
     Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
     Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
-    Flag("long-revisions", "Choose a revision of 16 digits, above those of a restore or recovery by coord 0.6."),
+    Flag("long-revisions", "Choose a revision of 16 digits, as earlier releases did in a restore or a recovery."),
 )  # fmt: skip
 """The flags that `bump_of` and `restore_file` read."""
 

@@ -53,12 +53,12 @@ def unknown_until(
     stored_ms, leader_ms = of_leader.restored_ms, of_leader.now_ms
 
     def by_age(time_ms: int) -> float:
-        return now_s - max(leader_ms - time_ms, 0) / 1000
+        # A leader whose clock is before that time knows no age.
+        return now_s - (leader_ms - time_ms) / 1000 if time_ms <= leader_ms else 0
 
     # A caller whose clock was far ahead may have left a correction that would stop the job too.
     if noted is not None and noted.stored_ms == stored_ms and noted.until_ms / 1000 <= schedule.next_start(now_s):
-        is_set_back = leader_ms < noted.restored_ms
-        return max(noted.until_ms / 1000, 0 if is_set_back else by_age(noted.restored_ms)), None
+        return max(noted.until_ms / 1000, by_age(noted.restored_ms)), None
     is_caller_behind = skew.is_certain and skew.behind_s > 0 and stored_ms <= leader_ms
     if stored_ms / 1000 <= now_s or is_caller_behind:
         return max(stored_ms / 1000, by_age(stored_ms)), None

@@ -1,0 +1,106 @@
+"""S55: a restore and a recovery go above all revisions that they can find on their host."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from coord.cli.main import main
+from coord.disk import ReadOnlyDisk
+from coord.mvcc.revisions.restore import JUMP
+from coord.protocol.entries import encode_floor, encode_version
+from coord.store.offline.reader import open_member
+from tests.mvcc.rig import Rig
+from tests.store.offline.directories import make_directory
+from tests.store.offline.test_restore import make_snapshot, snapshot_of
+
+AHEAD = 9 * 10**13
+OF_0_6 = 17 * 10**14
+
+
+@pytest.fixture
+def backup(tmp_path: Path) -> Path:
+    (tmp_path / "backups").mkdir()
+    (tmp_path / "host").mkdir()
+    return make_snapshot(tmp_path, 5)[0].rename(tmp_path / "backups" / "backup")
+
+
+def revision_of(data: Path) -> int:
+    with open_member(ReadOnlyDisk(), data) as stored:
+        return stored.machine.revision
+
+
+def restored(backup: Path, *flags: str) -> int:
+    data = backup.parents[1] / "host" / "data"
+    shutil.rmtree(data, ignore_errors=True)
+    assert main(["snapshot", "restore", str(backup), f"--data-dir={data}", *flags]) == 0
+    return revision_of(data)
+
+
+def jump(rig: Rig, revision: int) -> Rig:
+    rig.apply(encode_version(5))
+    rig.apply(encode_floor(revision))
+    return rig
+
+
+def test_an_earlier_floor_counts_after_its_data_are_deleted(backup: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    first = restored(backup, f"--bump-revision={AHEAD}")
+    assert restored(backup) == first + JUMP < 10**14
+    assert ".data.coord-floor" in capfd.readouterr().out
+
+
+def test_a_backup_beside_it_counts_whatever_its_name(backup: Path, tmp_path: Path) -> None:
+    (tmp_path / "other").mkdir()
+    snapshot_of(jump(Rig(), AHEAD), tmp_path / "other").rename(backup.with_name("tuesday"))
+    assert restored(backup) == AHEAD + JUMP
+
+
+def test_a_scheduled_backup_counts_by_its_name(backup: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    backup.with_name(f"coord-{7:016x}-n-1-20270101T000000Z-{OF_0_6}.snapshot").touch()
+    assert restored(backup) > OF_0_6
+    said = capfd.readouterr().out
+    assert "more than 14 digits" in said
+    assert "--long-revisions" not in said
+
+
+@pytest.mark.parametrize("place", ["host/old", "host/data/left/1", "old"])
+def test_old_data_count(backup: Path, tmp_path: Path, place: str) -> None:
+    data = tmp_path / "host" / "data"
+    (tmp_path / "host" / "coord.toml").touch()
+    (tmp_path / place).parent.mkdir(parents=True, exist_ok=True)
+    make_directory(tmp_path / place, unflushed=0, uncommitted=0, then=lambda rig: jump(rig, AHEAD))
+    assert main(["snapshot", "restore", str(backup), f"--data-dir={data}"]) == 0
+    assert revision_of(data) == AHEAD + JUMP
+
+
+def test_a_recovery_goes_above_a_restore_and_leaves_its_floor_too(backup: Path, tmp_path: Path) -> None:
+    first, data = restored(backup, f"--bump-revision={AHEAD}"), tmp_path / "host" / "survivor"
+    make_directory(data)
+    assert main(["recover", "--yes", "--force", f"--data-dir={data}"]) == 0
+    assert revision_of(data) == first + JUMP
+    shutil.rmtree(data)
+    assert restored(backup) == first + 2 * JUMP
+
+
+def test_what_cannot_be_read_is_passed_over(backup: Path, tmp_path: Path) -> None:
+    backup.with_name("cut").write_bytes(backup.read_bytes()[:-9])
+    backup.with_name(f"coord-{7:016x}-n1-20270101T000000Z-{10**30}.snapshot").touch()
+    (tmp_path / "host" / ".data.coord-floor").write_bytes(b"\xff")
+    (tmp_path / "host" / "old" / "store").mkdir(parents=True)
+    (tmp_path / "host" / "old" / "lineage").write_bytes(b"nonsense")
+    (tmp_path / "host" / "old" / "store" / "data.mdb").write_bytes(b"nonsense" * 2000)
+    assert restored(backup) < 10**14
+
+
+def test_only_a_backup_from_before_version_6_gets_the_hint_to_the_flag(
+    backup: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "new").mkdir()
+    assert restored(make_snapshot(tmp_path / "new", 6)[0].rename(backup.with_name("new"))) < 10**14
+    assert "--long-revisions" not in capfd.readouterr().out
+    assert restored(backup) < 10**14
+    assert "--long-revisions" in capfd.readouterr().out
+    assert restored(backup, "--long-revisions") > OF_0_6
+    assert restored(backup) > OF_0_6
