@@ -162,6 +162,7 @@ def test_three_restored_members_serve_and_one_is_forced_to_go_on_alone_once(tmp_
         wait_for_line(two, READY)
         with client_of(two) as client:
             client.put("app/color", b"red")
+            assert client.locks().restored_ms, "S50: jobs must know of the restore"
         token = until(lambda: token_from(two), START_TIMEOUT_S, "a token")
         assert posted(two, "kv/range", {"key": "AA==", "range_end": "AA=="}, Authorization=token)["kvs"]
         with pytest.raises(urllib.error.HTTPError) as refused:
