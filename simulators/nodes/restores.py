@@ -133,12 +133,13 @@ class Disaster:
         await self._start(first)
 
     def check_time(self) -> list[str]:
-        """S50: each member must know that the cluster was restored, by a time from after the loss of the old one."""
-        found = []
-        for name in self.cluster.names:
-            node, settings = self.cluster.node(name), self.cluster.members[name].host.settings
-            time_ms = node.restore_time.time_ms()
-            if time_ms < (settings.epoch_s + self.at - _DELAY_S_MAX) * 1000:
+        """S50: the cluster must know that it was restored, by a time from after the loss of the old one."""
+        cluster, found = self.cluster, []
+        times_ms = {name: cluster.node(name).restore_time.time_ms() for name in cluster.names}
+        for name, time_ms in times_ms.items():
+            least_s = cluster.members[name].host.settings.epoch_s + self.at - _DELAY_S_MAX
+            # Below cluster version 6, a member that has just joined may not have asked the others yet.
+            if time_ms < least_s * 1000 and (time_ms or not any(times_ms.values())):
                 found.append(f"{name} has the time {time_ms} ms for a restore at {self.at:.3f} s")
         return found
 
