@@ -43,8 +43,10 @@ from simulators.nodes.operator import Operator
 ARCHIVE: Final = Path("/archive")
 """Where a member keeps its archive."""
 _RETURN_S: Final = 1.0
+_DELAY_S_MAX: Final = 1.0
+"""Below cluster version 6, a member that joins hears of the time, and takes it for older by the delay."""
 _POLICY: Final = Policy(bump=2 * 10**15)
-"""The new cluster gets revisions as large as a real clock gives (S55)."""
+"""The new cluster gets revisions as large as the scale of release 0.6 gives (S55)."""
 
 
 class RestoreMethod(StrEnum):
@@ -129,6 +131,17 @@ class Disaster:
         self.model.restore(_POLICY.bump, is_point_in_time=self.is_point_in_time)
         cluster.ledger = Ledger(first_index=len(kept) + JUMP + 1)
         await self._start(first)
+
+    def check_time(self) -> list[str]:
+        """S50: the cluster must know that it was restored, by a time from after the loss of the old one."""
+        cluster, found = self.cluster, []
+        times_ms = {name: cluster.node(name).restore_time.time_ms() for name in cluster.names}
+        for name, time_ms in times_ms.items():
+            least_s = cluster.members[name].host.settings.epoch_s + self.at - _DELAY_S_MAX
+            # Below cluster version 6, a member that has just joined may not have asked the others yet.
+            if time_ms < least_s * 1000 and (time_ms or not any(times_ms.values())):
+                found.append(f"{name} has the time {time_ms} ms for a restore at {self.at:.3f} s")
+        return found
 
     def _random64(self) -> int:
         return self.randomness.randrange(1, 2**64)
