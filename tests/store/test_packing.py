@@ -25,7 +25,7 @@ def key(number: int) -> bytes:
 
 class File:
     def __init__(self, path: Path) -> None:
-        self.env = open_env(path, 64 * MIB, subdir=False, sync=False)
+        self.env = open_env(path, 64 * MIB, sync=False)
         self.databases = open_databases(self.env)
         self.records = self.databases[RECORDS]
 

@@ -188,7 +188,7 @@ def test_the_copy_and_then_its_name_are_synced_before_it_is_used(
     monkeypatch.setattr(RealDisk, "rename", lambda disk, old, new: (calls.append(new.name), rename(disk, old, new)))
     monkeypatch.setattr(RealDisk, "sync_directory", lambda disk, path: calls.append("directory"))
     assert any(steps(store))
-    assert calls[-5:] == ["begin", "sync", "data.mdb", "lock.mdb", "directory"]
+    assert calls[-4:] == ["begin", "sync", "data.mdb", "directory"]
     assert store.engine._env.flags()["sync"]
 
 

@@ -16,12 +16,13 @@ import lmdb
 from coord.errors import ConfigError, DamageError, DiskError, DiskFullError, NodeError
 from coord.limits import GIB, MIB
 from coord.store.layout import DATABASES, REMEDY
+from coord.store.lmdb.lock_file import with_private_table
 
 MAP_BYTES: Final = 64 * GIB
 MAP_BYTES_MIN: Final = 256 * MIB
 
 UNMAPPING: Final = threading.Lock()
-"""Held by a thread that closes a replaced file, and by one that uses the address of a map."""
+"""Held by a thread that closes a store's file, and by one that uses the address of a map."""
 
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
 """lmdb raises `DiskError` only for ENOSPC."""
@@ -74,18 +75,19 @@ def map_bytes_allowed(wanted: int = MAP_BYTES) -> int:
     return allowed
 
 
-def open_env(path: Path, map_bytes: int, *, subdir: bool = True, sync: bool = True) -> Any:
-    """Open an environment, and create it if needed. It is a directory, or one file without `subdir`."""
-    return lmdb.open(
-        str(path),
-        map_size=map_bytes,
-        max_dbs=len(DATABASES),
-        mode=0o600,
-        subdir=subdir,
-        sync=sync,
-        metasync=False,
-        writemap=False,
-    )
+def open_env(path: Path, map_bytes: int, *, sync: bool = True) -> Any:
+    """Open the environment in a file, and create it if needed. The caller keeps other processes out."""
+    with with_private_table(path) as name:
+        return lmdb.open(
+            str(name),
+            map_size=map_bytes,
+            max_dbs=len(DATABASES),
+            mode=0o600,
+            subdir=False,
+            sync=sync,
+            metasync=False,
+            writemap=False,
+        )
 
 
 def close_env(env: Any) -> None:

@@ -47,8 +47,7 @@ class StoreMap:
     def trim(self, bytes_max: int | None = None) -> bool:
         """Release the map's pages if too many are in memory. Return True if they were released.
 
-        Call this on the thread that opens, switches and closes the store, because the map must not change meanwhile. It
-        takes 20 µs, and a millisecond for each 100 MiB that it releases.
+        It takes 20 µs, and a millisecond for each 100 MiB that it releases.
         """
         if not sys.platform.startswith("linux") or not UNMAPPING.acquire(blocking=False):
             return False

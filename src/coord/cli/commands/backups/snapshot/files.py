@@ -7,7 +7,7 @@ import random
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -20,6 +20,7 @@ from coord.etcd.files.from_etcd import Counts, EtcdSnapshot, EtcdView
 from coord.limits import MIB
 from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.backend import Table
+from coord.store.data_directory import LOCK_NAME
 from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.contents import inspect as inspect_snapshot
@@ -122,14 +123,15 @@ def compare(read: Read, path: Path) -> list[str]:
     """Compare a new data directory with the file of etcd that it was made from. Return notes for the operator."""
     if not isinstance(read, EtcdSnapshot):
         return []
-    engine = open_engine(RealDisk(), path / "store")
-    try:
+    disk = RealDisk()
+    with ExitStack() as cleanup:
+        # The directory is complete, so a supervisor may start its node. That waits for this lock.
+        cleanup.callback(disk.lock(path / LOCK_NAME, "coord snapshot restore").release)
+        engine = cleanup.enter_context(closing(open_engine(disk, path / "store")))
         auth = StoredAuth()
         auth.load((key, row) for key, row in engine.rows(Table.AUTH).items())
         changes = sum(1 for _ in engine.scan(0, 1 << 95))
         found = Counts(changes, len(engine.rows(Table.LEASES)), len(auth.users), len(auth.roles))
-    finally:
-        engine.close()
     if found != read.view.counts:
         raise DamageError(f"{path} has {found}, but the file has {read.view.counts}: remove it, and restore again")
     return [f"It has all that etcd's file has: {found}."]
