@@ -51,6 +51,24 @@ def test_no_file_of_the_store_is_mapped_for_writing(open_lmdb: Open, directory: 
     assert sorted(path.name for path in directory.iterdir()) == ["data.mdb", "lock.mdb"]
 
 
+def test_the_old_store_is_read_until_the_switch_and_closed_only_afterwards(open_lmdb: Open, directory: Path) -> None:
+    store = make_sparse(open_lmdb())
+    old, count = store.engine._env, store.engine.record_count()
+    with closing(store.engine.stage()) as stage:
+        stage.finish(9, 2)
+    job = store.switch_job()
+    assert (directory / "data.new").exists()
+    job.run()
+    assert not (directory / "data.new").exists()
+    assert store.engine.record_count() == count
+    assert job.switch()
+    assert (store.applied_index, store.engine.record_count()) == (9, 0)
+    assert old.stat()
+    job.run()
+    with pytest.raises(lmdb.Error, match="closed"):
+        old.stat()
+
+
 def test_links_that_a_crash_leaves_have_names_that_every_release_removes(
     open_lmdb: Open, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

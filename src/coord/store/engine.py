@@ -119,6 +119,12 @@ class Engine(Protocol):
     def switch(self) -> None:
         """Replace this store by the finished stage."""
 
+    def switch_steps(self) -> Iterator[Switch]:
+        """Return `switch` in two steps that use the disk. The call between them does not (S54).
+
+        Until that call, reads see the old store, and nothing may be committed.
+        """
+
     def end_views(self) -> None:
         """Let the open views fail soon, because the node shuts down."""
 

@@ -62,15 +62,15 @@ class SyncJobPort(JobPort, Protocol):
         """After `run`: the applied index that a power loss cannot undo."""
 
 
-class RepackJobPort(JobPort, Protocol):
-    """Repacks the store (S46). Each `run` is one step, on the worker that flushes. A `DiskFullError` ends the job."""
+class ReplaceJobPort(JobPort, Protocol):
+    """Replaces the store's file. Each `run` is one step, on the worker that flushes. A `DiskFullError` ends the job."""
 
     @property
     def is_done(self) -> bool:
         """True after the last step."""
 
     def switch(self) -> bool:
-        """Call this after each step, before the next flush or sync. Return True if the store is packed from now on."""
+        """Call this after each step, before the next flush or sync. Return True if the store has been replaced."""
 
 
 class SnapshotJobPort(JobPort, Protocol):
@@ -149,7 +149,7 @@ class StorePort(Backend, Protocol):
     def may_be_sparse(self) -> bool:
         """True if a `repack_job` should run."""
 
-    def repack_job(self, ratio: float) -> RepackJobPort:
+    def repack_job(self, ratio: float) -> ReplaceJobPort:
         """Return a job that repacks the store if it uses `ratio` times the space that it needs. Only one may exist."""
 
     def snapshot_job(self, directory: Path, *, is_backup: bool = False) -> SnapshotJobPort:
@@ -171,13 +171,13 @@ class StorePort(Backend, Protocol):
         """Return a job that checks a snapshot file and builds a synced store from it, beside this one.
 
         None means that the snapshot is ignored, because it is not newer than the last seal (S6). After `run`, the
-        caller writes the snapshot record of the log, and then calls `switch`.
+        caller writes the snapshot record of the log, and then runs a `switch_job`.
         """
 
-    def switch(self) -> None:
-        """Replace this store by the installed one. This blocks for some milliseconds. No flush job may exist.
+    def switch_job(self) -> ReplaceJobPort:
+        """Return the job that replaces this store by the installed one, in two steps. No flush job may exist.
 
-        The overlay is dropped with the old store, and the state machine must be loaded again.
+        Its `switch` drops the overlay with the old store, and the state machine must be loaded again.
         """
 
     def measure_disk(self) -> None:

@@ -52,6 +52,9 @@ class WatchedEngine:
 
         return observed
 
+    def switch_steps(self) -> Any:
+        yield self.switch
+
     def stage(self) -> Any:
         self._observe("before a stage of the store")
         return _WatchedStage(self._engine.stage(), self._observe)

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from coord.limits import TURN_BUDGET_S
+from coord.errors import DiskError
+from coord.node.ports import Done, Job
 from coord.node.snapshots.installation import Installation
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.raft.types import Configuration
@@ -26,19 +28,23 @@ class Loading:
         self.woken_at: list[float] = []
         self.installed: list[bool] = []
         ignore: Any = lambda *arguments, **fields: True  # noqa: E731
+        self.steps: list[str] = []
+        self.jobs: list[tuple[Job, Done]] = []
+        job = SimpleNamespace(run=lambda: self.steps.append("disk"), switch=lambda: self.steps.append("switch"))
+        worker = SimpleNamespace(submit=lambda *submitted: self.jobs.append(submitted))
         log = SimpleNamespace(applied=0)
         self.machine = SimpleNamespace(applied_index=0, revision=0, reload=self._reload)
         self.installation = Installation(
             fake_context(
                 raft=SimpleNamespace(install=ignore, state_to_save=ignore, installed=ignore, log=log),
                 machine=self.machine,
-                store=SimpleNamespace(switch=ignore),
+                store=SimpleNamespace(switch_job=lambda: job),
                 clock=lambda: self.now,
                 log=ignore,
                 wake=ignore,
             ),
             log_writer=SimpleNamespace(mark=lambda mark, state, done: done()),
-            flusher=SimpleNamespace(is_idle=True, is_held=False, switched=ignore),
+            flusher=SimpleNamespace(is_idle=True, is_held=False, switched=ignore, worker=worker),
             applier=SimpleNamespace(drop=ignore, is_held=False, waiters=SimpleNamespace(skipped_to=ignore)),
             wake_after=lambda seconds: self.woken_at.append(self.now + seconds),
             due_pause_s=lambda: due_pause_s,
@@ -48,6 +54,12 @@ class Loading:
         )
         self.installation.received(SnapshotReceived(2, 1, 1, 10, 1), self.installed.append)
 
+    def work(self, error: BaseException | None = None) -> None:
+        """Let the store's worker do its next job."""
+        job, done = self.jobs.pop(0)
+        job()
+        done(error)
+
     def _reload(self) -> Iterator[None]:
         for _ in range(SLICES):
             self.now += TURN_BUDGET_S
@@ -55,9 +67,30 @@ class Loading:
             yield
 
 
+def test_the_loop_leaves_the_disk_to_the_worker_and_goes_on_meanwhile() -> None:
+    loading = Loading(0.0)
+    assert not any(loading.installation.turn() for _ in range(3))
+    assert (loading.steps, len(loading.jobs), loading.loaded_s) == ([], 1, 0)
+    loading.work()
+    loading.installation.turn()
+    assert loading.steps == ["disk", "switch"]
+    loading.work()
+    assert loading.steps == ["disk", "switch", "disk"]
+
+
+def test_a_switch_that_fails_ends_the_node() -> None:
+    loading = Loading(0.0)
+    loading.installation.turn()
+    loading.work(DiskError("rename"))
+    with pytest.raises(DiskError):
+        loading.installation.turn()
+
+
 @pytest.mark.parametrize("due_pause_s", [0.0, 0.015])
 def test_loading_pauses_as_the_throttle_says_and_is_woken_afterwards(due_pause_s: float) -> None:
     loading = Loading(due_pause_s)
+    loading.installation.turn()
+    loading.work()
     while not loading.installed:
         before = loading.loaded_s
         if loading.installation.turn() or loading.installed:

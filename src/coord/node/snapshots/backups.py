@@ -240,20 +240,21 @@ class Backups(Part):
 
     def _write_file(self, backup: _Backup) -> None:
         job = self.store.export_job(self.directory, partial(self._translate, backup))
-        files: list[File] = []
+        files: list[tuple[File, int]] = []
 
         def run() -> None:
             clean_snapshots(self.disk, self.directory, keep=0)
             job.run()
-            files.append(self.disk.open(job.path))
+            file = self.disk.open(job.path)
+            files.append((file, file.size()))
             self.disk.remove(job.path)
 
         def done(error: BaseException | None) -> None:
             if not self._has_failed(backup, error):
-                backup.file, backup.size_bytes = files[0], files[0].size()
+                backup.file, backup.size_bytes = files[0]
                 self._log_end(backup, job.index, job.term)
                 if backup.id not in self._backups:
-                    self._free(files[0])
+                    self._free(backup.file)
             self._answer_waiting(backup)
 
         self.copier.submit(run, done)

@@ -17,9 +17,11 @@ from coord.mvcc.slicing import Steps
 from coord.node.context import Part
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
+from coord.node.storage.worker import ignore
 from coord.node.writes.applier import Applier
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.raft.types import Configuration
+from coord.store.port import ReplaceJobPort
 from coord.wal.batch import SnapshotMark
 
 
@@ -40,6 +42,9 @@ class Installation(Part):
     _message: SnapshotReceived | None = None
     _done: Callable[[bool], None] = lambda is_installed: None
     _is_marked: bool = False
+    _job: ReplaceJobPort | None = None
+    _is_prepared: bool = False
+    _failure: BaseException | None = None
     _loading: Steps[None] | None = None
     _revision_before: int = 0
     _started: float = 0.0
@@ -79,10 +84,8 @@ class Installation(Part):
         if self._message is None or not self._is_marked or self.clock() < self._resumes_at:
             return False
         if self._loading is None:
-            if not self.flusher.is_idle:
+            if not self._switch():
                 return False
-            # S6: not earlier, because from here on a restart would find the marker and switch too.
-            self.store.switch()
             self._loading = self.machine.reload()
         self.due_pause_s()
         ends = self.clock() + TURN_BUDGET_S
@@ -92,6 +95,25 @@ class Installation(Part):
                 return self._may_continue()
         self._finish(self._message)
         return False
+
+    def _switch(self) -> bool:
+        """Return True once the store is switched. S54: its worker does all that can wait for the disk."""
+        if self._failure is not None:
+            raise self._failure
+        if self._job is None and self.flusher.is_idle:
+            # S6: not earlier, because from here on a restart would find the marker and switch too.
+            self._job, self._is_prepared = self.store.switch_job(), False
+            self.flusher.worker.submit(self._job.run, self._prepared)
+        if self._job is None or not self._is_prepared:
+            return False
+        job, self._job = self._job, None
+        job.switch()
+        self.flusher.worker.submit(job.run, ignore)
+        return True
+
+    def _prepared(self, error: BaseException | None) -> None:
+        self._is_prepared, self._failure = error is None, error
+        self.wake()
 
     def _may_continue(self) -> bool:
         """Return True if the next slice may follow at once. Otherwise schedule it."""

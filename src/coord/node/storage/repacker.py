@@ -23,7 +23,7 @@ from coord.node.ports import Defragmentation
 from coord.node.storage.compactor import Compactor
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.quota import QuotaMonitor
-from coord.store.port import RepackJobPort
+from coord.store.port import ReplaceJobPort
 
 _RETRY_FACTOR = 20
 """A try that failed is repeated after this many times its duration, if that is longer than `REPACK_RETRY_S`."""
@@ -37,7 +37,7 @@ class Repacker(Part):
     compactor: Compactor
     quota: QuotaMonitor
     wake_after: Callable[[float], None]
-    _job: RepackJobPort | None = None
+    _job: ReplaceJobPort | None = None
     _asked: Defragmentation | None = None
     """All who ask before the next repack begins share it."""
     _serving: Defragmentation | None = None
@@ -79,7 +79,7 @@ class Repacker(Part):
     def _is_urgent(self) -> bool:
         return self._asked is not None or self._serving is not None or self.quota.is_nearly_full()
 
-    def _on_step(self, job: RepackJobPort, error: DiskFullError | None, took_s: float) -> None:
+    def _on_step(self, job: ReplaceJobPort, error: DiskFullError | None, took_s: float) -> None:
         self._is_working = False
         if error is not None:
             self._retry_at = self.clock() + max(REPACK_RETRY_S, _RETRY_FACTOR * (self.clock() - self._started))

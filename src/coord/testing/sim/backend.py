@@ -259,6 +259,9 @@ class SimEngine:
         self._live()
         self._medium.switch()
 
+    def switch_steps(self) -> Iterator[Switch]:
+        yield self.switch
+
     def end_views(self) -> None:
         """A view is a copy here, and holds nothing."""
 
