@@ -20,6 +20,7 @@ from coord.cli.main import main
 from coord.disk import RealDisk
 from coord.server import root_reset
 from coord.store.lmdb.engine import LmdbEngine
+from coord.transport.tls import context
 
 if __name__ == "__main__":
     directory, write, free_bytes = Path(sys.argv[1]), os.pwritev, RealDisk.free_bytes
@@ -56,6 +57,7 @@ if __name__ == "__main__":
         os.statvfs = delayed(os.statvfs)
         os.write = delayed(os.write)
         root_reset._read = delayed(root_reset._read)
+        context._stamp = delayed(context._stamp)
 
     os.pwritev = delayed(write_unless_full)
     os.fsync = delayed(os.fsync)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 
 import pytest
 
 import coord
 
+from .cluster import NodeProcess
 from .conftest import MakeCluster
+from .secured import SecuredCluster
 from .soak.partial_faults import use_faulty_disk
 
 pytestmark = pytest.mark.slow
@@ -65,3 +68,29 @@ def test_a_lock_outlasts_the_first_stall_of_fast_storage(make_cluster: MakeClust
                     (node.directory / "hung").unlink()
             client.put("k", b"3", fence=lock)
         cluster[cluster.leader()].wait_for_event("node.disk.stuck")
+
+
+def test_a_serving_node_writes_no_bytecode(node: NodeProcess, tmp_path: Path) -> None:
+    cache = tmp_path / "bytecode"
+    node.spawn(environ={"PYTHONPYCACHEPREFIX": str(cache), "PYTHONDONTWRITEBYTECODE": ""})
+    node.wait_ready()
+    before = set(cache.rglob("*.pyc"))
+    assert node.http("/v3/maintenance/status")[0]  # the node imports etcd's API only now
+    node.terminate()
+    assert before == set(cache.rglob("*.pyc"))
+    assert before
+
+
+def test_a_client_connects_by_tls_while_the_files_of_the_certificates_do_not_answer(tmp_path: Path) -> None:
+    cluster = SecuredCluster(tmp_path, 1)
+    node = cluster["n1"]
+    use_faulty_disk(node)
+    (node.directory / "remote").touch()
+    try:
+        cluster.start()
+        cluster.put("k", b"1")
+        (node.directory / "hung").touch()
+        with coord.connect_sync(cluster.endpoints, **cluster.access) as client:
+            assert client.get("k").value == b"1"
+    finally:
+        cluster.cleanup()

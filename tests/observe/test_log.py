@@ -3,7 +3,11 @@
 import json
 import logging
 import os
+import select
 import threading
+import warnings
+from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -298,6 +302,51 @@ def test_lines_for_a_file_wait_in_memory_while_its_disk_stalls(tmp_path, monkeyp
         has_recovered.set()
         assert output.pump(30)
     assert (tmp_path / "log").read_text() == "one\ntwo\n"
+
+
+def test_a_pipe_that_another_writer_fills_after_the_poll_does_not_block(pipe, monkeypatch) -> None:
+    reader, writer = pipe
+    os.set_blocking(writer, False)
+    with suppress(BlockingIOError):
+        while os.write(writer, bytes(4096)):
+            pass
+    os.set_blocking(writer, True)
+    output = DescriptorOutput(writer)
+    output._poll = SimpleNamespace(poll=lambda _: [(writer, select.POLLOUT)])
+
+    def write_without_waiting(descriptor: int, chunks: list[bytes], offset: int, flags: int) -> int:
+        assert flags == os.RWF_NOWAIT
+        raise BlockingIOError
+
+    with monkeypatch.context() as patch:
+        # Kernels before 6.4 do not offer that flag for pipes.
+        patch.setattr(os, "pwritev", write_without_waiting)
+        patch.setattr(os, "write", lambda *_: pytest.fail("this would wait for the reader"))
+        output.write("one")
+    os.read(reader, 8192)
+    assert output.pump()
+    assert not output.dropped
+
+
+def test_a_terminal_that_nobody_reads_does_not_block() -> None:
+    leader, follower = os.openpty()
+    output = DescriptorOutput(follower)
+    for _ in range(100):
+        output.write("x" * 4000)
+    assert not output.pump()
+    os.close(leader)
+    assert output.pump(30)
+    os.close(follower)
+
+
+def test_a_warning_of_python_goes_through_the_log(capfd, monkeypatch) -> None:
+    monkeypatch.setattr(logging.getLogger(), "handlers", [])
+    logging.captureWarnings(False)
+    with warnings.catch_warnings(action="always"):
+        open_log(Level.INFO, "json", {})
+        warnings.warn("outdated", stacklevel=1)
+        logging.captureWarnings(False)
+    assert "outdated" in json.loads(capfd.readouterr().err)["text"]
 
 
 def test_a_file_gets_its_line_before_the_call_returns_or_the_line_counts_as_dropped(tmp_path, monkeypatch) -> None:

@@ -295,4 +295,5 @@ def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
         priorities=is_journal(environ),
     )
     logging.basicConfig(handlers=[_LibraryHandler(log)], level=logging.WARNING, force=True)
+    logging.captureWarnings(True)  # `warnings` would write to stderr itself, and wait for it
     return log

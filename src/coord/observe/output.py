@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import stat
@@ -15,6 +16,7 @@ from coord.observe.stalls import disk_wait
 
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
+_NO_WAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 _NEWLINE: Final = ord("\n")
 _FILE_WAIT_S: Final = 0.05
 """How long the caller waits for a file. So on a working disk, a line is written before the answer that it records."""
@@ -38,7 +40,7 @@ class Output(Protocol):
 
 
 class _FileWriter:
-    """Writes on a thread. A file always polls as writable, also while its disk stalls (S54)."""
+    """Writes on a thread (S54). A file polls as writable while its disk stalls, and a terminal with room for a byte."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -71,6 +73,17 @@ class _FileWriter:
                 self._results.put(error)
 
 
+def _write_at_once(descriptor: int, chunk: bytearray) -> int:
+    """Like `os.write`, but never wait where the kernel offers that. Others can fill a shared pipe after the poll."""
+    if _NO_WAIT:
+        try:
+            return os.pwritev(descriptor, [chunk], -1, _NO_WAIT)
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EPERM):
+                raise
+    return os.write(descriptor, chunk)
+
+
 class DescriptorOutput:
     """Lines to a file, pipe or terminal, never waiting for its reader.
 
@@ -92,7 +105,7 @@ class DescriptorOutput:
         self._file: _FileWriter | None = None
         # A node that gets no threads ends, and must still be able to say so.
         with suppress(OSError, RuntimeError):
-            if stat.S_ISREG(os.fstat(descriptor).st_mode):
+            if stat.S_ISREG(os.fstat(descriptor).st_mode) or os.isatty(descriptor):
                 self._file = _FileWriter(descriptor)
 
     @property
@@ -132,7 +145,7 @@ class DescriptorOutput:
                 if self._file is not None:
                     written = self._file.write(self._backlog, timeout_s)
                 else:
-                    written = os.write(self._descriptor, self._backlog[:_CHUNK_BYTES])
+                    written = _write_at_once(self._descriptor, self._backlog[:_CHUNK_BYTES])
             except BlockingIOError:
                 return False
             except OSError:

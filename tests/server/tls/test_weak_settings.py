@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 import trio
 from attrs import evolve
 from trio.testing import MockClock
@@ -13,6 +15,16 @@ from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
 from coord.server.tls.weak_settings import WARN_INTERVAL_S, warn_of_weak_settings
 from tests.integration.certificates import Files
+
+
+@pytest.fixture(autouse=True)
+def no_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clock of these tests would jump while a thread reads."""
+
+    async def read_here(read: Callable[[], object]) -> object:
+        return read()
+
+    monkeypatch.setattr("coord.server.tls.weak_settings.off_loop", read_here)
 
 
 def reminders(config: ServeConfig, *hosts: str, hours: float = 0.5) -> list[str]:

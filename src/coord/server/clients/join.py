@@ -7,6 +7,7 @@ import json
 import time
 from collections import OrderedDict
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -24,6 +25,7 @@ from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.invites import Token, claim_hash, parse_token
 from coord.protocol.ops import Method, Op
 from coord.server.clients.admission import address_of
+from coord.server.off_loop import off_loop
 from coord.server.own_requests import ask_own_node, reply_of_own_node
 from coord.server.tls.ca_files import read_ca_state
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError
@@ -70,9 +72,9 @@ class JoinService:
         """Answer a request that came by TLS. Raises `RefusedError`."""
         if request.method == "GET":
             peer_url = str(self.config.initial_advertise_peer_urls[0])
-            ca, earlier = certificates_in(_read(self.config.ca_files[0])), ""
+            ca, earlier = certificates_in(await _read(self.config.ca_files[0])), ""
             with suppress(OSError, ValueError):
-                if (state := read_ca_state(self.config)).step:
+                if (state := await off_loop(partial(read_ca_state, self.config))).step:
                     ca, earlier = state.for_clients, "".join(state.certificates[1:])
             return _json(ca=ca, earlier_ca=earlier, time=time.time(), peer_url=peer_url, timers_ms=self._timers_ms())
         if request.method != "POST":
@@ -113,7 +115,7 @@ class JoinService:
         self._attempts.refund(address_of(peer))
         self._check_free(token, name, url)
         await self._dial(url)
-        _read(self.config.ca_files[1])  # or the token would be spent in vain
+        await _read(self.config.ca_files[1])  # or the token would be spent in vain
         # A user is added once, so the log decides a race. Its hash tells the winner's second try from another host.
         error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
         if not self._is_claimed(token, claim):
@@ -121,9 +123,10 @@ class JoinService:
         if host_key and REGISTERED_KEYS.is_on(node.machine.version):
             await self._add_learner(token, url, host_key)
         node.log("cluster.token.used", name=name, url=str(url), peer=peer)
-        keys = node.keyring.newest
         # The key is read only now: from the addition on, a rotation waits for the new host.
-        return _json(ca_key=_read(self.config.ca_files[1]), member_keys="" if keys.keys is None else keys.to_text())
+        ca_key = await _read(self.config.ca_files[1])
+        keys = node.keyring.newest
+        return _json(ca_key=ca_key, member_keys="" if keys.keys is None else keys.to_text())
 
     async def _add_learner(self, token: Token, url: Url, host_key: bytes) -> None:
         """S52: only this gives the new host any power. Each step can be repeated."""
@@ -181,9 +184,9 @@ class JoinService:
             raise RefusedError(409, f"{self.node.name} cannot reach {url.authority}: {remedy}") from None
 
 
-def _read(file: Path) -> str:
+async def _read(file: Path) -> str:
     try:
-        return read_pem(file).decode("ascii", "ignore")
+        return (await off_loop(partial(read_pem, file))).decode("ascii", "ignore")
     except OSError as error:
         raise RefusedError(503, f"the node cannot read {file}: {error.strerror}") from None
 

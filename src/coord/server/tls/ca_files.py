@@ -8,13 +8,14 @@ from pathlib import Path
 from typing import TypeVar
 
 import trio
-from attrs import define
+from attrs import define, field
 
 from coord.atomic_file import write_atomically
 from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.host_files import HostFiles
 from coord.protocol.ca_state import CaState, parse_ca_state
+from coord.server.off_loop import Latest
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.transport.tls.context import read_pem
 
@@ -33,10 +34,17 @@ class HostCaFiles:
 
     host: HostFiles
     certificate: SelfSignedCertificate
+    _hint: Latest[str] = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._hint = Latest(self._read_hint, "")
 
     @property
     def hint(self) -> str:
         """The commands that make the files of the settings current, if they are not."""
+        return self._hint.get()
+
+    def _read_hint(self) -> str:
         pairs = list(zip((self.host.ca, self.host.ca_key), self._given, strict=True))
         with suppress(OSError):
             if any(_text(current) != _text(given) for current, given in pairs):

@@ -13,6 +13,7 @@ from attrs import define, evolve, field
 from coord.errors import ConfigError
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
+from coord.server.off_loop import off_loop
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.transport.link import Link
 from coord.transport.tls.certificate import read_certificate
@@ -62,9 +63,9 @@ class MonitoredFiles:
         is_new = context is not self._context
         if is_new or trio.current_time() - self._checked_at >= _EXPIRY_CHECK_S:
             self._checked_at = trio.current_time()
-            self._check_expiry(metrics, warnings, log)
+            await self._check_expiry(context, metrics, warnings, log)
         if is_new:
-            before, now = self._trust, self._read_trust()
+            before, now = self._trust, await off_loop(self._read_trust)
             if self.settings.ca_file == self.settings.rotated_ca_file and not self.settings.keeps_trusted_ca:
                 now = evolve(now, cas=before.cas)  # S52: an open connection counts by its key, whoever has signed it
             self._context, self._trust = context, now
@@ -76,14 +77,16 @@ class MonitoredFiles:
     def _read_trust(self) -> Trust:
         return read_trust(_content(self.settings.trusted_ca_file), _content(self.settings.crl_file))
 
-    def _check_expiry(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
+    async def _check_expiry(
+        self, context: ssl.SSLContext, metrics: Metrics, warnings: dict[str, str], log: Log
+    ) -> None:
         if self.reloading.error:
             return  # the certificate in the file is not the one in use
         try:
-            found = read_certificate(self.settings.cert_file, self.settings.key_file, as_client=self.as_client)
+            expiries = await off_loop(lambda: list(self._expiries(context)))
         except OSError:
             return  # `ReloadingContext` reports invalid files
-        for label, what, file, expires_at, warn_days in self._expiries(0.0 if found is None else found.expires_at):
+        for label, what, file, expires_at, warn_days in expiries:
             metrics.server_certificate_ends_at_seconds[label] = int(expires_at)
             left_days = max(expires_at - time.time(), 0.0) / _DAY_S
             stage = sum(left_days <= days for days in warn_days)
@@ -96,16 +99,17 @@ class MonitoredFiles:
                 self._warned[label] = expires_at, stage
                 log("tls.certificate.ending", file=file, used_for=label, days=int(left_days))
 
-    def _expiries(self, certificate_expires_at: float) -> Iterator[tuple[str, str, str, float, tuple[int, ...]]]:
+    def _expiries(self, context: ssl.SSLContext) -> Iterator[tuple[str, str, str, float, tuple[int, ...]]]:
         """Yield the label, kind, file, expiry and days of warning of the certificate, the CA and the CRL.
 
         Alerts match the labels, so these keep their words.
         """
         settings = self.settings
-        yield self.used_for, "certificate", settings.cert_file, certificate_expires_at, WARN_DAYS
+        found = read_certificate(settings.cert_file, settings.key_file, as_client=self.as_client)
+        yield self.used_for, "certificate", settings.cert_file, 0.0 if found is None else found.expires_at, WARN_DAYS
         if self.as_client:
             return
-        if cas := self.reloading.context().get_ca_certs():
+        if cas := context.get_ca_certs():
             # The last one counts. A file may well keep an old CA beside its successor.
             last = max(ssl.cert_time_to_seconds(str(one["notAfter"])) for one in cas)
             yield f"authority of {self.used_for}", "CA", settings.ca_file, last, WARN_DAYS

@@ -6,11 +6,12 @@ import ssl
 import time
 from collections.abc import Callable
 
-from attrs import evolve, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.config import ServeConfig
 from coord.errors import ConfigError
 from coord.observe.log import Log
+from coord.server.off_loop import Latest
 from coord.server.peers.peer_listener import PeerTls
 from coord.server.tls.monitor import Disconnect, MonitoredFiles
 from coord.server.tls.self_signed import SelfSignedCertificate, make_none
@@ -45,6 +46,20 @@ class NodeTls:
         return found
 
 
+@define(eq=False)
+class _ReloadingOffLoop(ReloadingContext):
+    """Looks at its files on a thread. While they do not answer, connections get the context that it has (S54)."""
+
+    _latest: Latest[ssl.SSLContext] = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        self._latest = Latest(super().context, self._context)
+
+    def context(self) -> ssl.SSLContext:
+        return self._latest.get()
+
+
 def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) -> NodeTls:
     """Read all files for TLS, and make those that the node has to make.
 
@@ -52,14 +67,14 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
     """
 
     def on_error(why: str) -> None:
-        log("tls.files.refused", reason=why)
+        log.defer(lambda: log("tls.files.refused", reason=why))
 
     try:
         self_signed.prepare()
     except ConfigError as error:
         if not self_signed.can_serve:
             raise
-        on_error(str(error))
+        log("tls.files.refused", reason=str(error))
     settings = _settings(config, self_signed)
     clients = settings.get("clients")
     try:
@@ -171,4 +186,4 @@ def _reloading(
         expires_at, hosts = (0.0, frozenset()) if found is None else (found.expires_at, found.hosts)
         return context
 
-    return ReloadingContext(make_checked, settings.files, on_error, hosts=lambda: hosts)
+    return _ReloadingOffLoop(make_checked, settings.files, on_error, hosts=lambda: hosts)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -13,6 +14,7 @@ from coord.config.advertised import unserved_urls
 from coord.node.peers.certificates import shared_wildcards
 from coord.observe.log import Log
 from coord.protocol.entries import Member
+from coord.server.off_loop import off_loop
 from coord.transport.tls.certificate import read_certificate
 
 WARN_INTERVAL_S: Final = 3_600.0
@@ -23,13 +25,14 @@ async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Colle
     """Log what is weak. It is checked again every hour, because certificates and members change."""
     found = None
     with suppress(OSError):  # invalid files have an event of their own
-        found = read_certificate(config.cert_file, config.key_file) if config.cert_file else None
+        if config.cert_file:
+            found = await off_loop(partial(read_certificate, config.cert_file, config.key_file))
         if found is not None and found.slow_key:
             log("tls.key.slow", file=config.key_file, kind=found.slow_key)
     for url, reason in unserved_urls(config, found.hosts if found else None):
         log("config.url.unserved", url=str(url), reason=reason)
     while True:
-        for reason in _weaknesses(config, members()):
+        for reason in await off_loop(partial(list, _weaknesses(config, list(members())))):
             log("tls.setting.weak", reason=reason)
         await trio.sleep(WARN_INTERVAL_S)
 
