@@ -119,8 +119,11 @@ bench-steady: $(VENV)/.dev ## check that coord stays steady under load, during a
 bench-worst: $(VENV)/.dev ## send a node the worst requests that the limits allow; ARGS="'tiny-*' --apis grpc" (half an hour)
 	$(BIN)/python bench/worst_requests.py --check $(ARGS)
 
-torture: $(VENV)/.dev ## kill, pause, cut off and fail the disks of real nodes under load; needs strace
+torture: $(VENV)/.dev ## kill, pause and cut off real nodes under load, and fail and freeze their disks; needs root and strace
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
+	@[ "$$(id -u)" = 0 ] && [ -e /dev/loop-control ] && command -v mke2fs >/dev/null && command -v fsfreeze >/dev/null || \
+		{ echo 'needs root, loop devices, mke2fs and fsfreeze, to freeze a file system: apt-get install e2fsprogs util-linux'; \
+		echo 'In a container, use --privileged. To run the rest: $(BIN)/python -m pytest --stage=$@ -k "not frozen"'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
 
 lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (half an hour)

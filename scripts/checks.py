@@ -33,7 +33,7 @@ STAGES: Final = {
     ),
     "conformance": ("ps", "etcd", "etcdctl", "go", "systemd-analyze"),
     "dns": ("ps", "dnsmasq", "haproxy", "unbound"),
-    "torture": ("ps", "strace"),
+    "torture": ("ps", "strace", "fsfreeze", "mke2fs", "mount"),
     "lifecycle": ("ps", "nginx", "postgres"),
     "frameworks": ("ps", "cc", "postgres", "redis-server"),
     "model": (),

@@ -26,6 +26,7 @@ DEBIAN: Final = {
     "dnsmasq": "dnsmasq-base",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
+    "fsfreeze": "util-linux",
     "git": "git",
     "haproxy": "haproxy",
     "ip": "iproute2",
