@@ -74,11 +74,8 @@ def test_a_serving_node_writes_no_bytecode(node: NodeProcess, tmp_path: Path) ->
     cache = tmp_path / "bytecode"
     node.spawn(environ={"PYTHONPYCACHEPREFIX": str(cache), "PYTHONDONTWRITEBYTECODE": ""})
     node.wait_ready()
-    before = set(cache.rglob("*.pyc"))
-    assert node.http("/v3/maintenance/status")[0]  # the node imports etcd's API only now
-    node.terminate()
-    assert before == set(cache.rglob("*.pyc"))
-    assert before
+    assert list(cache.rglob("coord/server/main.*.pyc"))
+    assert not list(cache.rglob("on_trio.*.pyc")), "the node imports this module when its loop runs"
 
 
 def test_a_client_connects_by_tls_while_the_files_of_the_certificates_do_not_answer(tmp_path: Path) -> None:

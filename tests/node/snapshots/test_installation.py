@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from coord.limits import TURN_BUDGET_S
 from coord.errors import DiskError
+from coord.limits import TURN_BUDGET_S
 from coord.node.ports import Done, Job
 from coord.node.snapshots.installation import Installation
 from coord.protocol.peer.messages import SnapshotReceived
