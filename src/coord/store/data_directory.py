@@ -195,8 +195,16 @@ class DataDirectory:
 
     def remember_lineage(self, lineage: Lineage) -> None:
         """Save which clusters this one has replaced, or has stopped for (S49). Raises `DiskFullError`."""
-        write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
-        self.lineage = lineage
+        with self._saving:
+            write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
+            self.lineage = lineage
+
+    def replace_lineage(self, before: Lineage, lineage: Lineage) -> None:
+        """Do the same on any thread, unless the lineage has changed since `before`."""
+        with self._saving:
+            if self.lineage is before:
+                write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
+                self.lineage = lineage
 
     def set_new_incarnation(self, incarnation: int) -> None:
         """Save that this disk was rolled back. The member joins again, with a new incarnation and its old data (S1).

@@ -91,6 +91,28 @@ def test_the_first_use_outlasts_a_power_cut_and_is_told_only_when_it_does() -> N
     play(scenario)
 
 
+def test_a_member_that_serves_leaves_the_note_of_a_meeting_to_a_thread() -> None:
+    async def scenario(site: Site) -> None:
+        await recover_behind_a_cut(site)
+        await SimClient(site.node("n1")).put(b"used", b"")
+        succession = site.node("n1").succession
+        before = succession.directory.lineage
+        jobs = []
+        worker = succession.cluster.env.directory_worker
+        with pytest.MonkeyPatch.context() as patched:
+            submit = type(worker).submit
+            patched.setattr(type(worker), "submit", lambda *job: jobs.append(job) if job[0] is worker else submit(*job))
+            site.heal(["n1"], ["n2", "n3"])
+            await trio.sleep(5)
+            assert succession.directory.lineage is before
+        for job in jobs:
+            submit(*job)
+        await trio.sleep(1)
+        assert succession.directory.lineage != before
+
+    play(scenario)
+
+
 def test_a_successor_of_0_5_counts_as_used_and_is_shown_no_long_service() -> None:
     async def scenario(site: Site) -> None:
         await recover_behind_a_cut(site)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import Final
@@ -97,6 +98,9 @@ class Succession:
     _other_choice: int = 0
     """The same for its choice."""
     _is_due: trio.Event = field(factory=trio.Event)
+    _is_saving: bool = False
+    _error: BaseException | None = None
+    """A failure of the disk, which ends the node (law 7)."""
 
     def __attrs_post_init__(self) -> None:
         self._started_ms = self._now_ms()
@@ -170,6 +174,8 @@ class Succession:
             with trio.move_on_after(_SPLIT_POLL_S if self.also_serving else poll_s):
                 await self._is_due.wait()
             self._is_due = trio.Event()
+            if self._error is not None:
+                raise self._error
             # Until then it would report an old revision. `wait_until_asked` follows the replay.
             if self.cluster is None or self.cluster.has_replayed():
                 await self.ask()
@@ -344,8 +350,21 @@ class Succession:
             self.cluster.halt()
             self.directory.remember_lineage(lineage)  # if the disk is full, that error ends the node
             raise ClusterStopped(f"cluster {why.chosen:x} serves in place of this member's cluster {why.stopped:x}")
+        if self.cluster is not None and self.may_serve:
+            # S54: its loop must not wait for the disk. Until the write has ended, it is as if no answer had come.
+            if not self._is_saving:
+                self._is_saving = True
+                job = partial(self.directory.replace_lineage, before, lineage)
+                self.cluster.env.directory_worker.submit(job, self._on_saved)
+            return
         with suppress(DiskFullError):  # S16: the next answer brings this again
             self.directory.remember_lineage(lineage)
+        self._on_saved(None)
+
+    def _on_saved(self, error: BaseException | None) -> None:
+        self._is_saving = False
+        if not isinstance(error, DiskFullError):
+            self._error = self._error or error
         if self.cluster is not None:
             self.cluster.on_choice()
             self.ask_soon()  # a member that has only now heard of a meeting has not asked the other cluster yet
