@@ -113,6 +113,24 @@ async def test_callers_follow_the_zone_of_the_first_one_through_a_change_of_the_
 
 
 @with_a_job
+async def test_a_zone_that_nobody_has_named_gets_a_warning_on_a_host_with_other_offsets(job):
+    warning = f"keeps the time zone UTC of its first host, but this host has {ATHENS}"
+    await job.call("1 3:00", THREE)
+    assert await job.call("1 3:00", THREE, "XXX0") == ""
+    assert warning in await job.call("1 3:00", THREE, ATHENS)
+    job.caplog.clear()
+    await job.supervise(["1 12:00", "2 3:00", "3 3:00"], THREE)
+    assert job.caplog.text.count(warning) == 1
+    # The caller that names the zone finds its period done, and another one runs the next.
+    assert await job.call("3 3:00", THREE, timezone="UTC") == ""
+    assert await job.call("4 3:00", THREE) is True
+    job.caplog.clear()
+    await job.call("4 3:00", THREE, ATHENS)
+    await job.supervise(["4 12:00", "5 4:00"], FOUR)
+    assert "keeps the time zone" not in job.caplog.text
+
+
+@with_a_job
 async def test_a_day_is_that_of_the_given_zone(job):
     await job.call("1 12:00", "1d", "XXX9", timezone=ATHENS)
     for when in ("1 21:59", "1 22:00", "2 12:00"):
@@ -385,7 +403,8 @@ async def test_a_supervisor_wakes_by_the_jobs_zone(job):
     await job.call("1 1:00", THREE, ATHENS)
     await job.call("1 1:00", THREE)
     await job.supervise(["1 12:00", "2 1:00"], THREE)
-    assert (job.ran, job.caplog.text) == (["01 01:00", "02 01:00"], "")
+    assert job.ran == ["01 01:00", "02 01:00"]
+    assert all("keeps the time zone" in message for message in job.caplog.messages)
     await job.supervise(["2 12:00", "3 2:00"], THREE, timezone=BERLIN)
     assert job.ran[2:] == ["03 02:00"]
 

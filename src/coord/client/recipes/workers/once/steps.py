@@ -32,7 +32,7 @@ from coord.client.recipes.workers.once.periods import Cron, Schedule, firing_at,
 from coord.client.recipes.workers.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
 from coord.client.recipes.workers.once.retries import Retries
 from coord.client.recipes.workers.once.versions import ON_TIME_S, Versions
-from coord.client.recipes.workers.once.zones import Zone, host_zone, zone_of
+from coord.client.recipes.workers.once.zones import Zone, have_same_offsets, host_zone, zone_of
 from coord.client.recipes.workers.work.steps import Work, checked_name, ranges_of
 from coord.client.requests import Request
 from coord.client.responses import RangeResponse
@@ -159,6 +159,8 @@ class Caller(Work):
     """The last runs, with its own in front."""
     _began_at: float = field(default=0.0, init=False)
     _versions: Versions = field(factory=Versions, init=False)
+    _names_zone: bool = field(default=False, init=False)
+    """True if it is the first to give its zone. It stores that even without a run, so that the others stop warning."""
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
@@ -171,7 +173,7 @@ class Caller(Work):
         if self.job.at_most_once and skew.is_certain and self.job.is_early(skew.ahead_s):
             raise self._too_early(skew)
         # A late caller need not wait for the run of another period or id. A new schedule needs the lock to be stored.
-        if self.job.schedule is None or self._versions.has(self.job.schedule):
+        if self.job.schedule is None or (self._versions.has(self.job.schedule) and not self._names_zone):
             yield from self._read_mark(skew, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
             return False
@@ -239,10 +241,19 @@ class Caller(Work):
         if job.schedule is not None:
             gets = [op.get(job.prefix + versions.KEY), op.get(job.prefix + records.SCHEDULE)]
             stored, due = yield from self._read(gets, tries_once)
-            self._versions = versions.decode(stored.kvs, records.decode_due(due.kvs), host_zone(job.called_s))
-            if not job.has_given_zone:
-                job.follow(self._versions.zone_for(job.schedule))
+            host = host_zone(job.called_s)
+            known = self._versions = versions.decode(stored.kvs, records.decode_due(due.kvs), host)
+            if job.has_given_zone:
+                self._names_zone = job.schedule.zone.name not in known.named_zones
+                self._versions = evolve(known, named_zones=known.named_zones | {job.schedule.zone.name})
+            else:
+                job.follow(zone := known.zone_for(job.schedule))
                 self.value = job.id.encode()
+                if zone.name not in known.named_zones and not have_same_offsets(zone, host, job.called_s):
+                    self._warn(
+                        f"keeps the time zone {zone.name} of its first host, but this host has {host.name}: "
+                        "name the right one with timezone= or --timezone"
+                    )
             if not self._versions.has(job.schedule):
                 yield from self._find_in_older_marks(job.schedule, tries_once)
 
@@ -264,7 +275,7 @@ class Caller(Work):
                 self._warn(f"skips {job.id} of {job.title}: {why}")
                 raise AlreadyDone
         except AlreadyDone:
-            if job.schedule is not None and known.others(job.schedule):
+            if job.schedule is not None and (known.others(job.schedule) or self._names_zone):
                 yield from self._note_skip(job.schedule, skew, tries_once)
             raise
         return revision
@@ -334,7 +345,7 @@ class Caller(Work):
         """Store that a schedule has a caller. Else it would never reach its next firing."""
         job, due = self.job, self._versions.due
         known = self._versions.after_call(schedule, job.called_s, has_run=False)
-        if known.version_of(schedule, 0) in self._versions.every:
+        if known.version_of(schedule, 0) in self._versions.every and not self._names_zone:
             return
         writes = [op.put(job.prefix + versions.KEY, known.encode())]
         if due is not None:

@@ -90,6 +90,8 @@ class Versions:
 
     every: Sequence[Version] = ()
     due: Due | None = None
+    named_zones: frozenset[str] = frozenset()
+    """The zones that a caller has given. Any other one is only that of the host that came first."""
 
     def zone_for(self, schedule: Schedule) -> Zone:
         """Return the zone for a caller that has given none. An old caller keeps the zone of its old schedule."""
@@ -160,6 +162,7 @@ class Versions:
         rows = [
             {"schedule": str(one.schedule), "zone": one.schedule.zone.name, "zone_rule": one.schedule.zone.rule}
             | {"since_s": one.since_s, "next_s": one.next_s, "has_run": one.has_run}
+            | ({"is_zone_named": True} if one.schedule.zone.name in self.named_zones else {})
             for one in self.every
         ]
         return json.dumps(rows, separators=(",", ":")).encode()
@@ -168,6 +171,7 @@ class Versions:
 def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
     """Return the versions in `KEY`, and that of a last run by 0.5. Raises `ValueError`: a guess could repeat a job."""
     try:
+        rows = [row for kv in found for row in json.loads(kv.value)[:_KEPT]]
         every = [
             Version(
                 parse_schedule(row["schedule"], stored_zone(row["zone"], row["zone_rule"], host)),
@@ -175,13 +179,13 @@ def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
                 _unix_s(row["next_s"]),
                 bool(row["has_run"]),
             )
-            for kv in found
-            for row in json.loads(kv.value)[:_KEPT]
+            for row in rows
         ]
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         key = found[0].key.decode()
         raise ValueError(f"the key {key!r} holds no schedules: delete it, or choose another name") from None
-    known = Versions(every, due)
+    named = (one.schedule.zone.name for one, row in zip(every, rows, strict=True) if row.get("is_zone_named"))
+    known = Versions(every, due, frozenset(named))
     if due is not None and all(str(one.schedule) != due.schedule for one in every):
         with suppress(ValueError):
             return known.with_older(parse_schedule(due.schedule, host), due.next_ms / 1000)

@@ -68,6 +68,11 @@ def host_zone(now_s: float) -> Zone:
     return Zone(zone.name, zone.rule, LOCAL)
 
 
+def have_same_offsets(one: Zone, other: Zone, now_s: float) -> bool:
+    """Return whether two zones agree in summer and in winter, whatever their names."""
+    return all(offset_s(one.info, at) == offset_s(other.info, at) for at in (now_s, now_s + _HALF_YEAR_S))
+
+
 def offset_s(info: tzinfo, unix_s: float) -> int:
     """Return how far local time is ahead of UTC."""
     return int(datetime.fromtimestamp(int(unix_s), info).replace(tzinfo=UTC).timestamp()) - int(unix_s)
