@@ -16,7 +16,7 @@ import pytest
 
 import coord
 from coord.errors import LockLost
-from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served, wait_until
+from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served
 from tests.client.recipes.workers.supervisor.test_bad_handlers import AT_LIMIT, Async, generates, generates_async, idle
 from tests.dates import lasting_period
 from tests.docs.test_examples import on_asyncio, on_threads
@@ -84,29 +84,48 @@ def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(trans
             assert (item.value, item.attempt) == (b"runs", 1)
 
 
-def test_stuck_threads_lose_their_items_and_are_bounded(monkeypatch, caplog):
+def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(monkeypatch):
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.timer.WIND_DOWN_S", 0.01)
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 2)
-    monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync._STUCK_POLL_S", 0.01)
     with served() as (_, listener), a_client(listener) as client:
-        queue, supervisor, held, may_end = client.queue("q"), client.supervisor(), [], threading.Semaphore(0)
-        for _ in range(5):
+        queue, supervisor, held, may_end = client.queue("q"), client.supervisor(), [], threading.Event()
+        for _ in range(3):
             queue.put(b"")
-        supervisor.queue("q", lambda item: (held.append(item), may_end.acquire()), attempts=1, time_limit=0.01)
+        supervisor.queue("q", lambda item: (held.append(item), may_end.wait()), attempts=1, time_limit=0.01)
         thread, raised = in_thread(supervisor.run)
         try:
-            for count in (3, 4):
-                wait_until(lambda count=count: caplog.text.count("2 threads are stuck") >= count - 2, timeout_s=60)
-                wait_until(lambda count=count: len(queue.list_set_aside()) == len(held) == count, timeout_s=60)
-                assert held[-1].lost.is_set()
-                with pytest.raises(LockLost, match="time limit"):
-                    client.put("k", b"", fence=held[-1])
-                may_end.release()
+            ended(thread)
+            assert "2 threads hang" in str(raised[0])
+            assert (len(held), len(queue.list_set_aside()), queue.get(60)) == (2, 2, b"")
+            assert held[0].lost.is_set()
+            with pytest.raises(LockLost, match="time limit"):
+                client.put("k", b"", fence=held[0])
         finally:
             supervisor.stop(0)
-            may_end.release(5)
-        ended(thread)
-        assert raised == []
+            may_end.set()
+
+
+HANGS_IN_AN_EXECUTOR = """
+import concurrent.futures, sys, time
+
+import coord
+from coord.client.recipes.workers.supervisor import program, sync
+
+sync.STUCK_THREADS_MAX, program._EXIT_S = 1, 0.1
+executor = concurrent.futures.ThreadPoolExecutor()
+supervisor = coord.connect_sync(sys.argv[1], timeout=60).supervisor()
+supervisor.job("j", lambda run: executor.submit(time.sleep, 600).result(), every="1d", time_limit=0.01)
+supervisor.main()
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_that_has_failed_ends_although_python_waits_for_its_executor():
+    with served() as (_, listener):
+        words = [sys.executable, "-c", HANGS_IN_AN_EXECUTOR, listener.endpoint]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
+    assert done.returncode == 1
+    assert "the last one on job 'j': restart the worker" in done.stderr
 
 
 def test_work_that_blocks_the_event_loop_beyond_its_limit_cannot_write_or_succeed():

@@ -6,12 +6,14 @@ import logging
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
 _LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_EXIT_S: Final = 5.0
 
 _replaced: Final[dict[int, Any]] = {}
 """The handlers that the process had before, while a supervisor has its signals."""
@@ -39,6 +41,23 @@ def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
         yield
     finally:
         _restore_handlers()
+
+
+def limit_exit() -> None:
+    """Once Python begins to exit, end the process with status 1 if that takes too long.
+
+    Python waits for the threads and processes of executors, and work that hangs may hang in one of those.
+    """
+    is_exiting = threading.Event()
+
+    def end_process() -> None:
+        is_exiting.wait()
+        time.sleep(_EXIT_S)
+        os._exit(1)
+
+    threading.Thread(target=end_process, name="coord exit", daemon=True).start()
+    # The functions of `atexit` run only after that wait.
+    threading._register_atexit(is_exiting.set)  # type: ignore[attr-defined]
 
 
 def _restore_handlers() -> None:

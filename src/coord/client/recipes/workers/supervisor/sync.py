@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any, Final
 
 from coord.client.program.arguments import checked
-from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.locks.session_pool.sync import pool_of
@@ -25,7 +24,7 @@ from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.client.recipes.workers.supervisor import routines
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
-from coord.client.recipes.workers.supervisor.program import as_main_program
+from coord.client.recipes.workers.supervisor.program import as_main_program, limit_exit
 from coord.client.recipes.workers.supervisor.slots import Slots
 from coord.client.recipes.workers.work.kinds import TAKES_PLAIN, is_undone, require_plain
 from coord.client.sync import threads
@@ -34,8 +33,11 @@ from coord.client.sync.portal import Portal
 from coord.client.txn import Key
 
 STUCK_THREADS_MAX: Final = 32
-"""How many threads of one queue or job may go on after their time limit, beside those of its slots."""
-_STUCK_POLL_S: Final = 0.5
+"""The supervisor fails once so many threads of one queue or job go on after their time limit."""
+
+
+class ThreadsStuck(RuntimeError):
+    """Only the end of the process frees such threads, and what they hold."""
 
 
 class BlockingSupervisor:
@@ -139,7 +141,11 @@ class BlockingSupervisor:
         """
         self._slots.takes_signals = True
         with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
-            self.run()
+            try:
+                self.run()
+            except ThreadsStuck:
+                limit_exit()
+                raise
 
     async def _serve(self, portal: Portal) -> None:
         pool = pool_of(portal)
@@ -165,7 +171,7 @@ class BlockingSupervisor:
                 # Until its thread has ended, a name must not move, and a slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
                     await ended.wait()
-                    await self._leave_running(held, outcome, stuck)
+                    self._leave_running(held, outcome, stuck)
                 raise
             twin.end("its work has ended")
             if isinstance(outcome.exception(), NotRun):
@@ -174,14 +180,13 @@ class BlockingSupervisor:
 
         return handle
 
-    async def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]]) -> None:
-        """Return once a slot can go on, although its thread may not have ended."""
-        if len(stuck) >= STUCK_THREADS_MAX and not outcome.done():
-            LOG.error("%d threads are stuck, so %s keeps its slot until one ends: restart", len(stuck), held.name)
-        while len(stuck) >= STUCK_THREADS_MAX and not outcome.done():
-            await self._slots.loop.sleep(_STUCK_POLL_S)
+    def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]]) -> None:
+        """Count a thread until it ends, and fail at the bound."""
         stuck.add(outcome)
         outcome.add_done_callback(stuck.discard)
+        if (count := len(stuck)) >= STUCK_THREADS_MAX:
+            text = f"{count} threads hang beyond their time limit, the last one on {held.name}: restart the worker"
+            self._slots.fail(ThreadsStuck(text))
 
 
 def _perform(work: Callable[[Any], object], held: Held) -> None:
