@@ -43,17 +43,19 @@ def run_guarded(
     has_stdin: bool = True,
     signals: ExitStack | None = None,
     before_sigterm: Callable[[], float] | None = None,
+    on_exit: Callable[[int], object] = lambda _: None,
 ) -> CommandExit:
     """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
 
-    With `signals`, a signal after the command's end has no effect until that stack is closed.
+    With `signals`, a signal after the command's end has no effect until that stack is closed. `on_exit` is as for
+    `GuardedCommand.wait`.
     """
     environ = dict(os.environ) if lock is None else environ_under(lock)
     guarded = GuardedCommand(command, environ, lock, session.lease_deadline, None if has_stdin else DEVNULL)
     with ExitStack() as own:
         (signals or own).enter_context(guarded.forwarding_signals(before_sigterm))
         with guarded:
-            ended = guarded.wait()
+            ended = guarded.wait(on_exit)
     if ended.was_terminated and lock is not None:
         with cluster_errors(ended.status or 1):
             lock.check()

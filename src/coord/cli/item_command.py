@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from subprocess import CalledProcessError
-from typing import IO, Self
+from typing import IO, Final, Self, cast
 
 from coord.cli.guarded_command import environ_under
+from coord.client.recipes.workers.queue.aio import Item
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.tools.errors import CommandError
 from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandExit, cannot_run
+from coord.tools.guardian.process import TAIL_BYTES
+
+_ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\a\x1b\n]*\a?|[ -/]*[0-~])")
+"""Colours and movements, strings such as titles and links, and the short ones (ECMA-48)."""
 
 
 class ItemCommand:
@@ -48,7 +54,7 @@ class ItemCommand:
             return
         finally:
             self._running.pop(item).set()
-        if ended.was_terminated:
+        if ended.was_terminated and not _held(item)._has_finished:
             item.check()
             raise ChildProcessError("it was terminated, because its lease was renewed too late")
         if ended.exit_code:
@@ -57,11 +63,50 @@ class ItemCommand:
     def _run(self, item: BlockingItem) -> CommandExit:
         environ = environ_under(item) | {"COORD_QUEUE_ATTEMPT": str(item.attempt)}
         # With a pipe, a command would take half an item for the whole if this process is killed.
-        with _unnamed_file() as stdin:
+        with _unnamed_file() as stdin, _ErrorTail() as tail:
             stdin.write(item.value)
             stdin.seek(0)
-            with BackgroundCommand(self._command, environ, item, item._contender.lease_deadline, stdin) as guarded:
-                return guarded.wait()
+            item._consumer.error_output = tail.text
+            deadline = item._contender.lease_deadline
+            with BackgroundCommand(self._command, environ, item, deadline, stdin, tail.file.fileno()) as guarded:
+                return guarded.wait(lambda exit_code: _note_exit(item, exit_code))
+
+
+def _held(item: BlockingItem) -> Item:
+    return cast("Item", item._inner)
+
+
+def _note_exit(item: BlockingItem, exit_code: int) -> None:
+    """Fix the result, so that neither the time limit nor a stop repeats the item for what its command has left."""
+    if not _held(item).is_lost:
+        _held(item)._has_finished = True
+        if exit_code == 0:
+            item._consumer.note_outcome(None)
+
+
+class _ErrorTail:
+    """The end of a command's error output. The client's thread reads it, at the time limit or after the block."""
+
+    def __init__(self) -> None:
+        self.file = _unnamed_file()
+        self._last = b""
+        self._closing = threading.Lock()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._closing, self.file:
+            self._last = self._read()
+
+    def text(self) -> str:
+        """Return it as one line of plain text."""
+        with self._closing:
+            text = _ESCAPE_SEQUENCE.sub("", self._read().decode(errors="replace"))
+        return " ".join("".join(one if one.isprintable() else " " for one in text).split())
+
+    def _read(self) -> bytes:
+        return self._last if self.file.closed else os.pread(self.file.fileno(), TAIL_BYTES, 0)
 
 
 def _unnamed_file() -> IO[bytes]:

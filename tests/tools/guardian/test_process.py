@@ -31,7 +31,7 @@ class RunningGuardian:
     ) -> None:
         control, self.control = os.pipe()
         self.report, report = os.pipe()
-        arguments = [control, report, boot_time() + deadline_s, grace_s]
+        arguments = [control, report, -1, boot_time() + deadline_s, grace_s]
         words = [*under, sys.executable, "-I", "-S", guardian.__file__, *map(str, arguments), *command]
         self.process = subprocess.Popen(
             words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, pass_fds=(control, report), start_new_session=True
@@ -74,6 +74,8 @@ class RunningGuardian:
             self.received += data
         line, _, self.received = self.received.partition(b"\n")
         first_word, *numbers = line.decode().split()
+        if first_word == "exited" != word:
+            return self.line(word)
         assert first_word == word
         return [int(number) for number in numbers]
 
@@ -205,7 +207,7 @@ def imports(path: str) -> Iterator[str]:
 
 
 def test_it_imports_nothing_that_takes_time() -> None:
-    quick = {"__future__", "ctypes", "errno", "os", "select", "signal", "stat", "sys", "time"}
+    quick = {"__future__", "_thread", "ctypes", "errno", "os", "select", "signal", "stat", "sys", "time"}
     assert set(imports(guardian.__file__)) <= quick
 
 

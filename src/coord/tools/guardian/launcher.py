@@ -81,7 +81,7 @@ class GuardedCommand:
     The guardian terminates it when the lock is lost, or at the local deadline of the lease (S24). It does not depend on
     this process for that. Without a lock, it terminates the command only if this process ends.
 
-    `stdin` is as for `subprocess.Popen`.
+    `stdin` is as for `subprocess.Popen`. The file descriptor `tail` gets the end of the command's error output.
     """
 
     def __init__(
@@ -91,7 +91,9 @@ class GuardedCommand:
         lock: BlockingOwnership | None,
         lease_deadline: LeaseDeadline,
         stdin: IO[bytes] | int | None,
+        tail: int = -1,
     ) -> None:
+        self._tail = tail
         self._command = command
         self._environ = environ
         self._stdin = stdin
@@ -109,7 +111,7 @@ class GuardedCommand:
     def __enter__(self) -> Self:
         self._report, report = os.pipe()
         grace_s = margin_s(self._lease_deadline.ttl_s) * _KILL_SHARE
-        arguments = [self._guardians_end, report, self._sent_deadline, grace_s]
+        arguments = [self._guardians_end, report, self._tail, self._sent_deadline, grace_s]
         words = [sys.executable, "-I", "-S", process.__file__, *map(str, arguments), *self._command]
         self._guardian = self._start(words, (self._guardians_end, report))
         os.close(self._guardians_end)
@@ -124,15 +126,18 @@ class GuardedCommand:
         self._send("lost")
         with suppress(CommandError):
             self.wait()
-        self._guardian.wait()
+        self._reap_guardian()
         process.set_subreaper(False)
         with self._send_lock:
             self._is_over = True
             os.close(self._control)
             os.close(self._report)
 
-    def wait(self) -> CommandExit:
-        """Wait for the end of the command. Raises `CommandError` if it could not be run."""
+    def wait(self, on_exit: Callable[[int], object] = lambda _: None) -> CommandExit:
+        """Wait for the end of the command, and of what it leaves behind. Raises `CommandError` if it could not be run.
+
+        `on_exit` gets the exit code as soon as the command has ended, unless the lock was lost before.
+        """
         if self._ended is not None:
             return self._ended
         with os.fdopen(self._report, "rb", buffering=0, closefd=False) as report:
@@ -142,6 +147,9 @@ class GuardedCommand:
                     raise cannot_run(self._command, int(numbers[0]))
                 if word == b"began":
                     self._group = int(numbers[0])
+                    self._forward_typed_signals()
+                elif word == b"exited":
+                    on_exit(int(numbers[0]))
                     self._forward_typed_signals()
                 else:
                     self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1", self._stop_signal)
@@ -196,6 +204,9 @@ class GuardedCommand:
             # Neither in the group of the command, nor in that which a terminal interrupts.
             process_group=0,
         )
+
+    def _reap_guardian(self) -> None:
+        self._guardian.wait()
 
     def _forward_typed_signals(self) -> None:
         """Until the next report, tell Ctrl-C from `kill -INT`. A command in this process group must not get it twice.
@@ -262,7 +273,12 @@ class BackgroundCommand(GuardedCommand):
     """
 
     def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(words, env=self._environ, stdin=self._stdin, pass_fds=pipes, start_new_session=True)
+        files = [number for number in (*pipes, self._tail) if number >= 0]
+        return subprocess.Popen(words, env=self._environ, stdin=self._stdin, pass_fds=files, start_new_session=True)
+
+    def _reap_guardian(self) -> None:
+        # It stays for as long as a daemon of the command may write errors.
+        threading.Thread(target=self._guardian.wait, daemon=True).start()
 
     def _forward_typed_signals(self) -> None:
         pass

@@ -9,12 +9,14 @@ within milliseconds and stays small.
 
 The control pipe brings lines: `until <deadline>`, `signal <number>`, `typed <number>` for a signal from the terminal,
 and `lost`. The report pipe takes lines: `began <pid>` or `failed <errno>`, and then `ended <exit code> <1 if lost>`.
+Between them comes `exited <exit code>` if the command has ended before any loss. What it has left may still run.
 """
 
 # ruff: noqa: PTH115, PTH116, PTH123, PTH208, SIM105  # pathlib and contextlib take time to load
 
 from __future__ import annotations
 
+import _thread
 import errno
 import os
 import select
@@ -29,12 +31,17 @@ _POLL_S = 0.25
 """`select` does not count that time, so the clock is checked this often."""
 _POLL_MIN_S = 0.01
 """Far below the margin of a lease, but no busy loop."""
+_QUIET_S = 1.0
+"""A shorter wait for what the command leaves behind is not worth a warning. Most filters end at once."""
 _LINGER_S = 3.0
 """How long the processes that the command leaves behind may go on."""
 _FILTER_S = 600.0
 """The same for those that read a pipe. They end by themselves once its writers have gone."""
 _UNKILLABLE_S = 5.0
 """A process that survives SIGKILL for so long belongs to another user, or hangs in the kernel."""
+TAIL_BYTES = 4096
+_PIPE_BYTES_MAX = 1 << 20
+"""One read of this size empties a pipe."""
 _NAMED_MAX = 20
 _NEVER = float("inf")
 _PR_SET_CHILD_SUBREAPER = 36
@@ -111,6 +118,66 @@ def open_terminal() -> int | None:
         return None
 
 
+class ErrorRelay:
+    """Passes the command's error output on, and keeps its end in the file `tail`.
+
+    It is here, because a command must still be able to write once its worker is killed. It has a thread, because a
+    reader that stalls must not keep the guardian from ending the command.
+    """
+
+    def __init__(self, tail: int) -> None:
+        os.set_inheritable(tail, False)
+        self._tail = tail
+        self._source, self.sink = os.pipe()
+        self._keeps_until = _NEVER
+        self._keeping, self._passing = _thread.allocate_lock(), _thread.allocate_lock()
+
+    def start(self) -> None:
+        """Begin, once the command has `sink`."""
+        os.close(self.sink)
+        self._keeping.acquire()
+        self._passing.acquire()
+        _thread.start_new_thread(self._run, ())
+
+    def note_exit(self) -> None:
+        """Keep only what comes within a moment, as through a filter. Later output is not the command's."""
+        self._keeps_until = time.clock_gettime(_CLOCK) + _POLL_S
+
+    def wait_for_tail(self) -> None:
+        """Return once the command's own output is kept and passed on."""
+        self._keeping.acquire()
+
+    def wait_for_writers(self) -> None:
+        """Return once nobody has the pipe. A daemon would die of SIGPIPE if its reader left."""
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # leaves no zombies meanwhile
+        os.closerange(0, 2)
+        self._passing.acquire()
+
+    def _run(self) -> None:
+        try:
+            self._keep_tail()
+        finally:
+            self._keeping.release()
+        while data := os.read(self._source, _PIPE_BYTES_MAX):
+            _write_all(2, data)
+        self._passing.release()
+
+    def _keep_tail(self) -> None:
+        tail, is_last = b"", False
+        while not is_last:
+            # After a slow write, the command's last words may still be in the pipe. So one more read follows.
+            is_last = time.clock_gettime(_CLOCK) >= self._keeps_until
+            if select.select([self._source], [], [], 0 if is_last else _POLL_S)[0]:
+                if not (data := os.read(self._source, _PIPE_BYTES_MAX)):
+                    return
+                tail = (tail + data)[-TAIL_BYTES:]
+                try:
+                    os.pwrite(self._tail, tail, 0)
+                except OSError:
+                    pass  # a full disk must not fail the command
+                _write_all(2, data)
+
+
 class Job:
     """A command with all that it starts. Raises `OSError` if it cannot be run.
 
@@ -118,7 +185,8 @@ class Job:
     lock. Otherwise, and where descendants cannot be listed, it gets a group of its own.
     """
 
-    def __init__(self, command: list[str]) -> None:
+    def __init__(self, command: list[str], relay: ErrorRelay | None) -> None:
+        self.relay = relay
         self._is_subreaper = set_subreaper(True)
         self._terminal = open_terminal()
         self._callers_group = os.getpgid(os.getppid())
@@ -129,14 +197,16 @@ class Job:
         """A command that ends by itself may have been run to start a daemon."""
         group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
         try:
-            self.pid = _spawn(command, group)
+            self.pid = _spawn(command, group, relay)
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
             # Shells, cron and flock run a script without a #! line too.
-            self.pid = _spawn(["/bin/sh", "-c", 'exec "$0" "$@"', *command], group)
+            self.pid = _spawn(["/bin/sh", "-c", 'exec "$0" "$@"', *command], group, relay)
         # The guardian uses the terminal from the background.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+        if relay is not None:
+            relay.start()
 
     def poll(self) -> bool:
         """Reap what has ended. Return whether anything is left to wait for."""
@@ -192,9 +262,16 @@ class Job:
             self._is_stopped = False
             kill(-self.pid, signal.SIGCONT)
 
+    def warn_of_wait(self) -> None:
+        """Say which processes keep the lock held after the command's end."""
+        left = [one.label for one in self._workers(self._everyone()) if one.state != b"Z"]
+        _warn("the command has ended, and coord waits for", left if self._is_subreaper else ["its process group"])
+
     def close(self) -> None:
         """Give the terminal back, and say what was terminated and what was not."""
         self._move_terminal((self.pid,), self._callers_group)
+        if self.relay is not None:
+            self.relay.wait_for_tail()
         left = [one.label for one in self._everyone() if one.state != b"Z"]
         _warn("coord has terminated", [label for label in self._terminated if label not in left])
         _warn("the command has ended, but these still run:", left)
@@ -223,25 +300,32 @@ class Job:
 class Guardian:
     """Runs one job. It gets SIGTERM at `deadline`, or when the control pipe closes, and SIGKILL `grace_s` later."""
 
-    def __init__(self, job: Job, control: int, woken: int, deadline: float, grace_s: float) -> None:
+    def __init__(self, job: Job, control: int, report: int, woken: int, deadline: float, grace_s: float) -> None:
         self._job = job
         self._control = control
+        self._report = report
         self._pipes = [woken, control]
         self._deadline = deadline
         self._grace_s = grace_s
         self._kill_at = _NEVER
         self._ended_at = _NEVER
         self._received = b""
+        self._may_warn = job.relay is not None
+        """Only a worker says that it waits. cron would mail that for each run of a script with a slow filter."""
         self.is_lost = False
 
     def run(self) -> None:
         """Return when the job is over: the lock is released only when nobody works under it."""
         while self._job.poll():
             now = time.clock_gettime(_CLOCK)
-            if self._job.exit_code is not None:
-                self._ended_at = min(self._ended_at, now)
             if now >= self._deadline:
                 self._lose()
+            if self._job.exit_code is not None and self._ended_at == _NEVER:
+                self._note_exit(now)
+            if now >= self._ended_at + _QUIET_S and self._may_warn and not self.is_lost:
+                self._may_warn = False
+                # A write that blocks must not delay the end of those processes.
+                _thread.start_new_thread(self._job.warn_of_wait, ())
             if now >= self._kill_at:
                 self._job.terminate(signal.SIGKILL)
                 if now >= max(self._kill_at, self._ended_at) + _UNKILLABLE_S:
@@ -250,6 +334,15 @@ class Guardian:
                 self._end_leftovers(now - self._ended_at)
             self._job.offer_terminal()
             self._wait()
+        if self._ended_at == _NEVER:
+            self._note_exit(time.clock_gettime(_CLOCK))
+
+    def _note_exit(self, now: float) -> None:
+        self._ended_at = now
+        if self._job.relay is not None:
+            self._job.relay.note_exit()
+        if not self.is_lost:
+            _write(self._report, f"exited {self._job.exit_code}")
 
     def _wait(self) -> None:
         until = self._deadline if self._kill_at == _NEVER else self._kill_at
@@ -289,10 +382,11 @@ class Guardian:
             self._job.terminate(signal.SIGTERM)
 
 
-def _spawn(command: list[str], group: int) -> int:
+def _spawn(command: list[str], group: int, relay: ErrorRelay | None) -> int:
     # Python ignores these two signals, and the command would inherit that.
     defaults = [signal.SIGPIPE, signal.SIGXFSZ]
-    return os.posix_spawnp(command[0], command, os.environ, setpgroup=group, setsigdef=defaults)
+    actions = [] if relay is None else [(os.POSIX_SPAWN_DUP2, relay.sink, 2)]
+    return os.posix_spawnp(command[0], command, os.environ, file_actions=actions, setpgroup=group, setsigdef=defaults)
 
 
 def _kill_and_continue(pid: int, number: int) -> bool:
@@ -318,10 +412,17 @@ def _warn(text: str, labels: list[str]) -> None:
 
 
 def _write(fd: int, line: str) -> None:
-    try:
-        os.write(fd, line.encode() + b"\n")
-    except OSError:
-        pass  # the reader has gone
+    _write_all(fd, line.encode() + b"\n")
+
+
+def _write_all(fd: int, data: bytes) -> None:
+    while data:
+        try:
+            data = data[os.write(fd, data) :]
+        except BlockingIOError:
+            select.select([], [fd], [])
+        except OSError:
+            return  # the reader has gone
 
 
 def _catch_signals() -> int:
@@ -337,21 +438,27 @@ def _catch_signals() -> int:
 
 
 def main(arguments: list[str]) -> None:
-    """Run with `<control> <report> <deadline> <grace> <command> …`. The first two are file descriptors."""
-    control, report = int(arguments[0]), int(arguments[1])
+    """Run with `<control> <report> <tail> <deadline> <grace> <command> …`.
+
+    The first three are file descriptors. If `tail` is -1, the command writes its errors directly.
+    """
+    control, report, tail = map(int, arguments[:3])
+    relay = None if tail < 0 else ErrorRelay(tail)
     for number in (control, report):
         os.set_inheritable(number, False)
     woken = _catch_signals()
     try:
-        job = Job(arguments[4:])
+        job = Job(arguments[5:], relay)
     except OSError as error:
         _write(report, f"failed {error.errno}")
         return
     _write(report, f"began {job.pid}")
-    guardian = Guardian(job, control, woken, float(arguments[2]), float(arguments[3]))
+    guardian = Guardian(job, control, report, woken, float(arguments[3]), float(arguments[4]))
     guardian.run()
     job.close()
     _write(report, f"ended {job.exit_code} {int(guardian.is_lost)}")
+    if relay is not None:
+        relay.wait_for_writers()
 
 
 if __name__ == "__main__":

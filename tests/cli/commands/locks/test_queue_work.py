@@ -169,6 +169,67 @@ def test_the_command_ends_at_its_time_limit_which_uses_an_attempt(team):
     until(lambda: family_of(worker.pid) == {worker.pid}, WAIT_S)
 
 
+def test_the_time_limit_is_not_for_what_the_command_leaves_behind(team):
+    team.queue.put(b"")
+    team.work("--attempts=1 --time-limit=2.5s", "sh", "-c", "sleep 600 &")
+    team.wait_until_empty()
+    assert team.queue.list_set_aside() == []
+    assert "the command has ended, and coord waits for sleep[" in team.read("log")
+    assert "time limit" not in team.read("log")
+
+
+def test_a_stop_during_the_wait_for_a_leftover_keeps_the_success(team):
+    team.queue.put(b"")
+    worker = team.work("--grace=0s", "bash", "-c", "exec > >(exec sleep 600)")
+    until(lambda: "coord waits for" in team.read("log"), WAIT_S)
+    worker.terminate()
+    assert worker.wait(WAIT_S) == 0
+    counts = team.queue.counts()
+    assert (counts.waiting, counts.running, counts.delayed, counts.set_aside) == (0, 0, 0, 0)
+    assert "handed over" not in team.read("log")
+
+
+def test_a_failure_names_its_item_and_its_record_ends_with_the_error_output_as_plain_text(team):
+    output = Random(1).randbytes(3_000_000) + "\n\x1b]0;title\a\x1b[1;31mdisk\x1b[0m\0is\r\nfull: ü\n".encode()
+    team.queue.put(b"")
+    (team.directory / "output").write_bytes(output)
+    team.work("--attempts=1", "sh", "-c", "cat output >&2; exit 3")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert "exit status 3: " in item.error
+    assert item.error.endswith(" disk is full: ü")
+    assert item.error.isprintable()
+    assert len(item.error.encode()) <= 300
+    log = (team.directory / "log").read_bytes()
+    assert log.startswith(output + f"Warning: the work on item {item.id} of queue '{team.name}' has failed".encode())
+
+
+def test_the_record_of_a_time_limit_has_the_error_output_too(team):
+    team.queue.put(b"")
+    team.work("--attempts=1 --time-limit=3s", "sh", "-c", "trap '' TERM; echo connecting >&2; exec sleep 600")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert item.error.endswith("time limit of 3 s: connecting")
+
+
+def test_a_daemon_with_the_error_pipe_holds_no_item_and_can_write_after_the_worker_has_gone(team):
+    team.queue.put(b"")
+    daemon = "for _ in $(seq 600); do [ -e go ] && break; sleep 0.1; done; echo later >&2"
+    worker = team.work("--attempts=1", "sh", "-c", f"setsid sh -c '{daemon}' & echo why >&2; exit 3")
+    (item,) = until(team.queue.list_set_aside, WAIT_S / 2)
+    assert item.error.endswith("exit status 3: why")
+    worker.terminate()
+    assert worker.wait(WAIT_S) == 0
+    (team.directory / "go").touch()
+    until(lambda: "later\n" in team.read("log"), WAIT_S / 2)
+
+
+def test_what_a_leftover_writes_later_stays_out_of_the_record(team):
+    team.queue.put(b"")
+    leftover = "until grep -q waits log; do sleep 0.1; done; echo noise >&2"
+    team.work("--attempts=1", "sh", "-c", f"({leftover}) & echo why >&2; exit 3")
+    (item,) = until(team.queue.list_set_aside, WAIT_S)
+    assert item.error.endswith("exit status 3: why")
+
+
 def test_a_stop_that_signals_all_processes_costs_no_attempt(team):
     team.queue.put(b"")
     worker = team.work("", "sh", "-c", LINGERS)
@@ -242,5 +303,7 @@ def test_once_ends_its_command_at_the_time_limit_and_the_next_caller_runs_it(tea
     assert once("1h", "echo", "ran") == (0, "ran\n")
     runs = [(run.status, run.error) for run in team.client.runs(team.name)]
     assert runs == [("succeeded", ""), ("failed", "TimeLimitExceeded")]
+    team.name += "-leftover"
+    assert once("2.5s", "sh", "-c", "sleep 600 &")[0] == 0
     status, _, said = run_here(["once", "j", "--id=a", "--time-limit=0s", "--", "true"], team.environ)
     assert (status, b"must be longer than 0s" in said) == (128, True)

@@ -6,7 +6,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final, cast
 
@@ -66,9 +66,9 @@ def _once(line: Parsed, settings: Settings) -> None:
     # A signal that comes after the command's end must not undo its success.
     with interruptible(), ExitStack() as signals, settings.client(exactly_once=True, is_lasting=True) as client:
         try:
-            with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s):
+            with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s) as stop_timer:
                 os.environ["COORD_ONCE_ID"] = run.id
-                if number := run_guarded(command, session, run, signals=signals).stop_signal:
+                if number := run_guarded(command, session, run, signals=signals, on_exit=stop_timer).stop_signal:
                     raise _Stopped(number)
         except AlreadyDone:
             pass  # in silence, because cron mails all output
@@ -77,10 +77,13 @@ def _once(line: Parsed, settings: Settings) -> None:
 
 
 @contextmanager
-def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[None]:
-    """End a run at its limit. The guardian then ends the command, as after any loss."""
+def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[int], None]]:
+    """End a run at its limit. The guardian then ends the command, as after any loss.
+
+    Yields what to call at the command's exit, because the processes that it leaves behind have limits of their own.
+    """
     if limit_s is None:
-        yield
+        yield lambda _: None
         return
     error, passed = TimeLimitExceeded(limit_s), threading.Event()
 
@@ -92,7 +95,7 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[None]:
     timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end)
     timer.start()
     try:
-        yield
+        yield lambda _: timer.cancel()
     finally:
         timer.cancel()
         timer.join()

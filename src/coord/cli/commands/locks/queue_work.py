@@ -20,6 +20,7 @@ from coord.cli.waiting import Warnings
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.queue.layout import is_id
 from coord.client.recipes.workers.supervisor.slots import GRACE_S
+from coord.client.recipes.workers.supervisor.sync import ThreadsStuck
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
@@ -92,7 +93,10 @@ def _work(line: Parsed, settings: Settings) -> None:
                 retry_delays=delays_s,
                 time_limit=limit_s,
             )
-            supervisor.main()
+            try:
+                supervisor.main()
+            except ThreadsStuck as error:
+                raise CommandError(str(error)) from None
 
 
 put = Command(

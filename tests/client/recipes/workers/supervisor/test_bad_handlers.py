@@ -19,6 +19,7 @@ from coord.errors import CoordError, FenceLost, LockLost, QuotaExceeded, Resourc
 from coord.protocol.user_limits import limit_text
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.workers.supervisor import test_supervisor
+from tests.client.recipes.workers.supervisor.messages import without_ids
 from tests.client.recipes.workers.supervisor.test_supervisor import MIDNIGHT, idle, running
 from tests.node.clients.test_limiter import play
 
@@ -64,8 +65,12 @@ def test_work_fails_at_its_time_limit_and_the_next_item_goes_on(caplog):
         assert item.error.endswith("TimeLimitExceeded: it has passed its time limit of 5 s")
 
     run_scenario(scenario)
-    failure = "the work on an item of queue 'q' has failed: it has passed its time limit of 5 s"
-    assert caplog.messages == [failure, failure, "an item of queue 'q' has used its last attempt, and is set aside"]
+    failure = "the work on item ID of queue 'q' has failed: it has passed its time limit of 5 s"
+    assert without_ids(caplog.messages) == [
+        failure,
+        failure,
+        "item ID of queue 'q' has used its last attempt, and is set aside",
+    ]
 
 
 def test_work_that_cannot_be_stopped_loses_its_fence_and_its_item(caplog):

@@ -14,6 +14,7 @@ import trio
 from coord.errors import LockTimeout, OutOfRange, Unavailable
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.machine_node import MachineNode
+from tests.client.recipes.workers.supervisor.messages import without_ids
 from tests.client.trio_fakes import Network, a_client, run, run_until_idle
 
 MIDNIGHT = 1_800_057_600
@@ -78,7 +79,7 @@ def test_items_run_side_by_side_and_a_failure_ends_nothing(caplog):
         assert node.keys_below(b"q/") == node.leases_left == []
 
     run_scenario(scenario)
-    assert caplog.messages == ["the work on an item of queue 'q' has failed"]
+    assert without_ids(caplog.messages) == ["the work on item ID of queue 'q' has failed"]
     assert "OSError: the disk is busy" in caplog.text
 
 
@@ -100,7 +101,7 @@ def test_an_item_has_the_attempts_and_delays_that_were_given(set_date, caplog):
         assert [item.error for item in await opened[0].queue("q").list_set_aside()] == ["OSError"]
 
     run_scenario(scenario)
-    assert caplog.messages[3:] == ["an item of queue 'q' has used its last attempt, and is set aside"]
+    assert without_ids(caplog.messages)[3:] == ["item ID of queue 'q' has used its last attempt, and is set aside"]
 
 
 def test_an_error_after_hand_back_does_not_say_that_the_item_is_set_aside(caplog):
@@ -151,8 +152,8 @@ def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplo
                     assert (item.value, item.attempt) == (value, 1)
 
     run_scenario(scenario)
-    assert caplog.messages == [
-        "the work on an item of queue 'q' did not finish within the grace period, and is handed over"
+    assert without_ids(caplog.messages) == [
+        "the work on item ID of queue 'q' did not finish within the grace period, and is handed over"
     ]
 
 

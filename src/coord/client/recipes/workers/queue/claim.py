@@ -7,7 +7,7 @@ workers, however many there are.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, takewhile
 from traceback import format_exception_only
@@ -101,6 +101,8 @@ class Consumer(Work):
     retry_delay_s: float = field(default=0.0, init=False)
     """How long the item waits if this attempt fails."""
     hand_back_delay_s: float = field(default=0.0, init=False)
+    error_output: Callable[[], str] = field(default=str, init=False)
+    """Returns the end of what the work's command has written to its standard error."""
     _item: Stored | None = field(default=None, init=False)
     """What it has taken, as it was before."""
     _offered: list[Stored] = field(factory=list, init=False)
@@ -152,8 +154,8 @@ class Consumer(Work):
         """Delete the item after a success. `leave` records any other end."""
         if error is None:
             self.unrecorded = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
-        else:
-            self._error = _failure_text(error) or self._error
+        elif text := _failure_text(error):
+            self._error = _with_output(text, self.error_output())
 
     def note_overrun(self) -> None:
         """Note that the work has outlasted the grace period of a stop. If that happens often, it is a failure."""
@@ -161,6 +163,13 @@ class Consumer(Work):
         self._has_overrun = True
         if self._item.record.overruns >= OVERRUNS_FREE:
             self._error = OVERRUN
+
+    @property
+    def item_name(self) -> str:
+        """Names the item that it holds, by the id that stays through all attempts."""
+        return (
+            self.name if self._item is None else self.name.replace("an item", f"item {self._item.record.first_id}", 1)
+        )
 
     @property
     def has_failed(self) -> bool:
@@ -545,6 +554,15 @@ def _failure_text(error: BaseException) -> str:
     return _cut(text, ERROR_BYTES_MAX)
 
 
+def _with_output(error: str, output: str) -> str:
+    """Add as much of the end of `output` as a record takes. A program says last why it has failed."""
+    if not output:
+        return error
+    start = _cut(error, ERROR_BYTES_MAX * 2 // 3).removesuffix(".") + ": "
+    room_bytes = ERROR_BYTES_MAX - len(start.encode())
+    return start + output.encode()[-room_bytes:].decode(errors="ignore")
+
+
 def _cut(text: str, size_bytes: int) -> str:
     return text.encode()[:size_bytes].decode(errors="ignore").strip()
 
@@ -562,6 +580,11 @@ def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float
 
 class HeldItem(Held):
     """What the items of both clients have in common."""
+
+    @property
+    def name(self) -> str:
+        """Its id and its queue, for messages."""
+        return self._consumer.item_name
 
     @property
     def value(self) -> bytes:

@@ -164,7 +164,7 @@ class Slots:
         except Exception as error:
             if not slot.has_failed:
                 self.fail(error)
-        if slot.held is not None and slot.scope.cancelled_caught:
+        if slot.held is not None and slot.scope.cancelled_caught and not slot.held._has_finished:
             LOG.warning("the work on %s did not finish within the grace period, and is handed over", slot.held.name)
 
     async def _through_stray_cancellations(self, slot: Slot, routine: Routine) -> None:

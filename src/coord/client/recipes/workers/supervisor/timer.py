@@ -76,7 +76,7 @@ class Timer:
             yield
         finally:
             # Work that blocks the event loop also blocks the timer.
-            if limit_s is not None and self._loop.now() >= timed.due_at:
+            if limit_s is not None and self._loop.now() >= timed.due_at and not held._has_finished:
                 self._end(held, limit_s)
             held._limit = None
             del self._timed[held]
@@ -92,6 +92,8 @@ class Timer:
     def _act(self, held: HeldWork, timed: _Timed, now: float, nursery: Nursery) -> None:
         lasted_s = now - timed.began_at
         timed.due_at = now + max(lasted_s, LONG_S)
+        if held._has_finished and not held._is_overdue:
+            return
         if timed.limit_s is None:
             LOG.warning(
                 "the work on %s has lasted %d s, which is unusual: a time_limit would end it", held.name, lasted_s

@@ -18,11 +18,14 @@ class HeldWork(Lock):
     """When its time is over, and how many seconds it had."""
     _is_overdue = False
     """True once a supervisor has seen its work last beyond the limit, also after another loss."""
+    _has_finished = False
+    """True if the work itself is over, and only cleaning up remains. That has no time limit."""
 
     @property
     def _is_over(self) -> bool:
         # Work that has blocked the event loop could write before a timer ends its fence.
-        if not super()._is_over and (limit := self._limit) and self._session.driver.now() >= limit[0]:
+        limit = None if self._has_finished else self._limit
+        if not super()._is_over and limit and self._session.driver.now() >= limit[0]:
             error = TimeLimitExceeded(limit[1])
             cast("Work", self._contender).note_outcome(error)
             self._why_lost = str(error)
