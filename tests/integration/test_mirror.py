@@ -199,7 +199,8 @@ def test_finishing_keeps_the_order_of_contenders_and_brings_no_released_lock_bac
         places = [int(pairs[key]["create_revision"]) for key in keys]
         assert places == sorted(set(places))
     target.delete(keys[0])
-    assert run(source, target, "--finish", "--replace").returncode == 0
+    again = run(source, target, "--finish", "--replace")
+    assert (again.returncode, 'live in the target: "lock/a3". A lock' in again.stdout) == (0, True)
     assert target.pairs() == {key: pairs[key] for key in keys[1:]}
 
 

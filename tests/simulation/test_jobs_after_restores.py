@@ -48,11 +48,12 @@ class Payments:
         self.days += 1
         self.set_clocks(ahead_s)
 
-    async def pay(self, at: str = "n1", *, at_most_once: bool = True, name: str = "pay") -> bool:
+    async def pay(self, at: str = "n1", *, at_most_once: bool = True, name: str = "pay", cron: str = "") -> bool:
         """Return whether the job has run."""
         async with self.site.programs.client([at], "payer") as client, client.session() as session:
             try:
-                return await session.once(name, succeed, every="1d", timezone="UTC", at_most_once=at_most_once)
+                schedule = {"cron": cron} if cron else {"every": "1d"}
+                return await session.once(name, succeed, **schedule, timezone="UTC", at_most_once=at_most_once)
             except RunFailed as error:
                 assert "the cluster was restored" in str(error)  # noqa: PT017
                 return False
@@ -72,6 +73,24 @@ class Payments:
 async def set_version(site: Site, version: int, at: str = "n1") -> None:
     await SimClient(site.node(at)).request(Method.CLUSTER_VERSION, [version])
     await trio.sleep(2)
+
+
+def test_the_later_firing_of_a_changed_schedule_is_refused_too(monkeypatch):
+    old, new = "0 11 * * *", "0 13 * * *"
+
+    async def scenario(site):
+        payments = Payments(site, monkeypatch)
+        for cron in (old, new):
+            await payments.pay(name="moved", cron=cron)
+        payments.next_day()
+        await payments.lose_a_payment()
+        payments.days += 1 / 12
+        payments.set_clocks()
+        assert not await payments.pay(name="moved", cron=new)
+        payments.next_day()
+        assert await payments.pay(name="moved", cron=new)
+
+    play(scenario)
 
 
 @pytest.mark.parametrize("version", [4, 5, 6])

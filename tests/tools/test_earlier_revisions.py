@@ -75,6 +75,16 @@ def test_old_data_count(backup: Path, tmp_path: Path, place: str) -> None:
     assert revision_of(data) == AHEAD + JUMP
 
 
+@pytest.mark.parametrize("gone", ["data", ".data.coord-floor"])
+def test_a_whole_dir_that_was_moved_aside_counts(backup: Path, tmp_path: Path, gone: str) -> None:
+    first = restored(backup, f"--bump-revision={AHEAD}")
+    old = (tmp_path / "host").rename(tmp_path / "host.old")
+    (old / "coord.toml").touch()
+    (old / gone).rename(backup.with_name("unread"))
+    (tmp_path / "host").mkdir()
+    assert restored(backup) == first + JUMP
+
+
 def test_a_recovery_goes_above_a_restore_and_leaves_its_floor_too(backup: Path, tmp_path: Path) -> None:
     first, data = restored(backup, f"--bump-revision={AHEAD}"), tmp_path / "host" / "survivor"
     make_directory(data)

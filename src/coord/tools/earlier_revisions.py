@@ -81,16 +81,24 @@ class Traces:
         return self.data_dir.parent, *self.backup_dirs
 
     def _sources(self) -> Iterator[tuple[Path, Iterator[int]]]:
-        for folder in self._floor_folders():
+        home = self.data_dir.parent
+        homes = [home]
+        folders = [self.data_dir / LEFT_NAME]
+        if Layout.within(home).data == self.data_dir:
+            folders += [home.parent] * _is_home(home)
+            # As after `mv DIR DIR.old`.
+            homes += [one for one in _listed(home.parent) if one != home and home.name in one.name and _is_home(one)]
+        for folder in (*homes, *self.backup_dirs):
             yield from ((file, _in_floor_file(file)) for file in _listed(folder) if file.name.endswith(_FLOOR_SUFFIX))
         for folder in self.backup_dirs:
             yield from ((file, _in_backup(file)) for file in _listed(folder) if file != self.backup)
-        home = self.data_dir.parent
-        folders = [home, self.data_dir / LEFT_NAME]
-        if Layout.within(home).data == self.data_dir and Layout.within(home).settings in _listed(home):
-            folders.append(home.parent)  # that of `--dir`
-        for folder in folders:
+        for folder in (*homes, *folders):
             yield from ((path, _in_data(path)) for path in _listed(folder))
+
+
+def _is_home(folder: Path) -> bool:
+    """Return True for a directory that `--dir` has named."""
+    return Layout.within(folder).settings in _listed(folder)
 
 
 def _listed(folder: Path) -> list[Path]:

@@ -37,7 +37,7 @@ def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
     wanted: dict[bytes, bytes], found: dict[bytes, bytes]
 ) -> None:
     changes = list(
-        differences(*([(*pair, 0) for pair in sorted(side.items())] for side in (wanted, found)), is_nobodys)
+        differences(*([(*pair, 0) for pair in sorted(side.items())] for side in (wanted, found)), is_nobodys, [])
     )
     after = dict(found)
     for change in changes:
@@ -52,7 +52,7 @@ def test_the_differences_make_two_ranges_equal_and_touch_nothing_else(
 
 def test_the_key_of_another_owner_is_deleted_in_a_transaction_before_its_copy() -> None:
     wanted = [(b"copy", b"v", 0), (b"other", b"v", 7), (b"same", b"v", 5)]
-    changes = differences(wanted, [(key, value, 5) for key, value, _ in wanted], is_nobodys)
+    changes = differences(wanted, [(key, value, 5) for key, value, _ in wanted], is_nobodys, [])
     assert list(TxnLimits(100, 1000).fill(changes)) == [
         [Change(b"copy", None)],
         [Change(b"copy", b"v"), Change(b"other", None)],
@@ -63,8 +63,11 @@ def test_the_key_of_another_owner_is_deleted_in_a_transaction_before_its_copy() 
 def test_contenders_of_the_target_are_left_alone_and_released_ones_stay_away() -> None:
     wanted = [(b"a/2", b"new", 0), (b"b/3", b"", 3), (b"b/4", b"", 4), (b"c/5", b"new", 5)]
     found = [(b"a/1", b"", 1), (b"a/2", b"", 2), (b"c/5", b"", 0), (b"d/6", b"", 6), (b"d/7", b"", 6)]
-    changes = differences(wanted, found, lambda pair: pair[2] != 4)
+    left_alone = []
+    same = [(b"e/8", b"", 8)]
+    changes = differences(wanted + same, found + same, lambda pair: pair[2] != 4, left_alone)
     assert list(changes) == [Change(b"b/4", b""), Change(b"c/5", b"new"), Change(b"d/7", None)]
+    assert left_alone == [b"a/1", b"a/2", b"b/3", b"d/6"]
 
 
 @pytest.mark.parametrize(

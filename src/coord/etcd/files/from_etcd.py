@@ -20,7 +20,7 @@ from coord.mvcc.auth.rows import StoredAuth, User
 from coord.mvcc.backend import Table
 from coord.mvcc.machine import META_KEY
 from coord.mvcc.revisions.restore import Meta, foreign_meta
-from coord.protocol.features import OLDEST, USERS
+from coord.protocol.features import NEWEST
 from coord.protocol.invites import parse_record
 from coord.protocol.passwords import is_hash
 from coord.store.layout import RECORDS, seal_value, stored_records
@@ -111,7 +111,8 @@ class EtcdView:
         with self._decoding("facts"):
             revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
         cluster_id = int.from_bytes(dict(self._rows(b"meta")).get(CLUSTER_ID, b"")[:8], "big") or self.seed >> 1
-        return Meta(revision, cluster_id, OLDEST if self.auth().is_empty else USERS.since)
+        # The file makes a new cluster, which has no upgrade to finish. A lower version would lack S56 for a day.
+        return Meta(revision, cluster_id, NEWEST)
 
     def leases(self) -> Iterator[tuple[int, int]]:
         """Yield the id and the TTL in seconds of each lease. Raises `DataDirError` for one that coord cannot have."""

@@ -14,7 +14,7 @@ from coord.tools.importer.atomic_mirror import AtomicMirror, BatchFailed
 from coord.tools.importer.etcd_snapshot import compare_counts, warn_if_auth_disabled
 from coord.tools.importer.keys import ImportResult, LeaseGranter
 from coord.tools.importer.users import import_users
-from coord.tools.mirror.cutover import finish, leased, ttl_s_of
+from coord.tools.mirror.cutover import finish, leased, locks_left_alone, ttl_s_of
 from coord.tools.mirror.json_client import Cluster, Json, MirrorError
 from coord.tools.mirror.retries import Retries
 
@@ -65,6 +65,7 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
 
     ended = finish(mirror, end)
     result.notes.append(f"Both sides have the same keys and values, at the source's revision {ended.revision}.")
+    result.notes += locks_left_alone(mirror)
     if not compare_counts(mirror.client, result, "source", ended.keys, ended.leases, auth):
         result.notes.append("Leases have ended since, or somebody has deleted here.")
     warn_if_auth_disabled(mirror.client, result, auth)

@@ -150,36 +150,48 @@ class Backlog:
         return Batch(changes, step.revision, 0)
 
 
-def differences(wanted: Iterable[Pair], found: Iterable[Pair], is_owners: Callable[[Pair], bool]) -> Iterator[Change]:
+def differences(
+    wanted: Iterable[Pair], found: Iterable[Pair], is_owners: Callable[[Pair], bool], left_alone: list[bytes]
+) -> Iterator[Change]:
     """Yield what makes the pairs `found` equal to those `wanted`, without leases. Both are in the order of keys.
 
-    Contenders among `found` are left alone (S56). A missing pair is not created if it `is_owners`.
+    S56: contenders among `found` are not changed, and a missing pair is not created if it `is_owners`. Their keys go to
+    `left_alone` if the two sides differ in them.
     """
+    for one, pair in _by_key(wanted, found):
+        if pair is not None and is_named_after(pair[0], pair[2]):
+            left_alone += [pair[0]] * (one != pair)
+        elif pair is not None:
+            yield from _changes_of(pair, one)
+        elif one is not None and is_owners(one):
+            left_alone.append(one[0])
+        elif one is not None:
+            yield Change(*one[:2])
+
+
+def _by_key(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[tuple[Pair | None, Pair | None]]:
     rest = iter(found)
     pair = next(rest, None)
     for one in wanted:
-        key, value, lease = one
-        while pair is not None and pair[0] < key:
-            yield from _changed(pair, None)
+        while pair is not None and pair[0] < one[0]:
+            yield None, pair
             pair = next(rest, None)
-        if pair is not None and pair[0] == key:
-            yield from _changed(pair, value, lease)
+        if pair is not None and pair[0] == one[0]:
+            yield one, pair
             pair = next(rest, None)
-        elif not is_owners(one):
-            yield Change(key, value)
+        else:
+            yield one, None
     while pair is not None:
-        yield from _changed(pair, None)
+        yield None, pair
         pair = next(rest, None)
 
 
-def _changed(found: Pair, value: bytes | None, source_lease: int = 0) -> Iterator[Change]:
-    key, found_value, lease = found
-    if is_named_after(key, lease):
-        return
+def _changes_of(found: Pair, wanted: Pair | None) -> Iterator[Change]:
+    key, value, lease = found
     # S51: the owner of a claim or a partition has a fence on its key, which a put alone would keep. The source's own
     # lease is from a cutover that was interrupted.
-    if value is not None and lease not in (0, source_lease):
+    if wanted is None or lease not in (0, wanted[2]):
         yield Change(key, None)
     # An old lease would take the copy away when it ends.
-    if lease or found_value != value:
-        yield Change(key, value)
+    if wanted is not None and (lease or value != wanted[1]):
+        yield Change(key, wanted[1])

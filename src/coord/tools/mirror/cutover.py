@@ -12,7 +12,9 @@ from coord.tools.errors import CommandError
 from coord.tools.mirror.changes import Change, Pair
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import Cluster, MirrorError, text
+from coord.tools.quoting import quote
 
+_NAMED_MAX = 10
 _ROUNDS = 5
 
 
@@ -38,6 +40,18 @@ def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
         return Finished(mirror.keys, end(), revision)
 
     return mirror.persist(attempt)
+
+
+def locks_left_alone(mirror: Mirror) -> list[str]:
+    """Return what to tell the operator of the keys in which the two sides still differ."""
+    if not (keys := mirror.left_alone):
+        return []
+    named = ", ".join(map(quote, keys[:_NAMED_MAX])) + ", …" * (len(keys) > _NAMED_MAX)
+    return [
+        f"Warning: this does not hold for {len(keys)} keys of locks, which were left alone because their leases live "
+        f"in the target: {named}. A lock that the source has may be free in the target, and one that it has released "
+        "may be taken. Restart the programs that own them."
+    ]
 
 
 def _make_equal(mirror: Mirror) -> None:

@@ -47,6 +47,8 @@ class Mirror:
     """How many changes this process has written."""
     keys: int = 0
     """How many keys the source had when whole ranges were compared last."""
+    left_alone: list[bytes] = field(factory=list)
+    """The keys of locks in which the two sides differed then."""
     checkpoint: Checkpoint = field(init=False)
     _checkpoint_revision: int = 0
     """The revision of the target that has written the checkpoint."""
@@ -147,8 +149,11 @@ class Mirror:
             revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
             before, self.keys = self.written, 0
+            self.left_alone.clear()
             try:
-                changes = differences(self._source_pairs(revision), self._target_pairs(), self.is_owners)
+                changes = differences(
+                    self._source_pairs(revision), self._target_pairs(), self.is_owners, self.left_alone
+                )
                 self._write_all(changes, revision)
             except Compacted:
                 continue

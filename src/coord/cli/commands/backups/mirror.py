@@ -23,7 +23,7 @@ from coord.tools.importer.atomic_mirror import batch_errors
 from coord.tools.importer.batch import resolve_batch
 from coord.tools.mirror.changes import TxnLimits
 from coord.tools.mirror.checkpoint import Checkpoint
-from coord.tools.mirror.cutover import end_mirror, finish
+from coord.tools.mirror.cutover import end_mirror, finish, locks_left_alone
 from coord.tools.mirror.engine import Mirror
 from coord.tools.mirror.json_client import Cluster
 from coord.tools.mirror.key_filter import KeyMapping
@@ -127,10 +127,16 @@ def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str =
 
 def _finish(mirror: Mirror, printer: Printer) -> None:
     done = finish(mirror, lambda: end_mirror(mirror))
-    summary = {"revision": done.revision, "keys": done.keys, "leases": done.leases}
+    summary = {
+        "revision": done.revision,
+        "keys": done.keys,
+        "leases": done.leases,
+        "left_alone": len(mirror.left_alone),
+    }
     words = [
         f"Both sides have the same keys: {done.keys}, at the source's revision {done.revision}. "
         f"Leases that came along: {done.leases}.",
+        *locks_left_alone(mirror),
         "The mirror has ended. Start your programs with the target's endpoints.",
     ]
     show(printer.report(Report("mirror", (), (), summary, words)))

@@ -24,6 +24,7 @@ from coord.config import ServeConfig, load, read_file
 from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk
 from coord.errors import NodeError
+from coord.etcd.files.from_etcd import EtcdSnapshot
 from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.features import RESTORE_TIMES
@@ -186,7 +187,8 @@ def restore_file(line: Parsed, file: str, config: ServeConfig, founders: NewClus
         compared = compare(read, path)
     done = f"Restored {contents.keys} keys into {path}. The revision is now {contents.restored_revision}."
     words = [done, *notes, *compared, *contents.notes, *traces.remember(contents.restored_revision)]
-    if not RESTORE_TIMES.is_on(contents.meta.cluster_version) and contents.restored_revision < LONG_REVISION_MIN:
+    may_be_older = isinstance(read, EtcdSnapshot) or not RESTORE_TIMES.is_on(contents.meta.cluster_version)
+    if may_be_older and contents.restored_revision < LONG_REVISION_MIN:
         words.append(
             "If coord 0.6 has restored or recovered this cluster since the backup, its fencing tokens had 16 digits, "
             "and the new ones are lower. In that case, restore again with --long-revisions."

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import takewhile
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from attrs import define, evolve, field
 
@@ -25,6 +25,7 @@ from coord.client import op, requests
 from coord.client.core.calls import LockWait
 from coord.client.fence import KeyFence
 from coord.client.program.arguments import wrong_type
+from coord.client.program.lazy import LazyModule
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
 from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call
@@ -46,8 +47,13 @@ from coord.errors import (
     Unimplemented,
 )
 from coord.printable import printable
-from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, rivals_of
+from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, name_of, rivals_of
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
+
+if TYPE_CHECKING:
+    from coord.client.admin import locks as admin_locks
+else:
+    admin_locks = LazyModule("coord.client.admin.locks")
 
 _NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
 _PLAIN: Final = int(LockKind.PLAIN)
@@ -202,7 +208,7 @@ class Contender:
     def describe_owner(self) -> Steps[str]:
         """Return who has the name, for a message, or an empty string if nobody has it."""
         if (owner := (yield from self.find_owner())) is None:
-            return ""
+            return (yield from self._describe_other_kind()) if self.has_waited else ""
         key = owner.key.decode("utf-8", "backslashreplace")
         text = f"{key} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
         with suppress(ApiError, ClientError):
@@ -210,6 +216,16 @@ class Contender:
             if reply.answer.holder is not None:
                 return f"{text}; its holder is {printable(str(reply.answer.holder))}"
         return text
+
+    def _describe_other_kind(self) -> Steps[str]:
+        """Only the node tells the kinds of a name apart."""
+        with suppress(ApiError):
+            question = admin_locks.holder(name_of(self.prefix, self.kind)[:-1])
+            first = (yield from self._call(question, tries_once=True)).answer
+            if first is not None and first.key != self.key:
+                holder = f"; its holder is {printable(str(first.lease.holder))}" if first.lease.holder else ""
+                return f"{first.key.decode('utf-8', 'backslashreplace')} has it as another kind of lock{holder}"
+        return ""
 
     def is_fenced_off(self, error: BaseException | None) -> bool:
         """Return whether the cluster refused a write because this contender is no longer the owner."""
@@ -246,6 +262,7 @@ class Contender:
         if status.state == LockState.OWNED:
             return status.revision
         if status.state == LockState.BEHIND:
+            self._has_waited = True
             return 0
         raise self._key_deleted()
 

@@ -296,7 +296,12 @@ class Caller(Work):
         until_s, correction = restores.unknown_until(of_leader, restores.decode(noted.kvs), schedule, now_s, skew)
         if correction is not None:
             yield from self._ask(tries_once, requests.txn([], [op.put(key, correction.encode())], [], fence=self.guard))
-        if start_of(job.id, schedule.zone) <= until_s:
+        firing_s = start_of(job.id, schedule.zone)
+        own = self._versions.version_of(schedule, job.called_s)
+        # During a deploy, an earlier firing of another schedule may have done this work.
+        others = self._versions.others(schedule)
+        theirs = (own.counterpart(firing_s, other, is_supervised=job.is_supervised) for other in others)
+        if min([firing_s, *filter(None, theirs)]) <= until_s:
             raise RunFailed(
                 f"{self.name} may have run for {job.id} already, because the cluster was restored, recovered or "
                 "resumed since that period began: check its work by hand, and to run it, call it once without "
