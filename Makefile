@@ -123,7 +123,7 @@ torture: $(VENV)/.dev ## kill, pause and cut off real nodes under load, and fail
 	@command -v strace >/dev/null || { echo 'needs strace, to make syncs fail: apt-get install strace'; exit 1; }
 	@[ "$$(id -u)" = 0 ] && [ -e /dev/loop-control ] && command -v mke2fs >/dev/null && command -v fsfreeze >/dev/null || \
 		{ echo 'needs root, loop devices, mke2fs and fsfreeze, to freeze a file system: apt-get install e2fsprogs util-linux'; \
-		echo 'In a container, use --privileged. To run the rest: $(BIN)/python -m pytest --stage=$@ -k "not frozen"'; exit 1; }
+		echo 'In a container, use --privileged. To run the rest: $(BIN)/python -m pytest --stage $@ -k "not frozen"'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
 
 lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (half an hour)

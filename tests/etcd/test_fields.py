@@ -58,7 +58,7 @@ def one_each(path: str, code: int, base: Request, known: Request, **values: Any)
 def entering(value: bytes, keeps_value: bool) -> tuple[int, list[Any]]:
     reads = [[20, [b"a/7"]]]
     again = [1, [b"a/7", value, 0, False, keeps_value, True]]
-    return Op.TXN, [[[1, 0, b"a/7", 0]], [[1, [b"a/7", value, 7]], *reads], [again, *reads]]
+    return Op.TXN, [[[4, 0, b"a/7", 7]], [again, *reads], [[1, [b"a/7", value, 7]], *reads]]
 
 
 _AB = {"key": b"a", "range_end": b"b"}

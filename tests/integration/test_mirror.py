@@ -165,6 +165,7 @@ def test_it_goes_on_with_keys_that_an_interrupted_finish_has_leased(two: Two) ->
 
 
 def test_a_lock_of_the_target_is_left_alone_and_the_mirror_goes_on(two: Two) -> None:
+    """S56: the target refuses a put on that key, and a delete would take the lock away."""
     source, target = two
     lease = target.call("lease/grant", TTL="600")["ID"]
     key = f"lock/{int(lease):x}"

@@ -98,7 +98,8 @@ def test_the_release_check_refuses_a_clone_without_all_commits(machine, git):
 
 
 def test_a_stage_installs_what_it_lacks_and_tries_that_again(machine):
-    machine.add("ps")
+    for name in set(checks.STAGES["torture"]) - {"strace"}:
+        machine.add(name)
     once = f"[ -e {machine.directory}/tried ] || {{ echo >{machine.directory}/tried; exit 1; }}"
     machine.add("apt-get", f'[ "$2" = update ] && exit; {once}; /bin/ln -s ps {machine.directory}/strace')
     assert machine.check("--release", "torture") == 0

@@ -1,6 +1,6 @@
 """Whom a contender waits for: those of its own kind of lock, and those of other kinds with the same name.
 
-A key alone does not show its kind. `x/write/<lease>` can be the writer of `x`, or the holder of the plain lock
+S25: a key alone does not show its kind. `x/write/<lease>` can be the writer of `x`, or the holder of the plain lock
 `x/write`. The key of a semaphore looks like that of a lock. So a node notes the permits of such plain contenders, and
 of no others (`protocol.locks.needs_note`).
 """
