@@ -11,6 +11,7 @@ import asyncio
 import random
 import re
 import ssl
+import subprocess
 import sys
 import tomllib
 from collections import deque
@@ -27,7 +28,14 @@ from coord.transport.websocket import library
 ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
 """All private names that the source imports from libraries."""
-OF_OBJECTS = {"_sslobj", "_fixtureinfo", "_log_destroy_pending", "_ALLOW_DETERMINISTIC_SCHEDULING", "_r"}
+OF_OBJECTS = {
+    "_register_atexit",
+    "_sslobj",
+    "_fixtureinfo",
+    "_log_destroy_pending",
+    "_ALLOW_DETERMINISTIC_SCHEDULING",
+    "_r",
+}
 """All private attributes that the source uses on objects of libraries, Python's own included. Each has a test below."""
 DOCUMENTED = {
     *("_asdict", "_field_defaults", "_fields", "_make", "_replace"),  # named tuples
@@ -119,6 +127,11 @@ class Mine(Theirs):
         other._written = other._read, other.call()[0]._deep, self._inherited, getattr(other, "_by_name", None)
 """
     assert private_attributes([ast.parse(code)]) == {"_written", "_read", "_deep", "_inherited", "_by_name"}
+
+
+def test_threading_calls_its_exit_functions_before_it_waits_for_threads() -> None:
+    program = "import threading as t; e = t.Event(); t.Thread(target=e.wait).start(); t._register_atexit(e.set)"
+    assert subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 0
 
 
 def test_ssl_gives_the_chains_of_a_connection() -> None:

@@ -109,6 +109,8 @@ class Plan:
         plan.features += ("quotas",) * (bool(plan.features) and seed % 4 < 2)
         plan.features += ("limits",) * ("users" in plan.features and seed % 4 in (0, 3))
         plan.features += ("copies",) * (seed % 4 in (0, 2) and "locks" in plan.features)
+        if "copies" in plan.features and seed % 8 != 4:
+            plan.version = NEWEST
         return plan
 
     @staticmethod

@@ -151,7 +151,8 @@ def test_removing_the_folder_wipes_the_node(is_restored: bool, tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_release_0_5_refuses_each_new_directory_until_the_data_is_moved(tmp_path: Path) -> None:
+def test_release_0_5_refuses_each_new_directory_until_the_data_is_moved(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("coord.etcd.files.from_etcd.NEWEST", 4)  # as after `coord upgrade lower --to 0.5`
     earlier = unpack(FIFTH, tmp_path / "earlier")
     node = Server(tmp_path, program=(*earlier.wrapper, *ETCD))
     (restored(tmp_path / "apart") / "member/wal").rename(tmp_path / "wal")

@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from simulators.nodes.copies import RECREATED, REFUSED
 from simulators.nodes.coverage import FAULTS_INJECTED, must_happen
 from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.plan import Plan
@@ -29,6 +30,7 @@ RARE = {
     "exactly-once writes that are in the log twice",
     "watches ended by compaction",
     "versions lowered",
+    REFUSED,
     "quotas that a lower version dropped",
     "members replaced after a lost disk",
     *(ImportOutcome.REFUSED, ImportOutcome.UNKNOWN, ImportOutcome.GIVEN_UP),
@@ -61,6 +63,19 @@ def test_the_seeds_cover_the_common_events(reports: Reports) -> None:
     happened = sum((report.happened for report in reports.of_all(played, SEEDS)), Counter())
     never = [name for name in must_happen() if not happened[name] and name not in RARE]
     assert not never, happened
+
+
+@pytest.mark.slow
+def test_a_script_beside_holders_makes_no_second_one_through_an_upgrade_and_back() -> None:
+    happened = Counter()
+    for seed in range(4):
+        drawn = Plan.plain(seed)
+        drawn.features = ("copies", "releases")[: 1 + (seed > 0)]
+        drawn.size, drawn.seconds, drawn.workers, drawn.holders, drawn.leavers, drawn.faults = 3, 12.0, 1, 0, 0, ()
+        report = run(seed, plan=drawn)
+        assert report.found == []
+        happened += report.happened
+    assert all(happened[name] for name in (REFUSED, RECREATED, "versions raised", "versions lowered")), happened
 
 
 @pytest.mark.slow

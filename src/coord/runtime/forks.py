@@ -50,6 +50,11 @@ def register(one: Inherited) -> None:
     _inherited.add(ref(one, _inherited.discard))
 
 
+def registered() -> list[Inherited]:
+    """Return the registered objects that still exist."""
+    return [one for known in tuple(_inherited) if (one := known()) is not None]
+
+
 def after_fork(reset: Callable[[], object]) -> None:
     """Call a function in each forked process, before a client is used there."""
     _resets.append(reset)
@@ -75,9 +80,8 @@ def _in_child() -> None:
     _count += 1
     for reset in _resets:
         reset()
-    for known in tuple(_inherited):
-        if (one := known()) is not None:
-            one.reset_after_fork()
+    for one in registered():
+        one.reset_after_fork()
     _pid = os.getpid()
 
 

@@ -29,7 +29,7 @@ _POLL_S: Final = 0.001
 
 def existing(kind: type[Kind]) -> list[Kind]:
     """Return this process's objects of a kind that registers for forks. `gc.get_objects` is too slow for each test."""
-    return [one for known in tuple(forks._inherited) if isinstance(one := known(), kind)]
+    return [one for one in forks.registered() if isinstance(one, kind)]
 
 
 class Redirect:
@@ -96,7 +96,7 @@ def pause_views(driver: BlockingDriver) -> None:
         if informer._driver is driver and not informer._is_stopped:
             informer._is_stopped = True
             # `_is_running` would miss a thread that is just starting.
-            threads._await_starts()
+            threads.await_starts()
             while any(getattr(one, "_target", None) == informer._run for one in threading.enumerate()):
                 if (inner := informer.cache._inner) is not None:
                     driver.post(inner.close_watch)

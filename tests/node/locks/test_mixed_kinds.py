@@ -7,8 +7,11 @@ import pytest
 import trio
 
 from coord import LockTaken
+from coord.protocol.entries import encode_version
+from coord.protocol.features import NEWEST
 from simulators.nodes.scenarios import play
 from tests.client.recipes.locks.session_pool.test_client_locks import hold
+from tests.node.locks.test_waits import OWNED, QUEUED, Member
 
 Program = namedtuple("Program", "client session")
 KINDS = {
@@ -67,6 +70,14 @@ def test_a_name_below_another_is_another_lock(below):
                     await hold(second, 0)
 
     with_sessions(scenario)
+
+
+def test_a_semaphore_whose_clients_leave_no_notes_keeps_its_permits():
+    member = Member()
+    member.apply(encode_version(NEWEST))
+    for lease in (1, 2, 3):
+        member.contend(lease, permits=2)
+    assert member.settled() == [OWNED, OWNED, QUEUED]
 
 
 def test_a_list_shows_the_later_kind_as_a_waiter():

@@ -72,7 +72,7 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
 
 
 @atexit.register
-def _await_starts() -> None:
+def await_starts() -> None:
     """Keep the interpreter from ending while a thread starts. Debian 12's Python 3.11.2 would crash:
 
     1. Python makes the state of a new thread, and asks the system for the thread.

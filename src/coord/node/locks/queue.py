@@ -27,8 +27,8 @@ class LockWaiter:
     sink: Sink
     request_id: int
     wait: LockWait
-    rivals: tuple[Rivals, ...]
-    """Those whom it may still be behind. Nobody can get ahead later, so it passes them one by one."""
+    rivals: tuple[Rivals, ...] | None = None
+    """Those whom it may still be behind, once examined. Nobody can get ahead later, so it passes them one by one."""
     queue: Queue | None = None
     """That of the first of `rivals`."""
     is_parked: bool = False

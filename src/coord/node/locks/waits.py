@@ -65,9 +65,7 @@ class LockWaits(Part):
         if self._is_alone(wait) and (not self.machine.auth.is_enabled or self._is_permitted(sink, wait)):
             self._reply(sink, request_id, wait, _OWNED)
             return
-        prefix = prefix_of(wait.key)
-        rivals = own_kind(prefix, wait.kind) + other_kinds(self.machine.locks, prefix, wait.kind, wait.permits)
-        waiter = LockWaiter(sink, request_id, wait, rivals)
+        waiter = LockWaiter(sink, request_id, wait)
         self._waiters.setdefault(sink, {})[request_id] = waiter
         self.due[waiter] = None
 
@@ -196,8 +194,14 @@ class LockWaits(Part):
         if not self._has_key(wait):
             self._answer(waiter, LockState.DELETED if waiter.is_queued else LockState.ABSENT)
             return
+        if waiter.rivals is None:
+            prefix = prefix_of(wait.key)
+            locks = self.machine.locks
+            # A client that puts its key and waits in two requests leaves no note. Nor do the others of its semaphore.
+            permits = min(wait.permits, locks.noted_permits(wait.key))
+            waiter.rivals = own_kind(prefix, wait.kind) + other_kinds(locks, prefix, wait.kind, permits)
         while waiter.rivals:
-            if (queue := waiter.queue or self._join(waiter)) is not None:
+            if (queue := waiter.queue or self._join(waiter, waiter.rivals[0])) is not None:
                 is_complete = queue.scan(self.machine.locks)
                 if queue.key_count > LOCK_CONTENDERS_MAX:
                     raise ResourceExhausted(f"coord: more than {LOCK_CONTENDERS_MAX} keys contend for this name")
@@ -218,9 +222,8 @@ class LockWaits(Part):
             return False
         return wait.kind == LockKind.ETCD or is_named_after(wait.key, state[LEASE])
 
-    def _join(self, waiter: LockWaiter) -> Queue | None:
+    def _join(self, waiter: LockWaiter, rivals: Rivals) -> Queue | None:
         """Add a waiter to the queue of its next rivals. Return None if there are none."""
-        rivals = waiter.rivals[0]
         queue = self.queues.get(rivals)
         if queue is None:
             if self._first_two(rivals) in ([waiter.wait.key], []):
