@@ -128,3 +128,14 @@ def test_an_import_leaves_a_contender_alone_and_writes_the_rest(version, is_kept
     rig.apply(encode_import_step(OTHER, 0, 0))
     assert rig.keys() == [KEY, b"rest"]
     assert (rig.get(KEY) == [KEY, 2, 2, 1, OWN, b"holder"]) is is_kept
+
+
+def test_an_import_still_grants_leases_and_deletes_ranges():
+    rig = at(6)
+    rig.put(KEY, b"holder", OWN)
+    rig.put(b"lock/data")
+    rig.write(int(Op.IMPORT_PART), OTHER, 0, [[b"new", b"", 9]], [[GRANT, [60, 9]], [DELETE, [KEY, b"m"]]])
+    rig.write(int(Op.IMPORT_COMMIT), OTHER, 1)
+    rig.apply(encode_import_step(OTHER, 0, 0))
+    assert rig.keys() == [b"new"]
+    assert not rig.last.notes
