@@ -10,6 +10,8 @@ from coord.errors import InvalidArgument
 
 READ: Final = b"read/"
 WRITE: Final = b"write/"
+SIDES: Final = (b"/" + READ, b"/" + WRITE)
+"""How the prefixes of the readers and of the writers end."""
 
 
 class LockKind(IntEnum):

@@ -23,13 +23,12 @@ from coord.mvcc.index.key_index import CREATE, LEASE, KeyIndex
 from coord.mvcc.records import decode_record
 from coord.mvcc.sessions.leases import LeaseTable, LiveNotes, LockNote
 from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
-from coord.protocol.locks import READ, WRITE, LockKind, contender_key, interval_of, prefix_of
+from coord.protocol.locks import READ, SIDES, WRITE, LockKind, contender_key, interval_of, prefix_of
 
 INSTANCES: Final = b"/instance/"
 _NO_LOCKS: Final = (INSTANCES, b"/party/")
 """The instances of a service and the parties of a double barrier are named after their leases too."""
-_SIDES: Final = (b"/" + READ, b"/" + WRITE)
-_AMBIGUOUS: Final = _NO_LOCKS + _SIDES
+_AMBIGUOUS: Final = _NO_LOCKS + SIDES
 _RUN: Final = 16_384
 """So many names are sorted at once."""
 
@@ -62,7 +61,7 @@ class LockQueue:
 def prefixes_of(lock: LockId) -> dict[str, bytes]:
     """Return the prefixes of a lock's contenders, by mode."""
     name, is_read_write = lock
-    return {"read": name + _SIDES[0], "write": name + _SIDES[1]} if is_read_write else {"": name + b"/"}
+    return {"read": name + SIDES[0], "write": name + SIDES[1]} if is_read_write else {"": name + b"/"}
 
 
 @define
@@ -85,7 +84,7 @@ class Locks:
             if len(plain) < len(some):
                 noted = (yield from self._noted_as_plain(budget)) if noted is None else noted
                 plain += [one[:-1] for one in some if one in noted]
-                sides = [one[: one.rfind(b"/", 0, -1)] for one in some if one.endswith(_SIDES) and one not in noted]
+                sides = [one[: one.rfind(b"/", 0, -1)] for one in some if one.endswith(SIDES) and one not in noted]
                 runs.append(zip(sorted(sides), repeat(True)))
             runs.append(zip(sorted(plain), repeat(False)))
             if budget.should_yield(len(some) >> 2):
@@ -96,7 +95,7 @@ class Locks:
         """Return the lock that a lease's key below `prefix` contends for, or None if it is something else."""
         if not prefix.endswith(_AMBIGUOUS) or self.noted_permits(contender_key(prefix, lease)):
             return prefix[:-1], False
-        return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(_SIDES) else None
+        return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(SIDES) else None
 
     def of_lease(self, lease: int, budget: SliceBudget) -> Steps[Iterator[LockId]]:
         """Return the locks that a lease holds or waits for, as `names` does."""
@@ -202,7 +201,7 @@ class Locks:
         named, saved, state_of = self.leases.named, self.leases.saved, self.index.state
         prefixes = [one for one in named if one not in saved]
         # The newest locks come last. Those that are newer than the compaction lose nothing by it.
-        while prefixes and not prefixes[-1].endswith(_SIDES):
+        while prefixes and not prefixes[-1].endswith(SIDES):
             for key in named[prefixes[-1]]:
                 if (state := state_of(key)) is None or state[CREATE] < next_compacted:
                     return prefixes
@@ -213,13 +212,13 @@ class Locks:
 
     def _mark_saved(self, lock: LockId) -> None:
         # The roles on one side of a read-write lock also change with the keys of the other.
-        if not lock[1] and not (prefix := lock[0] + b"/").endswith(_SIDES):
+        if not lock[1] and not (prefix := lock[0] + b"/").endswith(SIDES):
             self.leases.saved.add(prefix)
 
     def _save_uncontended(self, lock: LockId, compacted: int, next_compacted: int, save: _Save) -> bool | None:
         """Do what `_save_queue` does, in a fraction of its time. Return None if the lock has or had other keys."""
         name, named = lock[0], self.leases.named
-        prefixes = (name + _SIDES[0], name + _SIDES[1]) if lock[1] else (name + b"/",)
+        prefixes = (name + SIDES[0], name + SIDES[1]) if lock[1] else (name + b"/",)
         keys = named.get(prefixes[0]) or named[prefixes[-1]]
         if len(keys) > 1 or named.get(prefixes[-1], keys) is not keys:
             return None
@@ -262,7 +261,7 @@ class Locks:
             for key, note in notes.items():
                 if note.since_ms and (prefix := prefix_of(key)) not in self.leases.saved and prefix in named:
                     sides = [prefix]
-                    if prefix.endswith(_SIDES):
+                    if prefix.endswith(SIDES):
                         name = prefix_of(prefix[:-1])
                         sides = [side for side in (name + READ, name + WRITE) if side in named]
                     if not note.is_held or len(sides) > 1 or len(named[prefix]) > 1:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coord.mvcc.index.key_index import CREATE, LEASE
 from coord.mvcc.sessions.locks import Locks
 from coord.protocol.features import LEASE_HOLDERS
-from coord.protocol.locks import READ, WRITE, LockKind, contender_key, name_of, rivals_of
+from coord.protocol.locks import READ, SIDES, WRITE, LockKind, contender_key, name_of, rivals_of
 
 
 class Counted(Enum):
@@ -70,7 +70,6 @@ def other_kinds(locks: Locks, prefix: bytes, kind: int, permits: int) -> tuple[R
         return ()
     name = name_of(prefix, kind)
     if kind in (LockKind.READ, LockKind.WRITE):
-        is_ambiguous = name.endswith((b"/" + READ, b"/" + WRITE))
-        return (Rivals(name, Counted.PLAIN if is_ambiguous else Counted.CONTENDERS),)
+        return (Rivals(name, Counted.PLAIN if name.endswith(SIDES) else Counted.CONTENDERS),)
     sides = Rivals(name + READ, Counted.READ_WRITE), Rivals(name + WRITE, Counted.READ_WRITE)
     return (*sides, Rivals(name, Counted.EXCLUSIVE)) if permits > 1 else sides

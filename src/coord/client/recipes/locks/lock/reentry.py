@@ -7,7 +7,7 @@ holders.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import reentry_error
@@ -15,9 +15,7 @@ from coord.client.recipes.locks.lock.ownership import Owned, Ownership
 from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.errors import LockTaken
-from coord.protocol.locks import READ, WRITE, name_of, prefix_of
-
-_SIDES: Final = (b"/" + READ, b"/" + WRITE)
+from coord.protocol.locks import SIDES, name_of, prefix_of
 
 
 class TakenByCaller(LockTaken, ValueError):
@@ -43,7 +41,7 @@ def _name_of(contender: Contender) -> bytes:
 def _root_of(contender: Contender) -> bytes:
     """Return what all contenders have in common that can wait for each other."""
     root = contender.prefix
-    while root.endswith(_SIDES):
+    while root.endswith(SIDES):
         root = prefix_of(root[:-1])
     return root
 
