@@ -279,14 +279,15 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
         assert "n1.key: this key does not belong to the certificate in" in event["reason"]
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"2")
         until(lambda: is_wrong(node) == "1", 15, "a metric shows it")
-        assert "new files of certificates for clients are not used" in open_before.status().errors[0]
+        assert any("certificates for clients are not used" in error for error in open_before.status().errors)
         files.issuer = trustme.CA()
         files.issuer.cert_pem.write_to_path(files.ca)
         files.issue("n1", "127.0.0.1")
         # Its old certificate would not pass for this client, which trusts only the new CA.
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"3")
         until(lambda: is_wrong(node) == "0", 15, "the metric shows that all is well")
-        assert open_before.status().errors == []
+        # The files for members are checked after those for clients.
+        until(lambda: open_before.status().errors == [], 15, "the status shows it too")
         assert open_before.counters.connections_lost == 0
 
 
