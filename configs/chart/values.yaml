@@ -1,5 +1,11 @@
 # docs/kubernetes.md explains the chart.
 
+# For a chart that has this one as a dependency. With false, nothing is rendered.
+enabled: true
+# The name of the StatefulSet and of the Service. By default it is RELEASE, and in a dependency RELEASE-coord.
+# The claims have this name too, so never change it.
+fullnameOverride: ""
+
 # Your build of configs/Containerfile, with its tag. This is the only value that you must set.
 image: ""
 imagePullSecrets: []
@@ -15,7 +21,7 @@ size: 3
 #     quota: 100Mi
 #
 # A team also takes prefix, readPrefix, roles, quotaKeys, requests, writeBytes, leases, watches, connections and
-# keepOldPassword. They mean the same as for `coord apply`.
+# keepOldPassword. They mean the same as for `coord apply`. With `enabled: false`, a team loses its access.
 teams: {}
 
 # A Secret with your own CA in tls.crt and tls.key. Without it, the chart creates the Secret RELEASE-ca.
@@ -25,6 +31,8 @@ hostNames: []
 
 # POD/FILE: a backup in /backups of that pod. It is restored when all members are empty, and only once.
 restore: ""
+# As --long-revisions of `coord snapshot restore`.
+restoreLongRevisions: false
 
 # Settings of `coord serve`, under the names of its flags.
 settings:
@@ -47,6 +55,13 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
+# For the pods of the members.
+podLabels: {}
+podAnnotations: {}
+# For the Jobs and their pods. These pods refuse the sidecars of Istio, Linkerd, Kuma and Consul, unless you override that.
+jobLabels: {}
+jobAnnotations: {}
+
 networkPolicy:
   enabled: true
   # Who may reach the port for clients, and that for metrics, as in a NetworkPolicy's `from`. Empty means everybody.
@@ -59,5 +74,5 @@ monitoring:
   # The labels by which your Prometheus selects them.
   labels: {}
 
-# How long each of the two Jobs waits for the cluster. Keep it below Helm's --timeout, which is five minutes by default.
+# How long each Job waits for the cluster. Keep it below Helm's --timeout, which is five minutes by default.
 jobTimeoutSeconds: 240

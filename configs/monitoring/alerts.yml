@@ -158,6 +158,13 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within two weeks."
           description: "Replace its files. The node reads them without a restart."
+      - alert: CoordCaChanged
+        expr: coord_server_ca_changed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The Secret with the CA of {{ $labels.instance }} has changed, and programs rely on the former CA."
+          description: "Upgrade the release before the former CA expires. 'coord endpoint status' has all steps."
       - alert: CoordClientCertificateExpires
         expr: coord_server_certificate_ends_at_seconds{used_for="programs"} - time() < 60 * 86400
         labels: {severity: warning}

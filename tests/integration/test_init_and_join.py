@@ -23,6 +23,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import trustme
 from attrs import evolve
 
 import coord
@@ -383,3 +384,18 @@ def test_one_command_makes_a_user_and_its_profile(first: Host, tmp_path: Path, c
     assert "needs the role root" in capsys.readouterr().err
     assert first.run("user", "delete", "shop") == 0
     assert first.run("user", "add", "shop", f"--save-profile={path}") == 1, "the old password must stay invalid"
+
+
+def test_the_issuer_of_a_given_ca_is_not_trusted(hosts: list[Host], tmp_path: Path) -> None:
+    one, two, *_ = hosts
+    issuer = trustme.CA()
+    own = issuer.create_child_ca()
+    (saved := tmp_path / "saved").mkdir()
+    (saved / "ca.crt").write_bytes(own.cert_pem.bytes() + issuer.cert_pem.bytes())
+    own.private_key_pem.write_to_path(saved / "ca.key")
+    one.start("init", f"--ca={saved}")
+    two.start("join", one.tokens()[0])
+    two.wait_for("one of 2 voters")
+    for host in (one, two):
+        assert (host.dir / "ca.crt").read_bytes() == own.cert_pem.bytes()
+        assert host.run("put", "a", "b") == 0

@@ -3,18 +3,22 @@
 import shutil
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from attrs import frozen
+from attrs import evolve, frozen
 
 import coord
 from bench.launcher import START_TIMEOUT_S, free_port, until
 from coord.errors import InvalidArgument, PermissionDenied
-from coord.tools.kubernetes.hooks import Hook, Values
+from coord.tools.errors import CommandError
+from coord.tools.kubernetes.ca import write_ca
+from coord.tools.kubernetes.jobs import Job, Values
 from coord.tools.kubernetes.release import Release
 from tests.cli.runners import clean_environ, run_here
 from tests.tools.kubernetes.fakes import FakeApi
+from tests.tools.kubernetes.test_ca import new
 
 from .cluster import NodeProcess
 
@@ -34,7 +38,7 @@ class OnLoopback(Release):
         return self.service_url
 
     def peer_url(self, pod: str) -> str:
-        return self.node.peer_url
+        return self.node.peer_url if pod == self.node.name else super().peer_url(pod)
 
 
 class Site:
@@ -42,7 +46,8 @@ class Site:
 
     def __init__(self, place: Path) -> None:
         self.place = place
-        self.api = FakeApi()
+        self.api = FakeApi(Release("coord", "infra"))
+        self.api.make_hooks()
         self.said = []
         (place / "backups").mkdir()
         (place / "size").write_text("1")
@@ -53,20 +58,21 @@ class Site:
         node.program = sys.executable, "-m", "coord", "kubernetes", "member", "--release=infra/coord"
         node.flags = (
             *(f"--{kind}-dir={self.place}" for kind in ("ca", "values")),
+            f"--active-ca-dir={self.place / 'active'}",
             f"--run-dir={node.directory}",
             f"--backup-dir={self.place / 'backups'}",
             f"--initial-cluster={name}={node.peer_url}",
         )
         return node
 
-    def hook(self, teams) -> Hook:
+    def job(self, teams) -> Job:
         self.said.clear()
         release = OnLoopback("coord", "infra", self.node)
         deadline = time.monotonic() + START_TIMEOUT_S
-        return Hook(release, Values(1, teams, "", "", ""), self.api, self.place, deadline, self.said.append)
+        return Job(release, Values(1, teams, "", "old", "old", "d1"), self.api, self.place, deadline, self.said.append)
 
     def connect(self, team: str):
-        (profile := self.place / f"{team}.toml").write_text(self.api.secrets["infra", f"coord-{team}"]["profile.toml"])
+        (profile := self.place / f"{team}.toml").write_text(self.api.secret("infra", f"coord-{team}")["profile.toml"])
         return coord.connect_sync(profile=profile, timeout=START_TIMEOUT_S)
 
     def exec(self, line: str) -> str:
@@ -87,7 +93,8 @@ class Site:
 @pytest.fixture
 def site(tmp_path: Path):
     made = Site(tmp_path)
-    made.hook({}).prepare()
+    made.job({}).prepare()
+    made.api.run(1, 1)
     made.node.spawn()
     try:
         made.node.wait_for_event("node.service.ready")
@@ -100,30 +107,102 @@ def test_only_teams_get_in_and_they_follow_the_values(site: Site) -> None:
     assert site.node.http("/version")[0] == 403, "before authentication, a client needs a certificate"
 
     site.exec("user add by-hand:secret")
-    site.hook({**SHOP, "gone": {"prefix": "gone/"}}).finish()
+    site.job({**SHOP, "gone": {"prefix": "gone/"}}).finish()
     assert "authentication: enable" in site.said
     with site.connect("shop") as shop, site.connect("gone") as gone:
         shop.put("a", b"1")
         gone.put("gone/a", b"1")
         with pytest.raises(PermissionDenied):
             gone.get("shop/a")
-        site.hook(SHOP).finish()
+        site.job(SHOP).finish()
         assert site.said[:-1] == ["role gone: delete", "user gone: delete"]
         assert shop.get("a").value == b"1"
     assert site.exec("user list").split() == ["by-hand", "root", "shop"]
     assert site.exec("get gone/a --print-value-only") == "1\n"
 
     with site.connect("shop") as old:
-        del site.api.secrets["infra", "coord-shop"]
-        site.hook(SHOP).finish()
+        del site.api.objects["infra/secrets/coord-shop"]
+        site.job(SHOP).finish()
         with pytest.raises(InvalidArgument, match="authentication failed"):
             old.get("a")
     with site.connect("shop") as new:
         assert new.get("a").value == b"1"
 
 
+def test_the_problem_of_one_team_holds_up_no_other(site: Site) -> None:
+    site.job({"gone": {}, "typo": {}}).finish()
+    profiles = {
+        "empty": ("", "has no profile.toml of the user empty"),
+        "broken": ("[", "has no profile.toml of the user broken"),
+        "other": ('user = "shop"\npassword = "x"', "has no profile.toml of the user other"),
+        "number": ('user = "number"\npassword = 1', "has no profile.toml of the user number"),
+        "blank": ('user = "blank"\npassword = ""', "has no profile.toml of the user blank"),
+        "bare": ('user = "bare"\npassword = "x"', "apps/coord-bare has no namespace"),
+        "edited": ('user = "edited"\npassword = "x"\nnamespace = "old/"', "has the namespace old/"),
+        "taken": ('endpoints = ["https://coord.b.svc:7379"]', "belongs to the release at coord.b.svc"),
+    }
+    teams = {**SHOP, "typo": {"roles": ["unknown"]}}
+    for name, (profile, _) in profiles.items():
+        site.api.create_secret("apps", f"coord-{name}", {"profile.toml": profile})
+        teams[name] = {"namespace": f"{name}/", "secretNamespace": "apps"}
+    with pytest.raises(CommandError, match=r"teams\.typo\.roles: there is no role unknown") as refused:
+        site.job(teams).finish()
+    for name, (profile, why) in profiles.items():
+        assert why in refused.value.text
+        assert site.api.secret("apps", f"coord-{name}") == {"profile.toml": profile}
+    assert set(site.exec("user list").split()) == {"root", *teams}
+    with site.connect("shop") as shop:
+        assert shop.put("a", b"1")
+
+
+def test_a_secret_follows_its_team_and_an_interrupted_job_ends_no_password(site: Site) -> None:
+    teams = {"shop": {"namespace": "shop/", "keepOldPassword": True}, "far": {"secretNamespace": "apps"}}
+    site.job(teams).unblock()
+    assert site.api.secret("apps", "coord-far") is None
+    password = site.api.secret("infra", "coord-shop")["password"]
+    teams["shop"]["namespace"] = "new/"
+    site.job(teams).finish()
+    assert site.api.secret("infra", "coord-shop")["password"] == password
+    with site.connect("shop") as old:
+        del site.api.objects["infra/secrets/coord-shop"]
+        site.job(teams).unblock()
+        site.api.forbidden = ("POST",)
+        with pytest.raises(CommandError, match="forbidden"):
+            evolve(site.job(teams), deadline=0).finish()
+        site.api.forbidden = ()
+        site.job(teams).finish()
+        old.put("a", b"1")
+    assert site.exec("get new/a --print-value-only") == "1\n"
+
+
+def test_a_member_keeps_the_former_ca_until_its_copy_goes(site: Site) -> None:
+    former = site.api.secret("infra", "coord-ca")
+    site.api.update_secret("infra", "coord-ca", given := new())
+    site.job(SHOP).finish()
+    site.node.kill()
+    write_ca(site.place / "active", former)
+    write_ca(site.place, given)
+    site.node.spawn()
+    assert "goes on with the former one" in site.node.wait_for_event("tls.secret.changed")["reason"]
+    with site.connect("shop") as shop:
+        shop.put("a", b"1")
+    assert "goes on with the former one" in site.exec("endpoint status -w json")
+    shutil.rmtree(site.place / "active")
+    until(lambda: given["tls.crt"] in (site.node.directory / "root.toml").read_text(), START_TIMEOUT_S)
+
+    def has_new_certificate() -> bool:
+        with suppress(OSError):
+            return site.node.http("/livez")[0] == 200
+        return False
+
+    until(has_new_certificate, START_TIMEOUT_S)
+    until(lambda: "former one" not in site.exec("endpoint status -w json"), START_TIMEOUT_S)
+    with site.connect("shop") as shop:
+        assert shop.get("a").value == b"1"
+
+
 def test_after_the_loss_of_all_data_one_value_restores_and_only_once(site: Site) -> None:
-    site.hook(SHOP).finish()
+    site.job(SHOP).finish()
     with site.connect("shop") as shop:
         revision = shop.put("a", b"1")
     site.node.wait_for_event("backup.file.finished")
@@ -134,7 +213,7 @@ def test_after_the_loss_of_all_data_one_value_restores_and_only_once(site: Site)
     assert site.node.process.wait(START_TIMEOUT_S) == 0
     assert site.node.events("node.restore.finished")
     site.node.spawn()
-    site.hook(SHOP).finish()
+    site.job(SHOP).finish()
     with site.connect("shop") as shop:
         assert shop.get("a").value == b"1"
         assert shop.put("a", b"2") > revision

@@ -8,7 +8,7 @@ import tomllib
 from pathlib import Path
 
 from scripts.needs import DOWNLOAD
-from tests.integration.releases import FIFTH
+from tests.integration.releases import FIFTH, SIXTH
 from tests.systemd.image import bootstrap
 
 from .shell import BUILD, ROOT, RUN, attempt, sh
@@ -16,7 +16,6 @@ from .shell import BUILD, ROOT, RUN, attempt, sh
 IMAGE = "localhost/coord:checkout"
 NEXT_IMAGE = "localhost/coord:next"
 """The same code, which names another version."""
-OLD_IMAGE = "localhost/coord:0.5"
 _BASE_IMAGE = "docker.io/library/python:3.13-slim"
 _BASE = BUILD / "base"
 _WHEELS = BUILD / "wheels"
@@ -30,7 +29,10 @@ USER 10001:10001
 def download() -> None:
     bootstrap(_BASE, "python3,python3-pip,python3-venv,tzdata,netbase")
     wanted = set()
-    for text in ((ROOT / "pyproject.toml").read_text(), sh(f"git show {FIFTH}:pyproject.toml")):
+    for text in (
+        (ROOT / "pyproject.toml").read_text(),
+        *(sh(f"git show {old}:pyproject.toml") for old in (FIFTH, SIXTH)),
+    ):
         settings = tomllib.loads(text)
         extras = settings["project"]["optional-dependencies"]
         wanted |= {*settings["build-system"]["requires"], *settings["project"]["dependencies"]}
@@ -52,7 +54,7 @@ def configure() -> dict[str, str]:
 
 def build() -> None:
     """Build the images of this checkout. buildah skips the steps whose files have not changed."""
-    if not _exists(_BASE_IMAGE):
+    if not exists(_BASE_IMAGE):
         # The real one has no bytecode either.
         left_out = "--exclude={__pycache__,./dev/*,./var/{cache,lib}/apt,./usr/share/{doc,locale,man}}"
         sh(f"""printf '[global]\\nno-index = true\\nfind-links = /wheels\\n' > {_BASE}/etc/pip.conf
@@ -66,13 +68,17 @@ def build() -> None:
     _build(NEXT_IMAGE, RUN / "next/Containerfile", RUN / "next")
 
 
-def build_old() -> None:
-    if not _exists(OLD_IMAGE):
-        sh(f"mkdir -p {RUN}/old; git archive {FIFTH} | tar -C {RUN}/old -x")
-        _build(OLD_IMAGE, RUN / "old/configs/Containerfile", RUN / "old")
+def build_old(commit: str) -> tuple[str, Path]:
+    """Return the image of an earlier release, and its source."""
+    image = f"localhost/coord:{commit}"
+    source = RUN / commit
+    sh(f"mkdir -p {source}; git archive {commit} | tar -C {source} -x")
+    if not exists(image):
+        _build(image, source / "configs/Containerfile", source)
+    return image, source
 
 
-def _exists(image: str) -> bool:
+def exists(image: str) -> bool:
     return attempt(f"buildah inspect --type=image {image}")[0] == 0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from textwrap import dedent
 
 from .images import IMAGE
@@ -18,8 +19,12 @@ def blocks(section: str, language: str = "sh") -> list[str]:
     return [dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", text, re.DOTALL)]
 
 
-def run(script: str) -> str:
-    """Run commands beside the manual's values.yaml, which has the team `shop`."""
-    HOME.mkdir(exist_ok=True)
+def home() -> Path:
+    """Return the directory with the chart, and with the manual's values.yaml, which has the team `shop`."""
+    sh(f"mkdir -p {HOME}; ln -sfn {ROOT}/configs {HOME}/configs")
     (HOME / "values.yaml").write_text(blocks("Give a team access", "yaml")[0])
-    return sh(f"cd {HOME}; ln -sfn {ROOT}/configs configs\n{script}")
+    return HOME
+
+
+def run(script: str) -> str:
+    return sh(f"cd {home()}\n{script}")

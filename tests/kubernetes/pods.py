@@ -18,8 +18,8 @@ def new_namespace(name: str) -> None:
         kubectl -n {name} wait --for=create serviceaccount/default""")
 
 
-def start(namespace: str, name: str, *, host: str = APPS, user: int = 0, secret: str = "", **container: Any) -> None:
-    """Start a pod of the image. With `secret`, it has that Secret at /coord."""
+def manifest(name: str, *, host: str = APPS, user: int = 0, secret: str = "", **container: Any) -> Any:
+    """Return a pod of the image. With `secret`, it has that Secret at /coord."""
     security = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
     container = {
         "name": name,
@@ -36,9 +36,12 @@ def start(namespace: str, name: str, *, host: str = APPS, user: int = 0, secret:
         "containers": [container],
         "volumes": [{"name": "coord", "secret": {"secretName": secret}}] if secret else [],
     }
-    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+
+
+def start(namespace: str, name: str, **options: Any) -> None:
     sh(f"kubectl -n {namespace} delete pod {name} --ignore-not-found")
-    sh(f"kubectl -n {namespace} create -f -", json.dumps(pod))
+    sh(f"kubectl -n {namespace} create -f -", json.dumps(manifest(name, **options)))
 
 
 def log_of(namespace: str, pod: str) -> str:

@@ -9,9 +9,10 @@ from typing import Any
 from urllib.request import urlopen
 
 from . import manual, pods, stranger
-from .shell import WAIT_S, get, sh, until
+from .shell import WAIT_S, attempt, get, sh, until
 
 KUBECTL = "kubectl -n coord"
+UPGRADE = "helm upgrade coord configs/chart -n coord --reuse-values"
 
 
 def start_anew() -> None:
@@ -24,7 +25,7 @@ def install(flags: str = "") -> None:
 
 
 def upgrade(flags: str) -> None:
-    sh(f"helm upgrade coord configs/chart -n coord --reuse-values {flags}")
+    sh(f"{UPGRADE} {flags}")
 
 
 def members() -> list[str]:
@@ -57,19 +58,35 @@ def size() -> int:
     return int(json.loads(sh("helm get values coord -n coord --all -o json"))["size"])
 
 
-def check_members(timeout_s: float = WAIT_S) -> None:
+def check_members(timeout_s: float = WAIT_S, count: int = 0) -> None:
     """Wait until there is a ready pod for each member of the value `size`, and no other. Those must be the voters."""
-    wanted = members()
+    wanted = names(count or size())
     sh(f"{KUBECTL} rollout status statefulset/coord --timeout={timeout_s}s")
     states = dict.fromkeys(wanted, True)
     until(lambda: {name: is_ready(pod) for name, pod in member_pods().items()} == states, "all are ready", timeout_s)
-
-    def voters() -> list[str]:
-        found = json.loads(as_root("member list -w json"))["members"]
-        assert len(found) == len(wanted), found
-        return sorted(member.get("name", "") for member in found if not member.get("isLearner"))
-
     until(lambda: voters() == wanted, "each pod is a voter", timeout_s)
+    assert len(_member_list()) == len(wanted)
+
+
+def voters() -> list[str]:
+    return sorted(member.get("name", "") for member in _member_list() if not member.get("isLearner"))
+
+
+def _member_list() -> list[Any]:
+    return json.loads(as_root("member list -w json"))["members"]
+
+
+def users() -> list[str]:
+    return as_root("user list").split()
+
+
+def logs_of_jobs() -> str:
+    return attempt(f"{KUBECTL} logs -l app.kubernetes.io/name=coord-setup")[1]
+
+
+def metrics(pod: str) -> str:
+    with urlopen(f"http://{host_name(pod)}:7381/metrics", timeout=30) as page:
+        return page.read().decode()
 
 
 def check() -> None:
@@ -80,8 +97,7 @@ def check() -> None:
 
 def leader() -> str:
     def leads(pod: str) -> bool:
-        with urlopen(f"http://{host_name(pod)}:7381/metrics", timeout=30) as metrics:
-            return b"\ncoord_server_is_leader 1" in metrics.read()
+        return "\ncoord_server_is_leader 1" in metrics(pod)
 
     return until(lambda: next(filter(leads, member_pods()), None), "a member leads")
 

@@ -18,14 +18,18 @@ from scripts.checks import STAGES
 
 from . import cluster, guest, images
 from .shell import BUILD, LOGS, RUN, attempt
-from .steps import data, image, life, manifests, others, templates
+from .steps import data, failures, gitops, image, life, manifests, others, templates, trust
 
 _ON_ONE_RELEASE = (
     *(life.install, life.team, life.sizes, life.scale, life.upgrade, life.drain, life.lost_host, life.lost_volume),
     *(data.reinstall, data.most_lost, data.backups, data.all_lost),
 )
 """Each of these builds on the first two."""
-_ON_THEIR_OWN = others.own_ca, others.one_member, manifests.plain_manifest, manifests.tls_manifest, others.guest
+_ON_THEIR_OWN = (
+    *(trust.own_ca, trust.renewed_ca, others.one_member, data.automatic_backup, gitops.rendered, gitops.synced),
+    *(failures.failed_resize, failures.mended_install, failures.removed_team),
+    *(others.dependency, others.former_chart, manifests.plain_manifest, manifests.tls_manifest, others.guest),
+)
 STEPS = {step.__name__: step for step in (templates.templates, image.image, *_ON_ONE_RELEASE, *_ON_THEIR_OWN)}
 _STANDING = BUILD / "standing"
 """The pid of the `unshare` that has the namespaces of a standing cluster."""

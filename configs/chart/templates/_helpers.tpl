@@ -1,6 +1,50 @@
+{{/* Of the values, or of a team. With --reuse-values, a value may be missing although it has a default. */}}
+{{- define "coord.enabled" -}}
+{{ if ne (toString .enabled) "false" }}true{{ end }}
+{{- end }}
+
+{{/* The name of the StatefulSet, with which all others begin. In a dependency, the release's name is the parent's. */}}
+{{- define "coord.name" -}}
+{{- $isShared := and (contains "/charts/" .Template.BasePath) (ne .Release.Name .Chart.Name) -}}
+{{ .Values.fullnameOverride | default (ternary (print .Release.Name "-" .Chart.Name) .Release.Name $isShared) }}
+{{- end }}
+
+{{- define "coord.caSecret" -}}
+{{ .Values.caSecret | default (print (include "coord.name" .) "-ca") }}
+{{- end }}
+
+{{/* The teams that have access. Helm may leave a team as null. */}}
+{{- define "coord.teams" -}}
+{{- $teams := dict }}
+{{- range $team, $values := .Values.teams }}
+{{- if and (kindIs "map" $values) (include "coord.enabled" ($values | default dict)) }}
+{{- $_ := set $teams $team (omit $values "enabled") }}
+{{- end }}
+{{- end }}
+{{- toJson $teams }}
+{{- end }}
+
+{{/* The global values are the parent's, and may have its secrets. */}}
+{{- define "coord.values" -}}
+{{ omit .Values "global" | toJson }}
+{{- end }}
+
+{{/* Labels or annotations from a list of maps, in which the last one wins. --set makes booleans and numbers. */}}
+{{- define "coord.strings" -}}
+{{- $all := dict }}
+{{- range . }}
+{{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}
+{{- $_ := set $all $key (ternary $value (toJson $value) (kindIs "string" $value)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
 {{/* A StatefulSet's selector can never change. This one keeps two releases in a namespace apart. */}}
 {{- define "coord.selector" -}}
-app.kubernetes.io/name: {{ .Release.Name }}
+app.kubernetes.io/name: {{ include "coord.name" . }}
 {{- end }}
 
 {{- define "coord.metadata" -}}

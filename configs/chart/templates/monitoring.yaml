@@ -1,13 +1,15 @@
+{{- if include "coord.enabled" .Values }}
+{{- $name := include "coord.name" . }}
 {{- $enabled := .Values.monitoring.enabled }}
 {{- if eq (toString $enabled) "auto" }}
 {{- $enabled = .Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PodMonitor" }}
 {{- end }}
 {{- if $enabled }}
-{{- $labels := merge (dict "app.kubernetes.io/name" .Release.Name) .Values.monitoring.labels }}
+{{- $labels := merge (dict "app.kubernetes.io/name" $name) .Values.monitoring.labels }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{ toJson $labels }}
 spec:
@@ -22,8 +24,9 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{ toJson $labels }}
 spec: {{- .Files.Get "alerts.yml" | nindent 2 }}
+{{- end }}
 {{- end }}

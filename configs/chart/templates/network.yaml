@@ -1,8 +1,10 @@
+{{- if include "coord.enabled" .Values }}
+{{- $name := include "coord.name" . }}
 # Clients connect here.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   {{- include "coord.metadata" . | nindent 2 }}
 spec:
   selector: {{- include "coord.selector" . | nindent 4 }}
@@ -13,7 +15,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-peers
+  name: {{ $name }}-peers
   {{- include "coord.metadata" . | nindent 2 }}
 spec:
   clusterIP: None
@@ -29,7 +31,7 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   {{- include "coord.metadata" . | nindent 2 }}
 spec:
   podSelector:
@@ -43,7 +45,7 @@ spec:
     - ports: [{port: 7379}]
       from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-setup}
+            matchLabels: {app.kubernetes.io/name: {{ $name }}-setup}
     - ports: [{port: 7379}]
       {{- with .Values.networkPolicy.clients }}
       from: {{ toJson . }}
@@ -52,4 +54,5 @@ spec:
       {{- with .Values.networkPolicy.metrics }}
       from: {{ toJson . }}
       {{- end }}
+{{- end }}
 {{- end }}

@@ -1,10 +1,12 @@
+{{- if include "coord.enabled" .Values }}
+{{- $name := include "coord.name" . }}
 {{- /* A pod's label has the name, a dash and a hash of ten characters, and may have 63. */}}
-{{- if or (gt (len .Release.Name) 52) (not (regexMatch "^[a-z][-a-z0-9]*$" .Release.Name)) }}
-{{- fail "the release's name becomes a host name: begin it with a letter, and use at most 52 letters, digits and dashes" }}
+{{- if or (gt (len $name) 52) (not (regexMatch "^[a-z][-a-z0-9]*$" $name)) }}
+{{- fail (print $name " becomes a host name: give the release, or fullnameOverride, at most 52 letters, digits and dashes, with a letter first") }}
 {{- end }}
 {{- $pods := list }}
 {{- range until (int .Values.size) }}
-{{- $pods = append $pods (printf "%s-%d" $.Release.Name .) }}
+{{- $pods = append $pods (printf "%s-%d" $name .) }}
 {{- end }}
 {{- if and .Values.restore (not (has (dir .Values.restore) $pods)) }}
 {{- fail (printf "restore takes POD/FILE, and the pods are %s" (join ", " $pods)) }}
@@ -13,25 +15,31 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   {{- include "coord.metadata" . | nindent 2 }}
+    coord/values: {{ include "coord.digest" . | quote }}
 data:
   size: {{ .Values.size | quote }}
   restore: {{ .Values.restore | default "" | quote }}
+  {{- if .Values.restoreLongRevisions }}
+  long-revisions: "true"
+  {{- end }}
+  # Argo CD compares no hooks. By this, it sees each change of a value, and runs the Jobs.
+  values: {{ include "coord.values" . | quote }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   {{- include "coord.metadata" . | nindent 2 }}
-  # By these, the Job of the next upgrade sees what will change.
+  # What this object declares. The Jobs ask the cluster for its members.
   annotations:
     coord/size: {{ .Values.size | quote }}
     coord/template: {{ include "coord.member" . | sha256sum | quote }}
     coord/storage: {{ toJson .Values.storage | sha256sum | quote }}
 spec:
   replicas: {{ .Values.size }}
-  serviceName: {{ .Release.Name }}-peers
+  serviceName: {{ $name }}-peers
   # The first pod alone never gets ready, so the others must not wait for it.
   podManagementPolicy: Parallel
   minReadySeconds: 10
@@ -39,9 +47,9 @@ spec:
     matchLabels: {{- include "coord.selector" . | nindent 6 }}
   template: {{- include "coord.member" . | nindent 4 }}
   volumeClaimTemplates:
-    {{- range $name := list "data" "backups" }}
-    {{- $volume := index $.Values.storage $name }}
-    - metadata: {name: {{ $name }}}
+    {{- range $claim := list "data" "backups" }}
+    {{- $volume := index $.Values.storage $claim }}
+    - metadata: {name: {{ $claim }}}
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: {{ $volume.size | quote }}}}
@@ -53,10 +61,11 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   {{- include "coord.metadata" . | nindent 2 }}
 spec:
   # maxUnavailable would follow `kubectl scale`, which the members do not.
   minAvailable: {{ sub .Values.size 1 }}
   selector:
     matchLabels: {{- include "coord.selector" . | nindent 6 }}
+{{- end }}

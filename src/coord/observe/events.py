@@ -584,6 +584,7 @@ _info("tls.ca.changed",
       step=INT, phase=TEXT)
 _warn("tls.files.refused", "New TLS files cannot be used or created. The node goes on with what it read before.",
       reason=TEXT)
+_warn("tls.secret.changed", "In a pod: the Secret of the CA has changed. The reason says what to do.", reason=TEXT)
 _warn("tls.key.slow",
       "With this key, each new client holds up the node several times as long as with P-256, which `coord cert` "
       "makes.",

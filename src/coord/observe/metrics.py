@@ -112,6 +112,9 @@ class Metrics:
             "gauge", "1 if a directory has been unwritable, unmounted or temporary since the start.", "setting"
         ),
     )
+    server_ca_changed: int = field(
+        default=0, metadata=_describe("gauge", "1 in a pod if the Secret of the CA has changed, and needs an operator.")
+    )
     server_certificate_files_wrong: dict[str, int] = field(
         factory=dict,
         metadata=_describe(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import trio
 from attrs import define
 
 from coord.config import ServeConfig
@@ -12,6 +13,8 @@ from coord.disk import RealDisk
 from coord.errors import DiskError
 from coord.node.members.founding import why_not_beside
 from coord.observe.log import Log
+from coord.observe.metrics import Metrics
+from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.store.snapshot.backup_files import Series, find_last_of_any_cluster
 
 
@@ -24,6 +27,15 @@ class Platform:
     def advise(self, event: str, fields: dict[str, Any]) -> dict[str, Any]:
         """Return the fields of an event, with advice that works here."""
         return fields
+
+    async def while_waiting(self) -> str:
+        """Run while the node waits for its cluster. Return only if the process must end, with the reason."""
+        await trio.sleep_forever()
+
+    async def while_serving(
+        self, certificate: SelfSignedCertificate, metrics: Metrics, warnings: dict[str, str], log: Log
+    ) -> None:
+        """Run beside the node. `warnings` are for `endpoint status`."""
 
     def why_not_found(self, member: int) -> str:
         """See `FoundingGuard.why_not`. `member` is the id that the flags give this node."""

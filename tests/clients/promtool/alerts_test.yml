@@ -231,6 +231,18 @@ tests:
               summary: "The backup-dir of n1 cannot be written, or will be lost."
               description: "'coord endpoint status' has the reason and the remedy."
   - input_series:
+      - {series: 'coord_server_ca_changed{instance="n1"}', values: 1x40}
+      - {series: 'coord_server_ca_changed{instance="n2"}', values: 0x40}
+    interval: 1m
+    alert_rule_test:
+      - alertname: CoordCaChanged
+        eval_time: 24m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: "The Secret with the CA of n1 has changed, and programs rely on the former CA."
+              description: "Upgrade the release before the former CA expires. 'coord endpoint status' has all steps."
+  - input_series:
       - {series: 'coord_archive_missing_entries_total{instance="n1"}', values: 0x10 7x30}
       - {series: 'coord_archive_missing_entries_total{instance="n2"}', values: 0x40}
     interval: 1m

@@ -11,6 +11,7 @@ import re
 import shlex
 import signal
 import subprocess
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
@@ -28,7 +29,9 @@ class Container:
     def __init__(self, pod: Any, volumes: dict[str, Path], files: Path, links: dict[str, str], log: IO[bytes]) -> None:
         """Start the container. `files` has `hosts` and `resolv.conf`, and `links` the variables of Services."""
         (spec,) = pod["spec"]["containers"]
-        assert not {"initContainers", "envFrom", "lifecycle"} & {*pod["spec"], *spec}, "this is not staged"
+        hooks = spec.get("lifecycle", {})
+        assert not {"initContainers", "envFrom", "postStart"} & {*pod["spec"], *spec, *hooks}, "this is not staged"
+        self._pre_stop = hooks["preStop"]["exec"]["command"] if hooks else None
         self._name = sh(f"buildah from --pull-never --name={pod['metadata']['uid']} {spec['image']}")
         self._root = sh(f"buildah mount {self._name}")
         image = json.loads(sh(f"buildah inspect {self._name}"))["OCIv1"]["config"]
@@ -65,7 +68,11 @@ class Container:
 
     def stop(self, grace_s: float) -> int:
         """End the container if it runs, and remove it. Return its exit status."""
-        for number, wait_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, None)):
+        deadline = time.monotonic() + grace_s
+        if self._pre_stop and self.process.poll() is None:
+            with suppress(OSError, ValueError, subprocess.TimeoutExpired):
+                subprocess.run(self.command(self._pre_stop), stdin=subprocess.DEVNULL, timeout=grace_s, check=False)
+        for number, wait_s in ((signal.SIGTERM, max(2, deadline - time.monotonic())), (signal.SIGKILL, None)):
             if self.process.poll() is None:
                 with suppress(OSError, ValueError):
                     os.kill(self._first_process(), number)

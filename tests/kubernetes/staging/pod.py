@@ -9,6 +9,7 @@ from http.client import HTTPConnection, HTTPException
 from itertools import count
 from typing import Any
 
+from tests.kubernetes import images
 from tests.kubernetes.shell import LOGS, RUN
 
 from . import network
@@ -73,7 +74,8 @@ class Pod:
         while True:
             with suppress(Missing):
                 volumes = self._volumes.refresh()
-                break
+                if images.exists(self._spec["image"]):
+                    break
             if self._is_ending():
                 return False
             time.sleep(1)

@@ -92,6 +92,25 @@ def all_lost() -> None:
     _lose_all_data()
 
 
+def automatic_backup() -> None:
+    """The pod's advice restores a backup that the member has made by itself."""
+
+    def made() -> int:
+        return pods.log_of("coord", "coord-0").count("backup.file.finished")
+
+    release.start_anew()
+    release.install("--set settings.backup-interval=20s")
+    release.start_program()
+    release.stop_program()
+    written = release.written()
+    before = made()
+    until(lambda: release.as_root("put later value") and made() > before + 1, "a backup has begun after the writes")
+    _lose_all_data()
+    manual.run(f"{release.advice('coord-0', '--set restore=')} --set restoreLongRevisions=true --wait")
+    _check_restored(written)
+    assert json.loads(release.as_root("get later -w json"))["header"]["revision"] > 10**14
+
+
 def _lose_all_data() -> None:
     members = release.members()
     delete(KUBECTL, " ".join(f"pvc/data-{pod} pod/{pod}" for pod in members))

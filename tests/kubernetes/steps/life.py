@@ -48,17 +48,22 @@ def _check_rights_of_jobs() -> None:
     """The account of the Jobs exists only while they run, so this makes it again."""
     assert "not found" in refused(f"{KUBECTL} get serviceaccount coord-setup")
     rights = yaml.safe_dump_all(
-        one for one in yaml.safe_load_all(sh("helm get hooks coord -n coord")) if one["kind"] != "Job"
+        one
+        for one in yaml.safe_load_all(sh("helm get hooks coord -n coord"))
+        if "hook-succeeded" in one["metadata"]["annotations"]["helm.sh/hook-delete-policy"]
     )
     sh("kubectl create -f -", rights)
     for namespace, own in (("coord", "coord-ca"), ("shop", "coord-shop")):
         sh(f"kubectl -n {namespace} create secret generic other --from-literal=key=value")
         as_job = f"kubectl -n {namespace} --as=system:serviceaccount:coord:coord-setup"
         sh(f"{as_job} get secret {own}")
-        for words in ("get secret other", "get secrets", f"label secret {own} a=b", f"delete secret {own}"):
+        for words in ("get secret other", "get secrets", "patch secret other -p {}", f"delete secret {own}"):
             assert "forbidden" in refused(f"{as_job} {words}")
         assert "forbidden" in refused(f"kubectl -n {namespace} get secret {own} -o json | {as_job} replace -f -")
         sh(f"kubectl -n {namespace} delete secret other")
+    assert "forbidden" in refused(f"{KUBECTL} --as=system:serviceaccount:coord:coord-setup label secret coord-ca a=b")
+    for words in ("get secret coord-ca", "get pods", "delete pod coord-0", "delete statefulset coord"):
+        assert "forbidden" in refused(f"{KUBECTL} --as=system:serviceaccount:coord:coord-member {words}")
     sh("kubectl delete -f -", rights)
 
 

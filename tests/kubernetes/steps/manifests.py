@@ -36,9 +36,9 @@ def tls_manifest() -> None:
 
 
 def _move(manifest: str) -> None:
-    images.build_old()
-    text = sh(f"git show {FIFTH}:configs/kubernetes/{manifest}")
-    sh(f"{KUBECTL} apply -f -", text.replace("YOUR-REGISTRY/coord:YOUR-TAG", images.OLD_IMAGE))
+    image, source = images.build_old(FIFTH)
+    text = (source / "configs/kubernetes" / manifest).read_text()
+    sh(f"{KUBECTL} apply -f -", text.replace("YOUR-REGISTRY/coord:YOUR-TAG", image))
     rolled_out = f"{KUBECTL} rollout status statefulset/coord --timeout=10m"
     sh(rolled_out)
     pods.start_program("shop", "old")

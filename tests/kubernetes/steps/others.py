@@ -2,33 +2,52 @@
 
 from __future__ import annotations
 
-import tomllib
-from base64 import b64decode
+import json
 
+from tests.integration.releases import SIXTH
 from tests.kubernetes import guest as machine
-from tests.kubernetes import pods, release
+from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import RUN, get, refused, sh
+from tests.kubernetes.shell import get, sh
 
-from .image import RANDOM_UID
+from . import templates
 
 
-def own_ca() -> None:
-    """With a CA as cert-manager makes it, and with a uid as OpenShift gives it."""
+def former_chart() -> None:
+    """A release of 0.6's chart is upgraded and rolled back. That chart also runs this image."""
+
+    def kept() -> object:
+        uids = sh(f"{KUBECTL} get statefulsets,services,pvc -o jsonpath={{..metadata.uid}}")
+        return uids, release.secret("coord", "coord-ca"), release.secret("shop", "coord-shop")
+
+    image, source = images.build_old(SIXTH)
     release.start_anew()
-    sh(f"""cd {RUN}; openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=own -keyout own.key -out own.crt \
-            -addext keyUsage=critical,keyCertSign,digitalSignature,keyEncipherment
-        {KUBECTL} create secret tls own --cert=own.crt --key=own.key""")
-    before = release.secret("coord", "own")
-    with release.stranger_at_members():
-        release.install(f"--set caSecret=own --set runAsUser={RANDOM_UID} --wait")
-        release.check_members()
-    assert sh(f"{KUBECTL} exec coord-0 -- id -u") == str(RANDOM_UID)
-    assert release.secret("coord", "own") == before
-    assert "not found" in refused(f"{KUBECTL} get secret coord-ca")
-    profile = tomllib.loads(b64decode(release.secret("shop", "coord-shop")["profile.toml"]).decode())
-    assert profile["cacert"].strip() == (RUN / "own.crt").read_text().strip()
+    manual.run(f"helm install coord {source}/configs/chart -n coord -f values.yaml --set image={image}")
     release.start_program()
+    before = kept()
+    release.upgrade(f"--set image={images.IMAGE} --wait")
+    release.check()
+    sh("helm rollback coord -n coord --wait")
+    release.check()
+    assert kept() == before
+    manual.run(f"helm upgrade coord {source}/configs/chart -n coord -f values.yaml --set size=5,teams.new.prefix=new/")
+    release.check()
+    assert "new" in release.users()
+
+
+def dependency() -> None:
+    """A pod of the parent chart gets ready only with its team's Secret, and Helm waits for that pod."""
+    release.start_anew()
+    command = ["sh", "-c", "coord put a b --profile=/coord/profile.toml && exec python -m http.server"]
+    probe = {"httpGet": {"path": "/", "port": 8000}, "periodSeconds": 2}
+    pod = pods.manifest("web", secret="shop-coord-web", command=command, readinessProbe=probe)
+    pod["spec"]["restartPolicy"] = "Always"
+    parent = templates.parent_chart()
+    # The Deployment of `helm create` needs an image of nginx.
+    (parent / "templates/deployment.yaml").write_text(json.dumps(pod))
+    values = f"coord.image={images.IMAGE},coord.size=1,coord.teams.web.namespace=web/"
+    sh(f"helm install shop {parent} -n shop --set {values} --wait --wait-for-jobs")
+    assert sh("kubectl -n shop exec shop-coord-0 -- coord get web/a --print-value-only") == "b"
 
 
 def one_member() -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import yaml
 
-from tests.kubernetes.shell import ROOT, refused, sh
+from tests.kubernetes.shell import ROOT, RUN, refused, sh
 
 _RENDER = "helm template coord configs/chart -n coord --set image=some --set teams.shop.namespace=shop/"
 
@@ -27,6 +28,35 @@ def templates() -> None:
     pod = objects["StatefulSet"]["spec"]["template"]
     assert monitor["selector"]["matchLabels"] == pod["metadata"]["labels"]
     assert monitor["podMetricsEndpoints"][0]["port"] in [port["name"] for port in pod["spec"]["containers"][0]["ports"]]
+    _check_metadata()
+    _check_dependency()
+
+
+def _check_metadata() -> None:
+    objects = _objects("--set podLabels.a=1,podAnnotations.b=true,jobLabels.c=x,jobAnnotations.d=y")
+    member = objects["StatefulSet"]["spec"]["template"]["metadata"]
+    assert member == {"labels": {"a": "1", "app.kubernetes.io/name": "coord"}, "annotations": {"b": "true"}}
+    of_pod = objects["Job"]["spec"]["template"]["metadata"]
+    for metadata in (objects["Job"]["metadata"], of_pod):
+        assert (metadata["labels"]["c"], metadata["annotations"]["d"]) == ("x", "y")
+    assert of_pod["labels"]["sidecar.istio.io/inject"] == "false"
+    for value in ("jobTimeoutSeconds=9", "teams.shop.enabled=false", "monitoring.labels.a=b"):
+        assert _objects(f"--no-hooks --set {value}")["ConfigMap"] != _objects("--no-hooks")["ConfigMap"]
+
+
+def _check_dependency() -> None:
+    render = f"helm template shop {parent_chart()} --set coord.image=some"
+    names = [(one["kind"], one["metadata"]["name"]) for one in yaml.safe_load_all(sh(render))]
+    assert len(set(names)) == len(names)
+    assert ("StatefulSet", "shop-coord") in names
+    assert "coord" not in sh(f"{render} --set coord.enabled=false")
+    assert "shop-coord" not in sh(f"{render} --set coord.fullnameOverride=shop")
+
+
+def parent_chart() -> Path:
+    """Return the output of `helm create shop`, with coord as its dependency."""
+    sh(f"rm -rf {RUN}/shop; helm create {RUN}/shop; cp -r configs/chart {RUN}/shop/charts/coord")
+    return RUN / "shop"
 
 
 def _objects(flags: str) -> dict[str, Any]:

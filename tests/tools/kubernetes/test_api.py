@@ -17,13 +17,14 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.asked = self.command, self.path, self.headers["Authorization"], body and json.loads(body)
+        self.server.content_type = self.headers["Content-Type"]
         status, answer = self.server.answer
         self.send_response(status)
         self.send_header("Content-Length", str(len(data := json.dumps(answer).encode())))
         self.end_headers()
         self.wfile.write(data)
 
-    do_POST = do_PUT = do_GET  # noqa: N815
+    do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815
 
     def log_message(self, *_: object) -> None:
         pass
@@ -54,8 +55,19 @@ def test_secrets_are_read_and_created(served) -> None:
     assert server.asked == ("POST", "/api/v1/namespaces/n/secrets", "Bearer t0ken", secret)
     server.answer = 404, {}
     assert api.secret("n", "s") is None
-    assert api.stateful_set("n", "s") is None
+    assert api.get("statefulsets", "n", "s") is None
     assert server.asked[1] == "/apis/apps/v1/namespaces/n/statefulsets/s"
+
+
+def test_objects_are_patched_and_deleted(served) -> None:
+    server, api = served
+    server.answer = 202, {}
+    api.update_secret("n", "s", {"a": "b"})
+    assert (server.asked[3], server.content_type) == ({"data": {"a": "Yg=="}}, "application/merge-patch+json")
+    api.delete_pod("n", "p", "u")
+    assert (server.asked[3], server.content_type) == ({"preconditions": {"uid": "u"}}, "application/json")
+    api.delete_jobs("n", "a!=b")
+    assert server.asked[:2] == ("DELETE", "/apis/batch/v1/namespaces/n/jobs?labelSelector=a%21%3Db")
 
 
 def test_a_stateful_set_is_scaled(served) -> None:

@@ -43,4 +43,4 @@ def test_the_value_settings_cannot_undo_what_the_pod_sets() -> None:
 def test_a_team_takes_the_settings_of_apply() -> None:
     of_team = {name.lower() for name in VALUES["teams"]["additionalProperties"]["properties"]}
     of_apply = {name.replace("-", "") for name in _SETTINGS}
-    assert of_team ^ of_apply == {"secretnamespace", "passwordfile", "saveprofile"}
+    assert of_team ^ of_apply == {"enabled", "secretnamespace", "passwordfile", "saveprofile"}

@@ -10,8 +10,10 @@ import trio
 from coord.config import load
 from coord.errors import DamageError
 from coord.observe.log import RecordingLog
+from coord.tools.kubernetes.ca import MountedCa, write_ca
 from coord.tools.kubernetes.pod import LiveValues, Pod, settings_of_pod
 from coord.tools.kubernetes.release import Release
+from tests.tools.kubernetes.test_ca import new
 
 RELEASE = Release("locks", "infra")
 
@@ -28,7 +30,8 @@ def start(place: Path) -> Pod:
     for name in ("data", "backups"):
         (place / name).mkdir(exist_ok=True)
     flags = {"name": "locks-1", "data-dir": str(place / "data"), "backup-dir": str(place / "backups")}
-    return Pod(load(flags, {}, str), RELEASE, LiveValues(place), restore)
+    ca = MountedCa(place / "given", place / "copy", place, "https://127.0.0.1:1")
+    return Pod(load(flags, {}, str), RELEASE, LiveValues(place), restore, ca, 3)
 
 
 def test_a_pod_without_backups_may_found_whatever_another_one_restores(tmp_path: Path) -> None:
@@ -112,6 +115,18 @@ def test_only_the_data_of_the_last_removed_member_is_kept(tmp_path: Path) -> Non
         assert log.of("node.directory.retired") == [{"path": str(tmp_path / "removed")}]
         assert not (tmp_path / "data").exists()
         assert [one.name for one in (tmp_path / "removed").iterdir()] == [name]
+
+
+def test_a_waiting_pod_restarts_for_another_size_or_ca(tmp_path: Path) -> None:
+    pod = start(tmp_path)
+    (tmp_path / "size").write_text("3")
+    write_ca(tmp_path / "given", new())
+    pod.ca.follow()
+    assert not pod._why_outdated()
+    write_ca(tmp_path / "given", new())
+    assert trio.run(pod.while_waiting) == "the next start takes the new CA"
+    (tmp_path / "size").write_text("1")
+    assert trio.run(pod.while_waiting) == "the next start takes the new size"
 
 
 def test_advice_has_the_size_of_now(tmp_path: Path) -> None:

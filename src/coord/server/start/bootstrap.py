@@ -49,6 +49,7 @@ class WaitingProcess:
         with trio.CancelScope() as waiting:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._stop_on_signal, waiting)
+                nursery.start_soon(self._stop_for_platform, waiting)
                 nursery.start_soon(self.metrics_listener.serve)
                 why_not = partial(self.platform.why_not_found, self.start.flags.member_id)
                 guard = FoundingGuard(why_not, partial(self._restore, waiting))
@@ -60,6 +61,10 @@ class WaitingProcess:
         if await self.platform.try_restore(self.log):
             self.log("node.shutdown.started", reason="the next start takes the restored data")
             scope.cancel()
+
+    async def _stop_for_platform(self, scope: trio.CancelScope) -> None:
+        self.log("node.shutdown.started", reason=await self.platform.while_waiting())
+        scope.cancel()
 
     async def _stop_on_signal(self, scope: trio.CancelScope) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:

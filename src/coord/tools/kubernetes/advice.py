@@ -98,8 +98,7 @@ class Advice:
         return value if (reworded := self.reword(text)) == text else Reason(reworded, code_of(value))
 
     def _filled(self, remedy: str) -> str:
-        kubectl = f"kubectl -n {self.release.namespace}"
-        return remedy.format(kubectl=kubectl, name=self.release.name, pod=self.pod, size=self.size())
+        return remedy.format(kubectl=self.release.kubectl, name=self.release.name, pod=self.pod, size=self.size())
 
 
 def _text(value: object) -> str:

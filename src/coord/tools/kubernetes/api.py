@@ -1,45 +1,88 @@
-"""The few requests that a Job makes to the API server of Kubernetes, with its pod's service account."""
+"""The few requests that the chart's pods make to the API server of Kubernetes, with their service accounts."""
 
 from __future__ import annotations
 
 import json
 import ssl
+from abc import ABC, abstractmethod
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
+from urllib.parse import quote
 
 from attrs import frozen
 
 from coord.tools.errors import CommandError, NotYetError
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-_TIMEOUT_S: Final = 30.0
+_TIMEOUT_S: Final = 10.0
 _FINAL: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY)
 """Even a 403 may pass, because the API server learns of a new RoleBinding a moment after it has stored it."""
+_GROUPS: Final = {"statefulsets": "/apis/apps/v1", "jobs": "/apis/batch/v1"}
+
+Object = Mapping[str, Any]
 
 
-class Api(Protocol):
+class Api(ABC):
     """Each method raises `NotYetError` if a repeat can help, and else `CommandError`."""
 
-    def stateful_set(self, namespace: str, name: str) -> Mapping[str, Any] | None:
-        """Return a StatefulSet, if it exists."""
+    @abstractmethod
+    def request(self, method: str, path: str, body: Object | None = None) -> Object | None:
+        """Return the answer, or None if there is nothing to get."""
+
+    def get(self, kind: str, namespace: str, name: str) -> Object | None:
+        """Return an object, if it exists. `kind` is written as in a Role."""
+        return self.request("GET", f"{_path(kind, namespace)}/{name}")
+
+    def patch(self, kind: str, namespace: str, name: str, changes: Object) -> None:
+        """Merge these fields into an object."""
+        self.request("PATCH", f"{_path(kind, namespace)}/{name}", changes)
 
     def scale(self, namespace: str, name: str, replicas: int) -> None:
         """Set the number of a StatefulSet's pods."""
+        scale = {"metadata": {"name": name}, "spec": {"replicas": replicas}}
+        self.request("PUT", f"{_path('statefulsets', namespace)}/{name}/scale", scale)
+
+    def delete_pod(self, namespace: str, name: str, uid: str) -> None:
+        """Delete a pod, but not a later one of the same name."""
+        self.request("DELETE", f"{_path('pods', namespace)}/{name}", {"preconditions": {"uid": uid}})
+
+    def delete_jobs(self, namespace: str, selector: str) -> None:
+        """Delete the Jobs that a label selector chooses, and their pods."""
+        path = f"{_path('jobs', namespace)}?labelSelector={quote(selector, safe='')}"
+        self.request("DELETE", path, {"propagationPolicy": "Background"})
 
     def secret(self, namespace: str, name: str) -> dict[str, str] | None:
         """Return the texts of a Secret, if it exists."""
+        if (found := self.get("secrets", namespace, name)) is None:
+            return None
+        return {key: b64decode(value).decode(errors="replace") for key, value in found.get("data", {}).items()}
 
     def create_secret(self, namespace: str, name: str, texts: Mapping[str, str], kind: str = "Opaque") -> None:
         """Create a Secret. The API server refuses that if it exists."""
+        # It has no label of the release, so that neither Helm nor Argo CD ever deletes it.
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": kind, **_data(texts)}
+        self.request("POST", _path("secrets", namespace), secret)
+
+    def update_secret(self, namespace: str, name: str, texts: Mapping[str, str]) -> None:
+        """Set these texts of a Secret, and keep its others."""
+        self.patch("secrets", namespace, name, _data(texts))
+
+
+def _path(kind: str, namespace: str) -> str:
+    return f"{_GROUPS.get(kind, '/api/v1')}/namespaces/{namespace}/{kind}"
+
+
+def _data(texts: Mapping[str, str]) -> Object:
+    return {"data": {key: b64encode(text.encode()).decode() for key, text in texts.items()}}
 
 
 @frozen
-class ApiServer:
+class ApiServer(Api):
     """The real `Api`."""
 
     host: str
@@ -55,42 +98,22 @@ class ApiServer:
             raise CommandError("this command runs only in a Job of the chart", hint="install that with 'helm install'")
         return cls(host, int(port))
 
-    def stateful_set(self, namespace: str, name: str) -> Mapping[str, Any] | None:
+    def request(self, method: str, path: str, body: Object | None = None) -> Object | None:
         """See `Api`."""
-        return self._request("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}")
-
-    def scale(self, namespace: str, name: str, replicas: int) -> None:
-        """See `Api`."""
-        scale = {"metadata": {"name": name}, "spec": {"replicas": replicas}}
-        self._request("PUT", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}/scale", json.dumps(scale))
-
-    def secret(self, namespace: str, name: str) -> dict[str, str] | None:
-        """See `Api`."""
-        if (found := self._request("GET", f"/api/v1/namespaces/{namespace}/secrets/{name}")) is None:
-            return None
-        return {key: b64decode(value).decode(errors="replace") for key, value in found.get("data", {}).items()}
-
-    def create_secret(self, namespace: str, name: str, texts: Mapping[str, str], kind: str = "Opaque") -> None:
-        """See `Api`."""
-        data = {key: b64encode(text.encode()).decode() for key, text in texts.items()}
-        # It has no owner and no label of the release, so that neither Helm nor Argo CD ever deletes it.
-        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": kind, "data": data}
-        self._request("POST", f"/api/v1/namespaces/{namespace}/secrets", json.dumps(secret))
-
-    def _request(self, method: str, path: str, body: str | None = None) -> Mapping[str, Any] | None:
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         try:
             context = ssl.create_default_context(cafile=self.account / "ca.crt")
             # Python 3.13 would refuse the CAs of older clusters, which lack an extension. kubectl takes them.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             token = (self.account / "token").read_text().strip()
-            headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+            headers = {"Authorization": f"Bearer {token}", "Content-Type": content_type}
             with closing(HTTPSConnection(self.host, self.port, timeout=_TIMEOUT_S, context=context)) as connection:
-                connection.request(method, path, body, headers)
+                connection.request(method, path, None if body is None else json.dumps(body), headers)
                 response = connection.getresponse()
-                answer: Mapping[str, Any] = json.load(response)
+                answer: Object = json.load(response)
         except (OSError, HTTPException, ValueError) as error:
             raise NotYetError(f"the API server of Kubernetes does not answer: {error}") from None
-        if response.status in (HTTPStatus.OK, HTTPStatus.CREATED):
+        if response.status in (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED):
             return answer
         if response.status == HTTPStatus.NOT_FOUND and method == "GET":
             return None

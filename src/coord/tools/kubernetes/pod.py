@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
@@ -17,15 +18,22 @@ from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.observe.log import Log
+from coord.observe.metrics import Metrics
+from coord.server.off_loop import off_loop
 from coord.server.platform import Platform
+from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.store.snapshot.contents import Contents
 from coord.tools.errors import CommandError
 from coord.tools.kubernetes.advice import Advice
-from coord.tools.kubernetes.release import CA_CERTIFICATE, CA_KEY, Release
+from coord.tools.kubernetes.ca import CA_CERTIFICATE, CA_KEY, MountedCa
+from coord.tools.kubernetes.release import Release
 
 Restore = Callable[[ServeConfig, Path, Path], Contents]
 """Makes a data directory from a backup. Raises `NodeError` or `CommandError`."""
 
+_POLL_S: Final = 5.0
+"""The kubelet takes up to a minute to change a mounted file."""
+_CA_WARNING: Final = "renewed CA"
 _END_BYTES: Final = 4_096
 _REMOVED: Final = "removed"
 _RESTORED: Final = "restored"
@@ -45,6 +53,11 @@ class LiveValues:
     def size(self) -> int:
         """The number of members. Raises `OSError` or `ValueError`."""
         return int((self.directory / "size").read_text())
+
+    @property
+    def has_long_revisions(self) -> bool:
+        """True if a restore shall choose the scale of release 0.6."""
+        return (self.directory / "long-revisions").exists()
 
     def restore(self, pod: str) -> str:
         """Return the name of the backup that this pod shall restore, if any."""
@@ -84,6 +97,9 @@ class Pod(Platform):
     release: Release
     values: LiveValues
     restore: Restore
+    ca: MountedCa
+    founders: int
+    """The size that the node's settings have."""
     _is_removed: bool = field(default=False, init=False)
     _is_restored: bool = field(default=False, init=False)
     _failed: tuple[Path, int, int] | None = field(default=None, init=False)
@@ -106,6 +122,37 @@ class Pod(Platform):
         with suppress(OSError, ValueError):
             self._size = self.values.size
         return self._size
+
+    async def while_waiting(self) -> str:
+        """See `Platform`. All initial members must answer before one founds, so the list must follow the size."""
+        while not (why := await off_loop(self._why_outdated)):  # noqa: ASYNC110  # nothing reports such a change
+            await trio.sleep(_POLL_S)
+        return why
+
+    def _why_outdated(self) -> str:
+        with suppress(CommandError, OSError, ValueError):
+            if self.values.size != self.founders:
+                return "the next start takes the new size"
+            if not self.ca.is_in_use(self.ca.read()):
+                return "the next start takes the new CA"
+        return ""
+
+    async def while_serving(
+        self, certificate: SelfSignedCertificate, metrics: Metrics, warnings: dict[str, str], log: Log
+    ) -> None:
+        """See `Platform`."""
+        while True:
+            try:
+                warning = (await off_loop(partial(self.ca.follow, certificate.sign))).warning(self.release)
+            except (CommandError, NodeError, OSError) as error:
+                warning = f"the CA's Secret cannot be used: {error}. Mend it before a pod restarts"
+            metrics.server_ca_changed = int(bool(warning))
+            if not warning:
+                warnings.pop(_CA_WARNING, None)
+            elif warnings.get(_CA_WARNING) != warning:
+                warnings[_CA_WARNING] = warning
+                log("tls.secret.changed", reason=warning)
+            await trio.sleep(_POLL_S)
 
     def why_not_found(self, member: int) -> str:
         """See `Platform`. The volume is this pod's own, so each backup there counts."""
@@ -131,7 +178,7 @@ class Pod(Platform):
         if not file.is_file():
             if has_backups and _mark(file).exists():
                 return ""  # it was restored, and newer backups have displaced it
-            copy = f"kubectl -n {self.release.namespace} cp FILE {pod}:{file}"
+            copy = f"{self.release.kubectl} cp FILE {pod}:{file}"
             return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
         if _was_restored(file):
             return ""
@@ -144,12 +191,13 @@ class Pod(Platform):
         helm = f"helm -n {self.release.namespace} upgrade {self.release.name} configs/chart --reuse-values"
         steps = f"'{helm} --set restore={pod}/{newest.name}'"
         if _was_restored(newest):
-            unmark = f"kubectl -n {self.release.namespace} exec {pod} -- rm {_mark(newest)}"
+            unmark = f"{self.release.kubectl} exec {pod} -- rm {_mark(newest)}"
             steps = f"'{unmark}', because it was restored before. Then run {steps}"
         claims = f"backups-{self.release.name}-N"
         return (
             f"{pod} founds no cluster beside its own backups. To restore its newest one, run {steps}. Another pod may "
-            f"name a newer one. To begin empty, uninstall the release, and delete its claims {claims}"
+            "name a newer one. If the values are in Git or in another chart, set that value there. To begin empty, "
+            f"uninstall the release, and delete its claims {claims}"
         )
 
     async def try_restore(self, log: Log) -> bool:

@@ -1,12 +1,12 @@
-"""Makes a user and a Secret for each team in the chart's values."""
+"""Makes a user and a Secret for each team in the chart's values. The problem of one team holds up no other."""
 
 from __future__ import annotations
 
 import re
 import secrets
 import tomllib
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,111 +18,184 @@ from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.release import Release
 from coord.tools.users.declaration import ROOT, Declaration, User, declaration_of
-from coord.tools.users.plan import plan
-from coord.tools.users.state import read_state
+from coord.tools.users.plan import Change, plan
+from coord.tools.users.state import State, read_state
 
 PROFILE: Final = "profile.toml"
 CHART_ROLE: Final = "helm-chart"
 """This role allows nothing. It marks the users of teams, so that only those go when their team is taken out."""
 _SECRET_NAMESPACE: Final = "secretNamespace"
+_SERVICE: Final = re.compile(r"https://([-a-z0-9]+\.[-a-z0-9]+\.svc)\b")
+
+Problems = dict[str, CommandError]
 
 
 @frozen
-class Team:
-    """A team's user, with the password of its Secret. If that is missing, the password is new."""
+class _Saved:
+    """The profile in a team's Secret."""
 
-    user: User
-    secret_namespace: str
-    secret_name: str
-    saved: Profile | None
-
-    @property
-    def secret(self) -> str:
-        """The Secret, for messages."""
-        return f"Secret {self.secret_namespace}/{self.secret_name}"
+    text: str
+    password: str
+    namespace: str
+    ca: str
 
 
 @frozen
 class Teams:
-    """All teams of a release, as its values and its Secrets say."""
+    """`values` is the value teams. Under 0.6's chart, a Job may not update a Secret."""
 
     release: Release
     api: Api
-    declared: Declaration
-    teams: list[Team]
+    values: Mapping[str, Mapping[str, Any]]
+    say: Callable[[str], None]
+    may_update: bool = True
+    is_early: bool = False
+    """True for the Job that is no hook. Its account lasts, so it has no permissions in other namespaces."""
 
-    @classmethod
-    def read(cls, release: Release, api: Api, values: Mapping[str, Mapping[str, Any]]) -> Teams:
-        """Check the value `teams`, and read the Secrets. Raises `CommandError`, and changes nothing."""
-        declared = _declaration(values)
-        teams = []
-        for name, team in values.items():
-            place = team.get(_SECRET_NAMESPACE, release.namespace), release.secret(name)
-            teams.append(_team(declared.users[name], *place, api.secret(*place)))
-        users = {**declared.users, **{team.user.name: team.user for team in teams}}
-        return cls(release, api, evolve(declared, users=users), teams)
+    def check(self) -> None:
+        """Raises `CommandError` if the values are wrong."""
+        try:
+            _declaration(self.values, {})
+        except ValueError as error:
+            raise CommandError(_in_values(error), status=EXIT_INPUT, hint="no team was changed") from None
 
-    def apply(self, client: BlockingClient, say: Callable[[str], None]) -> None:
-        """Make the cluster's users match, and enable authentication. A repeat finishes an interrupted call."""
+    def have_secrets(self) -> bool:
+        """Return True if the Secret of a team names a CA of this release."""
+        for name in self.values:
+            with suppress(CommandError):
+                if (saved := self._read(name)) and saved.ca:
+                    return True
+        return False
+
+    def apply(self, client: BlockingClient, ca: str) -> list[CommandError]:
+        """Make users and Secrets match, and enable authentication. Return the problems of single teams."""
         if CHART_ROLE not in client.role_list().names:
             client.role_add(CHART_ROLE)
+        problems: Problems = {}
+        saved = {}
+        for name in self._with_secrets(client):
+            with _noting(problems, name):
+                saved[name] = self._read(name)
+        users = self._apply_users(client, {name: one.password for name, one in saved.items() if one}, problems)
+        created = {}
+        for name in sorted(saved.keys() - problems.keys()):
+            with _noting(problems, name):
+                # A user gets only a password that is saved. So Jobs that are repeated, or run together, agree on it.
+                password = users[name].password or secrets.token_hex(24)
+                self._save(evolve(users[name], password=password), ca, saved[name])
+                if saved[name] is None:
+                    created[name] = password
+        if created:
+            self._apply_users(client, created, problems)
+        return list(problems.values())
+
+    def _with_secrets(self, client: BlockingClient) -> list[str]:
+        if not self.is_early:
+            return list(self.values)
+        # If two Jobs set the same new password, the second one would end the old password that shall be kept.
+        users = read_state(client).users
+        return [
+            name
+            for name, team in self.values.items()
+            if self._place(name)[0] == self.release.namespace
+            and not (team.get("keepOldPassword") and name in users and users[name].password_hash)
+        ]
+
+    def _apply_users(self, client: BlockingClient, passwords: dict[str, str], problems: Problems) -> Mapping[str, User]:
         state = read_state(client)
-        by_hand = [name for name, user in state.users.items() if CHART_ROLE not in user.roles]
-        try:
-            changes = plan(self.declared, state, prune=True, caller=ROOT, spared=by_hand)
-        except ValueError as error:
-            raise _wrong_value(error) from None
+        declared, changes = self._plan(state, passwords, problems)
         for change in changes:
             change.make(client)
-            say(str(change))
+            self.say(str(change))
         # Root needs no password, because each pod signs a certificate for it.
         if not state.authentication:
             client.auth_enable()
-            say("authentication: enable")
+            self.say("authentication: enable")
+        return declared.users
 
-    def create_secrets(self, ca: str, say: Callable[[str], None]) -> None:
-        """Create the missing Secrets. Call `apply` first: a program must not read a password before it is valid."""
-        for team in self.teams:
-            if team.saved is None and self.api.secret(team.secret_namespace, team.secret_name) is None:
-                user = team.user
-                profile = Profile((self.release.service_url,), ca, user=user.name, password=user.password)
-                texts = {PROFILE: render_profile(evolve(profile, namespace=user.namespace))}
-                # Clients of etcd read no profile.
-                texts |= {"ca.crt": ca, "username": user.name, "password": user.password}
-                self.api.create_secret(team.secret_namespace, team.secret_name, texts)
-                say(f"{team.secret}: create")
-            elif team.saved is not None and team.saved.cacert.strip() != ca.strip():
-                say(f"Warning: the {team.secret} has another certificate of the CA: delete it, and upgrade again")
+    def _plan(self, state: State, passwords: dict[str, str], problems: Problems) -> tuple[Declaration, list[Change]]:
+        """The user of a team with wrong values stays as it is."""
+        spared = [name for name, user in state.users.items() if CHART_ROLE not in user.roles or name in self.values]
+        right = dict(self.values)
+        while True:
+            try:
+                declared = _declaration(right, passwords)
+                return declared, plan(declared, state, prune=True, caller=ROOT, spared=spared)
+            except ValueError as error:
+                problem = CommandError(_in_values(error), status=EXIT_INPUT)
+                name = re.split("[.:]", problem.text)[1]
+                if right.pop(name, None) is None:
+                    raise problem from None
+                problems[name] = problem
+
+    def _place(self, team: str) -> tuple[str, str]:
+        return self.values[team].get(_SECRET_NAMESPACE, self.release.namespace), self.release.secret(team)
+
+    def _secret(self, team: str) -> str:
+        return f"Secret {'/'.join(self._place(team))}"
+
+    def _read(self, team: str) -> _Saved | None:
+        if (texts := self.api.secret(*self._place(team))) is None:
+            return None
+        table: dict[str, Any] = {}
+        with suppress(ValueError):
+            table = tomllib.loads(texts.get(PROFILE, ""))
+        service = _SERVICE.search(str(table.get("endpoints")))
+        if service and service[1] != self.release.service:
+            raise CommandError(
+                f"the {self._secret(team)} belongs to the release at {service[1]}: give the team another name, or "
+                "another secretNamespace"
+            )
+        password = table.get("password")
+        if table.get("user") != team or not password or not isinstance(password, str):
+            raise CommandError(
+                f"the {self._secret(team)} exists, and has no {PROFILE} of the user {team}: give the team another "
+                "name, or delete that Secret"
+            )
+        return _Saved(texts[PROFILE], password, str(table.get("namespace", "")), str(table.get("cacert", "")))
+
+    def _save(self, user: User, ca: str, saved: _Saved | None) -> None:
+        secret = self._secret(user.name)
+        profile = Profile((self.release.service_url,), ca, user=user.name, password=user.password)
+        # Clients of etcd read no profile.
+        texts = {"ca.crt": ca, "username": user.name, "password": user.password}
+        texts[PROFILE] = render_profile(evolve(profile, namespace=user.namespace))
+        if saved is None:
+            self.api.create_secret(*self._place(user.name), texts)
+            self.say(f"{secret}: create")
+            return
+        if (saved.namespace, saved.ca.strip()) == (user.namespace, ca.strip()):
+            return
+        unedited = render_profile(evolve(profile, cacert=saved.ca, namespace=saved.namespace))
+        remedy = "correct it, or delete it and upgrade again"
+        if self.may_update and tomllib.loads(saved.text) == tomllib.loads(unedited):
+            self.api.update_secret(*self._place(user.name), texts)
+            self.say(f"{secret}: update")
+        elif saved.namespace != user.namespace:
+            has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
+            raise CommandError(f"teams.{user.name}.namespace has changed, and the {secret} has {has}: {remedy}")
+        else:
+            self.say(f"Warning: the {secret} has another certificate of the CA: {remedy}")
 
 
-def _declaration(values: Mapping[str, Mapping[str, Any]]) -> Declaration:
-    """The values are the settings of `coord apply`, written as Helm's are."""
-    users: dict[str, Any] = {ROOT: {}}
+@contextmanager
+def _noting(problems: Problems, team: str) -> Iterator[None]:
+    try:
+        yield
+    except CommandError as error:
+        problems[team] = error
+
+
+def _declaration(values: Mapping[str, Mapping[str, Any]], passwords: Mapping[str, str]) -> Declaration:
+    """The values are the settings of `coord apply`, written as Helm's are. A password that is not given stays."""
+    tables: dict[str, Any] = {ROOT: {}}
     for name, team in values.items():
         table = {re.sub("[A-Z]", r"-\g<0>", key).lower(): team[key] for key in team.keys() - {_SECRET_NAMESPACE}}
-        users[name] = {**table, "password-file": name, "roles": [*table.get("roles", ()), CHART_ROLE]}
-    try:
-        return declaration_of({"users": users}, Path(), lambda _: secrets.token_hex(24).encode())
-    except ValueError as error:
-        raise _wrong_value(error) from None
+        tables[name] = {**table, "password-file": name, "roles": [*table.get("roles", ()), CHART_ROLE]}
+    declared = declaration_of({"users": tables}, Path(), lambda _: secrets.token_hex(24).encode())
+    users = {name: evolve(user, password=passwords.get(name, "")) for name, user in declared.users.items()}
+    return evolve(declared, users=users)
 
 
-def _wrong_value(error: ValueError) -> CommandError:
-    return CommandError(f"teams.{str(error).removeprefix('users.')}", status=EXIT_INPUT, hint="no team was changed")
-
-
-def _team(user: User, namespace: str, name: str, texts: Mapping[str, str] | None) -> Team:
-    team = Team(user, namespace, name, None)
-    if texts is None:
-        return team
-    hint = "the chart replaces no Secret: delete it, and upgrade again"
-    table: dict[str, Any] = {}
-    with suppress(ValueError):
-        table = tomllib.loads(texts.get(PROFILE, ""))
-    password = table.get("password")
-    if table.get("user") != user.name or not password or not isinstance(password, str):
-        raise CommandError(f"the {team.secret} exists, and has no {PROFILE} of the user {user.name}", hint=hint)
-    if table.get("namespace", "") != user.namespace:
-        has = f"the namespace {table['namespace']}" if table.get("namespace") else "no namespace"
-        raise CommandError(f"teams.{user.name}.namespace has changed, and the {team.secret} has {has}", hint=hint)
-    return evolve(team, user=evolve(user, password=password), saved=Profile((), str(table.get("cacert", ""))))
+def _in_values(error: ValueError) -> str:
+    return f"teams.{str(error).removeprefix('users.')}"

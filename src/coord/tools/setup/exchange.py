@@ -40,6 +40,7 @@ class Contact:
     def context(self) -> ssl.SSLContext:
         """Return a context that proves that the server is a member. Anybody can show the CA's certificate."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may have an issuer, which is not trusted
         context.load_verify_locations(cadata=self.ca)
         return context
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from attrs import frozen
 
 from coord.config import ServeConfig, read_file
 from coord.host_files import HostFiles
+from coord.protocol.ca_state import Phase, parse_ca_state
 from coord.tools.certs.files import read_ca_files
 from coord.tools.errors import CommandError
 from coord.tools.setup.layout import Layout
@@ -33,5 +35,11 @@ def read_saved_ca(directory: Path) -> tuple[str, str]:
     if missing := [one for one in pair if not one.is_file()]:
         hint = "--ca takes a directory with the two files that 'coord init' or 'coord ca rotate' said to save"
         raise CommandError(f"{missing[0]} is missing", hint=hint)
-    read_ca_files(*pair, datetime.now(UTC))
-    return certificates_in(read_file(str(pair[0]))), read_file(str(pair[1]))
+    own = read_ca_files(*pair, datetime.now(UTC)).certificate_pem().decode()
+    certificates = certificates_in(read_file(str(pair[0])))
+    key = read_file(str(pair[1]))
+    with suppress(ValueError):
+        if parse_ca_state(key).phase is not Phase.DONE:
+            return certificates, key  # both CAs of a rotation are coord's
+    # The issuers in a chain sign for others too, so they must name no member and no user.
+    return own, key

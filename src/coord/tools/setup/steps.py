@@ -101,7 +101,8 @@ class Setup(Host):
             return
         own = self.config.ca_files[0]
         # A rotation may have followed the first run.
-        if not any(ca_pin(certificates_in(read_file(str(one)))) == ca_pin(ca[0]) for one in (own, self.layout.ca)):
+        # A file of an earlier release may have the CA's issuers too.
+        if not any("".join(ca[0].split()) in "".join(read_file(str(one)).split()) for one in (own, self.layout.ca)):
             hint = "leave out --ca to keep it; 'coord leave' frees this host for another"
             raise CommandError(f"this host has another CA than that of --ca: {own}", hint=hint)
 

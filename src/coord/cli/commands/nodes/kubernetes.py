@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from coord.atomic_file import write_atomically
 from coord.cli.command import Command, Group
 from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
 from coord.cli.commands.backups.snapshot.restore import founders_of
@@ -21,7 +20,6 @@ from coord.cli.commands.nodes.serve import OPTION_FLAGS, load_settings, run_node
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message
-from coord.client.connection.profile import render_profile
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import ConfigError
@@ -31,11 +29,12 @@ from coord.store.snapshot.contents import Contents
 from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.kubernetes.api import ApiServer
-from coord.tools.kubernetes.hooks import Hook, Values
+from coord.tools.kubernetes.ca import MountedCa, root_profile
+from coord.tools.kubernetes.jobs import Job, Values
+from coord.tools.kubernetes.members import Members, connect
 from coord.tools.kubernetes.pod import LiveValues, Pod, settings_of_pod
-from coord.tools.kubernetes.release import Release, root_profile
-
-_ROOT_PROFILE: Final = "root.toml"
+from coord.tools.kubernetes.release import Release
+from coord.tools.kubernetes.rollout import Rollout
 
 
 def _release(line: Parsed) -> Release:
@@ -48,17 +47,18 @@ def _release(line: Parsed) -> Release:
 
 def _member(line: Parsed, settings: Settings) -> None:
     release = _release(line)
-    ca = Path(line.text("ca-dir"))
+    run = Path(line.text("run-dir"))
     values = LiveValues(Path(line.text("values-dir")))
     try:
         size = values.size
     except (OSError, ValueError) as error:
         raise CommandError(f"the chart's ConfigMap is not in {values.directory}: {error}") from None
     with file_errors():
-        config = load_settings({**settings_of_pod(release, line.text("name"), size, ca), **line.given}, os.environ)
-        root = root_profile(ca, f"https://127.0.0.1:{config.listen_client_urls[0].port}")
-        write_atomically(Path(line.text("run-dir"), _ROOT_PROFILE), render_profile(root), 0o600)
-    pod = Pod(config, release, values, _restore)
+        config = load_settings({**settings_of_pod(release, line.text("name"), size, run), **line.given}, os.environ)
+        local_url = f"https://127.0.0.1:{config.listen_client_urls[0].port}"
+        ca = MountedCa(Path(line.text("ca-dir")), Path(line.text("active-ca-dir")), run, local_url)
+        ca.follow()
+    pod = Pod(config, release, values, partial(_restore, values), ca, size)
     try:
         run_node(config, line.ignored, platform=pod)
     finally:
@@ -66,11 +66,19 @@ def _member(line: Parsed, settings: Settings) -> None:
             pod.change_data()
 
 
-def _restore(config: ServeConfig, file: Path, path: Path) -> Contents:
+def _delay_stop(line: Parsed, settings: Settings) -> None:
+    release = _release(line)
+    rollout = Rollout(release, ApiServer.of_pod(os.environ), show_message)
+    with connect(root_profile(Path(line.text("run-dir")), "https://127.0.0.1:7379")) as client:
+        rollout.delay_stop(os.environ.get("POD", ""), Members(release, client, show_message))
+
+
+def _restore(values: LiveValues, config: ServeConfig, file: Path, path: Path) -> Contents:
     random64 = partial(random.SystemRandom().randrange, 1, 2**64)
     traces = Traces.around(config, file)
+    policy = traces.inform(evolve(IN_POD, has_long_revisions=values.has_long_revisions))
     with open_snapshot(str(file)) as (read, name):
-        contents = restore(RealDisk(), read, name, path, founders_of(config, traces.inform(IN_POD)), random64)
+        contents = restore(RealDisk(), read, name, path, founders_of(config, policy), random64)
         compare(read, path)
     return evolve(contents, notes=[*contents.notes, *traces.remember(contents.restored_revision)])
 
@@ -97,13 +105,15 @@ def _check_settings(release: Release, settings: Mapping[str, str]) -> None:
         raise CommandError(str(error), hint="correct the chart's value settings; nothing was changed") from None
 
 
-def _run_hook(step: Callable[[Hook], None], line: Parsed, settings: Settings) -> None:
+def _run_job(step: Callable[[Job], None], line: Parsed, settings: Settings) -> None:
     release = _release(line)
     _check_settings(release, line.given.get("settings", {}))
-    texts = map(line.text, ("ca-secret", "template", "storage"))
-    values = Values(line.number("size"), line.given.get("teams", {}), *texts)
+    # These are no flags, because an upgrade with --reuse-values keeps the image of 0.6.
+    of_chart = os.environ.get("VALUES_DIGEST", ""), os.environ.get("HELM_RELEASE", "")
+    texts = line.text("ca-secret"), line.text("template"), line.text("storage")
+    values = Values(line.number("size"), line.given.get("teams", {}), *texts, *of_chart)
     deadline = time.monotonic() + line.seconds("timeout")
-    step(Hook(release, values, ApiServer.of_pod(os.environ), Path(line.text("run-dir")), deadline, show_message))
+    step(Job(release, values, ApiServer.of_pod(os.environ), Path(line.text("run-dir")), deadline, show_message))
 
 
 _COMMON: Final = (
@@ -113,10 +123,10 @@ _COMMON: Final = (
 )
 
 
-def _hook(name: str, step: Callable[[Hook], None], text: str) -> Command:
+def _job(name: str, step: Callable[[Job], None], text: str) -> Command:
     return Command(
         name,
-        partial(_run_hook, step),
+        partial(_run_job, step),
         usage="--release=NAMESPACE/NAME [flags]",
         text=text,
         examples=f"""coord kubernetes {name} --release=coord/coord --teams='{{"shop": {{"namespace": "shop/"}}}}'""",
@@ -151,13 +161,24 @@ kubernetes = Group(
             flags=(
                 *_COMMON,
                 Flag("ca-dir", "Where the Secret with the CA is mounted.", "/etc/coord-ca", text_value, "DIR"),
+                Flag("active-ca-dir", "Where the copy of the CA is mounted.", "/etc/coord-active", text_value, "DIR"),
                 Flag("values-dir", "Where the ConfigMap is mounted.", "/etc/coord-values", text_value, "DIR"),
                 *OPTION_FLAGS,
             ),
             has_global_flags=False,
             has_log=True,
         ),
-        _hook("prepare", Hook.prepare, "Check the values, create the CA, and add or remove members."),
-        _hook("finish", Hook.finish, "Enable authentication, and give each team its user and its Secret."),
+        Command(
+            "delay-stop",
+            _delay_stop,
+            usage="--release=NAMESPACE/NAME [flags]",
+            text="Wait while the quorum needs this pod. This is the preStop hook of a member.",
+            examples="coord kubernetes delay-stop --release=coord/coord",
+            flags=_COMMON,
+            has_global_flags=False,
+        ),
+        _job("prepare", Job.prepare, "Check the values, create the CA, and add or remove members."),
+        _job("unblock", Job.unblock, "Do what pods need to get ready: replace stuck ones, and add members and users."),
+        _job("finish", Job.finish, "Enable authentication, and give each team its user and its Secret."),
     ),
 )

@@ -1,0 +1,111 @@
+"""How a Job creates the CA of a release, and keeps its copy. `ca.py` says why there is one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve, frozen
+
+from coord.tools.certs.cluster_ca import new_ca
+from coord.tools.errors import CommandError, NotYetError, file_errors
+from coord.tools.kubernetes.api import Api, Object
+from coord.tools.kubernetes.ca import CA_CERTIFICATE, CA_KEY, Cas, texts_of, write_ca
+from coord.tools.kubernetes.release import Release
+
+_CA_DAYS_MIN: Final = 180
+"""A CA of cert-manager lasts 90 days by default."""
+_TLS: Final = "kubernetes.io/tls"
+_PUBLISHED: Final = "ca.crt"
+"""A key of the release's ConfigMap. It shows that the cluster has a CA, also when all Secrets are lost."""
+
+
+@frozen
+class CaSecrets:
+    """`own` is the value caSecret, and `work` a directory in memory. 0.6's chart permits no copy."""
+
+    release: Release
+    api: Api
+    own: str
+    keeps_copy: bool
+    work: Path
+    say: Callable[[str], None]
+
+    @property
+    def _name(self) -> str:
+        return self.own or self.release.secret("ca")
+
+    def settle(self, do_teams_trust_one: Callable[[], bool]) -> Cas:
+        """Return the CAs, after making the Secrets that are missing. Raises `CommandError`."""
+        namespace = self.release.namespace
+        config = None
+        copied = None
+        if self.keeps_copy:
+            config = self.api.get("configmaps", namespace, self.release.name)
+            copied = self.api.secret(namespace, self.release.ca_copy)
+        # A copy without a release is left from an installation that has failed, or Kubernetes is about to delete it.
+        copy = (config and copied) or {}
+        # This comes before the read of the CA's Secret, which another Job may create and copy in between.
+        is_new = not (copy or self._has_served(config) or do_teams_trust_one())
+        cas = self._read(self.api.secret(namespace, self._name) or self._create(is_new=is_new), copy)
+        if is_new:
+            _check_ca_lasts(cas)
+        if not self.keeps_copy:
+            return cas
+        if copied is None:
+            self.api.create_secret(namespace, self.release.ca_copy, texts_of(cas.active), _TLS)
+        elif copied != texts_of(cas.active):
+            self.api.update_secret(namespace, self.release.ca_copy, texts_of(cas.active))
+        if config is not None:
+            self._attach(config, cas)
+        return evolve(cas, copy=cas.active)
+
+    def _has_served(self, config: Object | None) -> bool:
+        """With plain manifests, the StatefulSet is there before the first CA. Under 0.6's chart, it never was."""
+        data = (config or {}).get("data", {})
+        stateful_set = self.release.stateful_set(self.api)
+        if "values" not in data and (config or not self.keeps_copy):
+            return stateful_set is not None
+        return _PUBLISHED in data or bool(stateful_set and stateful_set.ready)
+
+    def _create(self, *, is_new: bool) -> dict[str, str]:
+        secret = f"Secret {self.release.namespace}/{self._name}"
+        if self.own:
+            raise NotYetError(f"the {secret} of the value caSecret does not exist")
+        if not is_new:
+            hint = f"put it back, from your copy or from the Secret {self.release.ca_copy}; "
+            hint += "or uninstall, delete the Secrets of the teams, and install again"
+            raise CommandError(f"the {secret} with the CA of the cluster is gone", hint=hint)
+        texts = dict(zip((CA_CERTIFICATE, CA_KEY), new_ca(), strict=True))
+        self.api.create_secret(self.release.namespace, self._name, texts, _TLS)
+        self.say(f"{secret}: create")
+        return texts
+
+    def _read(self, given: Mapping[str, str], copy: Mapping[str, str]) -> Cas:
+        with file_errors():
+            places = write_ca(self.work / "given", given), write_ca(self.work / "copy", copy)
+        try:
+            return Cas.read(*places)
+        except CommandError as error:
+            why = error.text.replace(f"{places[0]}/", "")
+            hint = f"it needs the certificate of a CA in {CA_CERTIFICATE}, and its key in {CA_KEY}"
+            secret = f"Secret {self.release.namespace}/{self._name}"
+            raise CommandError(f"the {secret} cannot be used: {why}", hint=hint) from None
+
+    def _attach(self, config: Object, cas: Cas) -> None:
+        """The copy goes with the release. Otherwise it would bring back a CA that the operator has deleted."""
+        name = self.release.name
+        owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": config["metadata"]["uid"]}
+        namespace = self.release.namespace
+        self.api.patch("secrets", namespace, self.release.ca_copy, {"metadata": {"ownerReferences": [owner]}})
+        self.api.patch("configmaps", namespace, name, {"data": {_PUBLISHED: cas.for_clients}})
+
+
+def _check_ca_lasts(cas: Cas) -> None:
+    """Each renewal needs an upgrade, and a restart of the teams' programs."""
+    end = cas.active.certificate.not_valid_after_utc
+    if end < datetime.now(UTC) + timedelta(days=_CA_DAYS_MIN):
+        hint = "give it ten years; with cert-manager, set duration: 87600h"
+        raise CommandError(f"the CA expires on {end:%Y-%m-%d}, and the teams' profiles would end with it", hint=hint)

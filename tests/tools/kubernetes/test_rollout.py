@@ -1,0 +1,79 @@
+"""Which pods are replaced ahead of Kubernetes, and which delay their stop."""
+
+import pytest
+
+from coord.errors import Unavailable
+from coord.tools.kubernetes.members import Members
+from coord.tools.kubernetes.rollout import TAKEOVER_S, Rollout
+from tests.tools.kubernetes.fakes import RELEASE
+
+
+def may_stop(site, pod: str = "locks-2", waited_s: float = 0) -> bool:
+    return Rollout(RELEASE, site.api, print).may_stop(pod, Members(RELEASE, site.cluster, print), waited_s)
+
+
+@pytest.mark.parametrize(
+    ("pods", "waited_s", "replaced"),
+    [
+        (("old", "old", ""), 0, [0, 1]),
+        (("old ready", "old", "old ending"), 0, [1]),
+        (("old running", "old running", "running"), 0, []),
+        (("old running", "old running", "running"), TAKEOVER_S, [0, 1]),
+        (("old running", "old running", ""), TAKEOVER_S, []),
+        (("old ready", "old running", "running"), TAKEOVER_S, []),
+    ],
+)
+def test_only_outdated_pods_without_a_quorum_are_replaced(site, pods, waited_s, replaced) -> None:
+    site.api.run()
+    site.api.make_pods(*pods)
+    Rollout(RELEASE, site.api, site.said.append).unblock(RELEASE.stateful_set(site.api), waited_s)
+    assert site.api.deleted == [f"pods/locks-{ordinal}" for ordinal in replaced]
+    assert len(site.said) == len(replaced)
+
+
+@pytest.mark.parametrize(
+    ("pods", "stops"),
+    [
+        (("ready", "ready", "old ending"), True),
+        (("ready", "running", "old ending"), False),
+        (("ready", "ready ending", "old ending"), False),
+        (("ready", "running", "ending"), True),
+        (("ready", "ready", "ready", "", "old ending"), True),
+        (("ready", "ready", "", "", "old ready"), False),
+        (("old ending",), True),
+    ],
+)
+def test_an_update_waits_for_a_pod_that_the_quorum_needs(site, pods, stops) -> None:
+    site.install(len(pods))
+    site.api.make_pods(*pods)
+    assert may_stop(site, RELEASE.pod(len(pods) - 1)) == stops
+
+
+def test_a_pod_beyond_the_size_waits_for_its_removal_and_at_last_asks_for_it(site) -> None:
+    site.install()
+    site.api.run(size=1)
+    site.api.make_pods("ready", "ready ending", "ready ending")
+    assert not may_stop(site)
+    site.cluster.errors = [Unavailable("not now")]
+    assert not may_stop(site, waited_s=TAKEOVER_S)
+    assert not site.cluster.removals
+    may_stop(site, waited_s=TAKEOVER_S)
+    assert site.cluster.removals == [(1, 2)]
+    assert may_stop(site)
+
+
+def test_a_pod_waits_for_the_status_of_the_last_change(site) -> None:
+    site.install()
+    site.api.make_pods("ready", "", "old ending")
+    site.api.running["metadata"]["generation"] = 2
+    assert not may_stop(site)
+    assert may_stop(site, waited_s=TAKEOVER_S)
+
+
+def test_nothing_holds_a_pod_without_a_quorum_or_a_release(site) -> None:
+    site.install()
+    site.api.make_pods("", "", "old ending")
+    site.cluster.is_stuck = True
+    Rollout(RELEASE, site.api, print).delay_stop("locks-2", Members(RELEASE, site.cluster, print))
+    del site.api.objects["infra/statefulsets/locks"]
+    assert may_stop(site)
