@@ -72,6 +72,15 @@ def test_a_name_below_another_is_another_lock(below):
     with_sessions(scenario)
 
 
+@pytest.mark.parametrize("side", ["read", "write"])
+def test_a_semaphore_below_a_read_write_lock_does_not_take_its_holder_for_a_lock_of_its_own_name(side):
+    async def scenario(client, one, other):
+        async with KINDS[side](one, "x"):
+            await hold(KINDS["semaphore"](other, f"x/{side}", wait=0), 0)
+
+    with_sessions(scenario)
+
+
 def test_a_semaphore_whose_clients_leave_no_notes_keeps_its_permits():
     member = Member()
     member.apply(encode_version(NEWEST))

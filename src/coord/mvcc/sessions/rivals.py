@@ -28,6 +28,8 @@ class Counted(Enum):
     """The contenders with a note."""
     EXCLUSIVE = auto()
     """The contenders that are not those of a semaphore."""
+    PLAIN_EXCLUSIVE = auto()
+    """Those of them with a note."""
 
 
 class Rivals(NamedTuple):
@@ -49,6 +51,8 @@ class Rivals(NamedTuple):
                 counts = locks.noted_permits(key) > 0
             case Counted.EXCLUSIVE:
                 counts = locks.noted_permits(key) <= 1
+            case Counted.PLAIN_EXCLUSIVE:
+                counts = locks.noted_permits(key) == 1
             case _:
                 counts = True
         return state[CREATE] if counts else 0
@@ -69,7 +73,11 @@ def other_kinds(locks: Locks, prefix: bytes, kind: int, permits: int) -> tuple[R
     if kind == LockKind.ETCD or not LEASE_HOLDERS.is_on(locks.cluster.version):
         return ()
     name = name_of(prefix, kind)
+    # Below `x/read/` or `x/write/`, a key without a note belongs to `x`, which is another name.
+    is_side = name.endswith(SIDES)
     if kind in (LockKind.READ, LockKind.WRITE):
-        return (Rivals(name, Counted.PLAIN if name.endswith(SIDES) else Counted.CONTENDERS),)
+        return (Rivals(name, Counted.PLAIN if is_side else Counted.CONTENDERS),)
     sides = Rivals(name + READ, Counted.READ_WRITE), Rivals(name + WRITE, Counted.READ_WRITE)
-    return (*sides, Rivals(name, Counted.EXCLUSIVE)) if permits > 1 else sides
+    if permits <= 1:
+        return sides
+    return (*sides, Rivals(name, Counted.PLAIN_EXCLUSIVE if is_side else Counted.EXCLUSIVE))
