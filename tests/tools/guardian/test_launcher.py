@@ -55,3 +55,12 @@ def test_only_a_signal_to_stop_that_reaches_the_command_counts(name: str, stop_s
         ended = run_guarded(["sh", "-c", script], session, None, signals=signals)
         signal.raise_signal(signal.SIGINT)  # it comes too late to interrupt the record of the run
     assert ended.stop_signal == stop_signal
+
+
+def test_a_signal_during_the_wait_for_a_leftover_ends_that_and_does_not_count() -> None:
+    session: Any = SimpleNamespace(lease_deadline=LeaseDeadline(boot_time, LeaseId(7)))
+    session.lease_deadline.acknowledged(boot_time(), TTL_S)
+    command = ["sh", "-c", "true | sleep 600 &"]
+    with interruptible():
+        ended = run_guarded(command, session, None, on_exit=lambda _: signal.raise_signal(signal.SIGTERM))
+    assert (ended.exit_code, ended.stop_signal) == (0, 0)

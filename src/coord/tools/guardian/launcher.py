@@ -44,7 +44,7 @@ class CommandExit:
     exit_code: int
     was_terminated: bool
     stop_signal: int = 0
-    """A forwarded signal that asked it to end, or 0."""
+    """A forwarded signal that asked it to end, or 0. One that only its leftovers have got does not count."""
 
     @property
     def status(self) -> int:
@@ -104,6 +104,7 @@ class GuardedCommand:
         self._group = 0
         self._others: set[int] | None = None
         self._stop_signal = 0
+        self._has_exited = False
         self._ended: CommandExit | None = None
         self._is_over = False
         self._send_lock = threading.RLock()  # a signal handler may interrupt a send of its own thread
@@ -149,6 +150,7 @@ class GuardedCommand:
                     self._group = int(numbers[0])
                     self._forward_typed_signals()
                 elif word == b"exited":
+                    self._has_exited = True
                     on_exit(int(numbers[0]))
                     self._forward_typed_signals()
                 else:
@@ -238,7 +240,7 @@ class GuardedCommand:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _forward(self, word: str, number: int) -> None:
-        if number in _ENDING:
+        if number in _ENDING and not self._has_exited:
             self._stop_signal = number
         self._send(f"{word} {number}")
 
