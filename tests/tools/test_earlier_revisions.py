@@ -114,3 +114,24 @@ def test_only_a_backup_from_before_version_6_gets_the_hint_to_the_flag(
     assert "--long-revisions" in capfd.readouterr().out
     assert restored(backup, "--long-revisions") > OF_0_6
     assert restored(backup) > OF_0_6
+
+
+@pytest.mark.parametrize(("version", "is_long", "has_hint"), [(5, False, True), (5, True, False), (6, False, False)])
+def test_a_recovery_has_the_flag_and_its_hint_too(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], version: int, is_long: bool, has_hint: bool
+) -> None:
+    data = tmp_path / "host" / "survivor"
+    data.parent.mkdir()
+    make_directory(data, then=lambda rig: rig.apply(encode_version(version)))
+    flags = ["--long-revisions"] if is_long else []
+    assert main(["recover", "--yes", "--force", f"--data-dir={data}", *flags]) == 0
+    assert (revision_of(data) > OF_0_6) == is_long
+    assert ("--long-revisions" in capfd.readouterr().err) == has_hint
+
+
+@pytest.mark.parametrize("mode", ["--show", "--resume"])
+def test_the_flag_is_refused_where_it_would_change_nothing(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], mode: str
+) -> None:
+    assert main(["recover", mode, "--long-revisions", f"--data-dir={tmp_path}"]) == 128
+    assert f"{mode} and --long-revisions exclude each other" in capfd.readouterr().err

@@ -7,9 +7,10 @@ import random
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.cli.command import Command
+from coord.cli.commands.backups.snapshot.restore import LONG_REVISIONS
 from coord.cli.commands.hosts.setup import HOST_FLAGS, existing_host, layout_of, show_tokens
 from coord.cli.confirmation import check_can_confirm, confirm
 from coord.cli.flags import Flag, Parsed, text_value
@@ -18,7 +19,9 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
+from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.printable import join_lines
+from coord.protocol.features import RESTORE_TIMES
 from coord.store.member_folder import data_path
 from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS, Policy
 from coord.store.offline.reader import OfflineMember, open_member
@@ -36,8 +39,9 @@ _VARIABLES = ("COORD_CONFIG_FILE", "COORD_DATA_DIR")
 
 
 def _recover(line: Parsed, settings: Settings) -> None:
-    if line.on("show") and line.on("resume"):
-        raise bad_arguments("--show and --resume exclude each other", "leave out one")
+    modes = [name for name in ("show", "resume", "long-revisions") if line.on(name)]
+    if len(modes) > 1:
+        raise bad_arguments(f"--{modes[0]} and --{modes[1]} exclude each other", "leave out one")
     if line.on("show"):
         _show(line, settings)
         return
@@ -54,7 +58,7 @@ def _recover(line: Parsed, settings: Settings) -> None:
     with file_errors(), open_member(RealDisk(), path) as survivor:
         check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
         _confirm(survivor, line)
-        revision, notes = _force(survivor, _config(line), BY_HAND)
+        revision, notes = _force(survivor, line, _config(line), BY_HAND)
         names = _others(survivor)
         keys = survivor.keys
         words = [_recovered(survivor, revision), *notes]
@@ -64,7 +68,8 @@ def _recover(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
 
-def _force(survivor: OfflineMember, config: ServeConfig, policy: Policy) -> tuple[int, list[str]]:
+def _force(survivor: OfflineMember, line: Parsed, config: ServeConfig, policy: Policy) -> tuple[int, list[str]]:
+    policy = evolve(policy, has_long_revisions=line.on("long-revisions"))
     traces = Traces.around(config)
     revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=traces.inform(policy))
     return revision, [*notes, *traces.remember(revision)]
@@ -94,7 +99,7 @@ def _recover_host(line: Parsed) -> None:
         _confirm(survivor, line)
 
     def force(survivor: OfflineMember) -> None:
-        revision, notes = _force(survivor, host.config, RECOVER_HOST)
+        revision, notes = _force(survivor, line, host.config, RECOVER_HOST)
         for text in (_recovered(survivor, revision), *notes, WAIT_FOR_HOLDERS):
             show_message(text)
 
@@ -149,6 +154,13 @@ def _confirm(survivor: OfflineMember, line: Parsed) -> None:
     show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
     for text in (_describe(survivor), *_possible_losses(survivor)):
         show_message(f"- {text}")
+    # S55: a recovery changes the directory itself, so this must come before the question.
+    has_long_revisions = line.on("long-revisions") or survivor.machine.revision >= LONG_REVISION_MIN
+    if not has_long_revisions and not RESTORE_TIMES.is_on(survivor.machine.version):
+        show_message(
+            "If coord 0.6 has restored or recovered this cluster on other hosts, its fencing tokens had 16 digits, "
+            "and the new ones can be lower. In that case, recover with --long-revisions."
+        )
     confirm(line, "Go on?")
 
 
@@ -277,6 +289,7 @@ recover = Command(
         Flag("show", "Only show how new directories are."),
         Flag("resume", "Let this member's stopped cluster serve again, in place of the other one. Its node must run."),
         Flag("force", "Recover even if the old cluster still has a quorum. Resume even if tokens cannot rise."),
+        LONG_REVISIONS,
         Flag("yes", "Do not ask."),
         *HOST_FLAGS,
     ),

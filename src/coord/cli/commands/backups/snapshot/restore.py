@@ -65,6 +65,9 @@ def _moment_value(text: str) -> RestorePoint | None:
         raise ValueError(f"allowed are a revision, and a time such as {TIME_EXAMPLES}") from None
 
 
+LONG_REVISIONS: Final = Flag(
+    "long-revisions", "Choose a revision of 16 digits, as earlier releases did in a restore or a recovery."
+)
 FILE_FLAGS: Final = (
     Flag(
         "archive", "The directory of --archive-dir, to go on from the backup to a later moment.", "", str, "DIR"
@@ -79,7 +82,7 @@ FILE_FLAGS: Final = (
     ),
     Flag("skip-hash-check", "Take a file of etcd without a SHA-256: one copied from a data directory."),
     Flag("bump-revision", "How far the revision jumps, if that is more than the default.", 0, int_value, "N"),
-    Flag("long-revisions", "Choose a revision of 16 digits, as earlier releases did in a restore or a recovery."),
+    LONG_REVISIONS,
 )  # fmt: skip
 """The flags that `bump_of` and `restore_file` read."""
 
