@@ -15,6 +15,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
+from coord.client.recipes.workers.supervisor import program
 from coord.errors import LockLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_thread, served
 from tests.client.recipes.workers.supervisor.test_bad_handlers import AT_LIMIT, Async, generates, generates_async, idle
@@ -87,6 +88,7 @@ def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(trans
 def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(monkeypatch):
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.timer.WIND_DOWN_S", 0.01)
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 2)
+    monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # the failure replaces it
     with served() as (_, listener), a_client(listener) as client:
         queue, supervisor, held, may_end = client.queue("q"), client.supervisor(), [], threading.Event()
         for _ in range(3):
@@ -109,23 +111,33 @@ HANGS_IN_AN_EXECUTOR = """
 import concurrent.futures, sys, time
 
 import coord
-from coord.client.recipes.workers.supervisor import program, sync
+from coord.client.recipes.workers.supervisor import sync
 
-sync.STUCK_THREADS_MAX, program._EXIT_S = 1, 0.1
+sync.STUCK_THREADS_MAX = 1
 executor = concurrent.futures.ThreadPoolExecutor()
 supervisor = coord.connect_sync(sys.argv[1], timeout=60).supervisor()
 supervisor.job("j", lambda run: executor.submit(time.sleep, 600).result(), every="1d", time_limit=0.01)
-supervisor.main()
 """
 
 
 @pytest.mark.slow
-def test_a_worker_that_has_failed_ends_although_python_waits_for_its_executor():
+@pytest.mark.parametrize("last_line", ["supervisor.main()", "with executor: supervisor.main()", "supervisor.run()"])
+def test_a_worker_that_has_failed_ends_although_python_waits_for_its_executor(last_line):
     with served() as (_, listener):
-        words = [sys.executable, "-c", HANGS_IN_AN_EXECUTOR, listener.endpoint]
+        words = [sys.executable, "-c", HANGS_IN_AN_EXECUTOR + last_line, listener.endpoint]
         done = subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
     assert done.returncode == 1
     assert "the last one on job 'j': restart the worker" in done.stderr
+
+
+def test_only_a_program_that_dies_of_the_failure_has_its_exit_limited(monkeypatch):
+    calls, failure, other = [], RuntimeError(), RuntimeError()
+    monkeypatch.setattr(sys, "excepthook", lambda _kind, error, _trace: calls.append(error))
+    monkeypatch.setattr(program, "limit_exit", lambda: calls.append("limit"))
+    program.limit_exit_if_uncaught(failure)
+    for error in (other, failure):
+        sys.excepthook(RuntimeError, error, None)
+    assert calls == [other, "limit", failure]
 
 
 def test_work_that_blocks_the_event_loop_beyond_its_limit_cannot_write_or_succeed():

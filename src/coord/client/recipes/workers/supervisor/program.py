@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import TracebackType
 from typing import Any, Final
 
 _LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
@@ -44,20 +45,25 @@ def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
 
 
 def limit_exit() -> None:
-    """Once Python begins to exit, end the process with status 1 if that takes too long.
+    """End the process with status 1, unless it ends by itself in a moment.
 
-    Python waits for the threads and processes of executors, and work that hangs may hang in one of those.
+    Work that hangs may hang in an executor. The end of that one's `with` block waits for it, and so does Python's exit.
     """
-    is_exiting = threading.Event()
+    timer = threading.Timer(_EXIT_S, os._exit, [1])
+    timer.daemon = True
+    timer.start()
 
-    def end_process() -> None:
-        is_exiting.wait()
-        time.sleep(_EXIT_S)
-        os._exit(1)
 
-    threading.Thread(target=end_process, name="coord exit", daemon=True).start()
-    # The functions of `atexit` run only after that wait.
-    threading._register_atexit(is_exiting.set)  # type: ignore[attr-defined]
+def limit_exit_if_uncaught(error: BaseException) -> None:
+    """Call `limit_exit` if the program dies of this error. One that catches it may have other work to do."""
+    report = sys.excepthook
+
+    def limit_and_report(kind: type[BaseException], uncaught: BaseException, trace: TracebackType | None) -> None:
+        if uncaught is error:
+            limit_exit()
+        report(kind, uncaught, trace)
+
+    sys.excepthook = limit_and_report
 
 
 def _restore_handlers() -> None:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from coord.client.program.arguments import checked
+from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.locks.session_pool.sync import pool_of
@@ -24,7 +25,7 @@ from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S
 from coord.client.recipes.workers.queue.sync import BlockingItem
 from coord.client.recipes.workers.supervisor import routines
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun, logging_failure, require_one_argument
-from coord.client.recipes.workers.supervisor.program import as_main_program, limit_exit
+from coord.client.recipes.workers.supervisor.program import as_main_program, limit_exit, limit_exit_if_uncaught
 from coord.client.recipes.workers.supervisor.slots import Slots
 from coord.client.recipes.workers.work.kinds import TAKES_PLAIN, is_undone, require_plain
 from coord.client.sync import threads
@@ -120,6 +121,9 @@ class BlockingSupervisor:
         portal = self._driver.portal
         try:
             run_to_end(portal, partial(self._serve, portal))
+        except ThreadsStuck as error:
+            limit_exit_if_uncaught(error)
+            raise
         finally:
             self._pool.close()
 
@@ -143,8 +147,9 @@ class BlockingSupervisor:
         with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
             try:
                 self.run()
-            except ThreadsStuck:
+            except ThreadsStuck as error:
                 limit_exit()
+                LOG.error("the process ends, because %s", error)  # it may not get as far as a traceback
                 raise
 
     async def _serve(self, portal: Portal) -> None:
