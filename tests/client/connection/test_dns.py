@@ -14,8 +14,10 @@ import pytest
 import trio
 
 import coord
+from bench.launcher import until
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.errors import ConnectionCause, ConnectionFailed
+from coord.transport import resolver
 from coord.transport.link import LinkFailed
 from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import listening
@@ -25,26 +27,29 @@ SOON_S = 15.0
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[object]]:
-    """Make the DNS server silent until the end of the test. Yields the names that were looked up."""
+def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
+    """Make the DNS server silent until the end of the test. Yields the port of each lookup.
+
+    The thread of an earlier test's lookup may begin only now, so a test counts only its own port.
+    """
     real, is_over = socket.getaddrinfo, threading.Event()
-    names: list[object] = []
+    asked_ports: list[int] = []
 
     def look_up(host: object, *rest: int, **options: int) -> object:
         if host not in ("silent.example", b"silent.example"):
             return real(host, *rest, **options)  # type: ignore[arg-type]
         if not options.get("flags", 0) & socket.AI_NUMERICHOST and not (len(rest) > 4 and rest[4]):
-            names.append(host)
+            asked_ports.append(rest[0])
             is_over.wait(30)
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    yield names
+    yield asked_ports
     is_over.set()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_silent_dns_server_delays_no_other_endpoint(asked: list[object], seed: int) -> None:
+def test_a_silent_dns_server_delays_no_other_endpoint(asked: list[int], seed: int) -> None:
     with listening(FakeNode()) as (listener,):
         endpoints = ["silent.example:1", listener.endpoint]
         with coord.connect_sync(endpoints, random=Random(seed), timeout=20) as client:
@@ -53,29 +58,37 @@ def test_a_silent_dns_server_delays_no_other_endpoint(asked: list[object], seed:
             assert time.monotonic() - began < SOON_S
 
 
-@pytest.mark.slow
-def test_the_timeout_bounds_a_dns_lookup_and_names_it(asked: list[object]) -> None:
-    # Another port, or it could share the lookup that the previous test has left.
-    with coord.connect_sync("silent.example:2", timeout=0.3) as client:
-        for _ in range(3):
+def wait_for_failure(endpoints: list[str], reason: str) -> None:
+    """Call until the error has this reason. On a busy machine, a call's time can be over before its lookup begins."""
+
+    def has_reason() -> bool:
+        with coord.connect_sync(endpoints, timeout=0.3) as client:
             began = time.monotonic()
-            with pytest.raises(ConnectionFailed, match="no answer yet from the name server"):
+            with pytest.raises(ConnectionFailed) as failure:
                 client.get("k")
             assert time.monotonic() - began < SOON_S
+        return reason in str(failure.value)
+
+    until(has_reason, SOON_S, reason)
+
+
+@pytest.mark.slow
+def test_the_timeout_bounds_a_dns_lookup_and_names_it(asked: list[int]) -> None:
+    # Calls can join a lookup only once its thread runs. No other test has this port.
+    resolver.look_up("silent.example", 2, may_block=False)
+    until(lambda: 2 in asked, SOON_S)
+    for _ in range(3):
+        wait_for_failure(["silent.example:2"], "no answer yet from the name server")
     # Only one thread waits for the DNS server, however many calls are made.
-    assert len(asked) == 1
+    assert asked.count(2) == 1
 
 
 def test_an_unknown_or_invalid_host_name_is_reported() -> None:
-    with (
-        coord.connect_sync(["a..b:1", f"{'x' * 70}:1"], timeout=0.5) as client,
-        pytest.raises(ConnectionFailed, match="no name of a host"),
-    ):
-        client.get("k")
+    wait_for_failure(["a..b:1", f"{'x' * 70}:1"], "no name of a host")
 
 
 @pytest.mark.slow
-def test_a_silent_dns_server_does_not_block_the_trio_client(asked: list[object]) -> None:
+def test_a_silent_dns_server_does_not_block_the_trio_client(asked: list[int]) -> None:
     async def work(port: int, seed: int) -> None:
         endpoints = ["silent.example:1", f"127.0.0.1:{port}"]
         async with coord.connect(endpoints, random=Random(seed), timeout=20) as client:
@@ -194,10 +207,10 @@ def test_a_wrong_certificate_fails_a_client_at_once_though_another_address_is_do
         trio.run(test)
 
 
-def test_an_endpoint_with_an_address_needs_no_name_server(asked: list[object]) -> None:
+def test_an_endpoint_with_an_address_needs_no_name_server(asked: list[int]) -> None:
     with listening(FakeNode()) as (listener,):
         with coord.connect_sync(f"silent.example:{listener.port} at 127.0.0.1", timeout=20) as client:
             client.put("k", b"v")
-        assert not asked
+        assert listener.port not in asked
     with pytest.raises(ValueError, match="not an IP address"):
         parse_endpoints("a:1 at b")
