@@ -49,7 +49,8 @@ def directory_files() -> Iterator[tuple[str, bytes]]:
     disk.make_directory(_DIRECTORY)
     numbers = count(1)
     opened = open_data_directory(disk, _DIRECTORY / "n1", member=7, token="coord", random64=lambda: next(numbers))
-    opened.remember_peer(8, 11, 2, 12)
+    opened.note_peer(8, 11, 2, 12)
+    opened.save()
     opened.remember_history(PeerHistory((5,), (2, 9), {8: (11, (2, 6))}, {9: (4,)}))
     opened.remember_lineage(Lineage((Replacement(3, 4, 5, 1, ("http://a:1",)),), 3, ("http://b:1",)))
     for name, version in (("identity", 1), ("peers", 1), ("past", 1), ("lineage", 1), ("identity", 2)):

@@ -260,7 +260,8 @@ def test_remembered_peers_survive_any_crash() -> None:
         opened.decide(JoinMode.JOINED)
         for boot in range(1, 5):
             for member in (2, 3):
-                opened.remember_peer(member, 100 + member, boot, rng.getrandbits(63) | 1)
+                opened.note_peer(member, 100 + member, boot, rng.getrandbits(63) | 1)
+                opened.save()
                 durable[member] = opened.peers[member]
             disk.crash(rng.randrange)
             opened = start(disk, member=0)
@@ -279,9 +280,11 @@ def test_planted_boot_id_that_is_not_synced(monkeypatch: pytest.MonkeyPatch) -> 
 def test_an_unchanged_peer_costs_no_write() -> None:
     disk = simulated()
     opened = start(disk)
-    opened.remember_peer(2, 5, 1, 6)
+    opened.note_peer(2, 5, 1, 6)
+    opened.save()
     disk.remove(ROOT / "peers")
-    opened.remember_peer(2, 5, 1, 6)
+    opened.note_peer(2, 5, 1, 6)
+    opened.save()
     assert not disk.exists(ROOT / "peers")
 
 
@@ -290,11 +293,13 @@ def test_a_peer_is_not_remembered_if_its_write_meets_a_full_disk() -> None:
     disk = simulated()
     opened = start(disk)
     disk.write_budget_bytes = 3
+    opened.note_peer(2, 5, 1, 6)
     with pytest.raises(DiskFullError):
-        opened.remember_peer(2, 5, 1, 6)
+        opened.save()
     assert not opened.has_saved(2)
     disk.write_budget_bytes = None
-    opened.remember_peer(2, 5, 1, 6)
+    opened.note_peer(2, 5, 1, 6)
+    opened.save()
     opened.close()
     assert start(disk).peers == {2: (5, 1, 6)}
 
@@ -302,7 +307,8 @@ def test_a_peer_is_not_remembered_if_its_write_meets_a_full_disk() -> None:
 def test_a_corrupted_peers_file_is_damage() -> None:
     disk = simulated()
     opened = start(disk)
-    opened.remember_peer(2, 5, 1, 6)
+    opened.note_peer(2, 5, 1, 6)
+    opened.save()
     opened.close()
     disk.corrupt(ROOT / "peers", 5, b"\xff")
     with pytest.raises(DamageError, match="peers is damaged: remove this member"):

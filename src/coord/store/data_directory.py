@@ -179,11 +179,6 @@ class DataDirectory:
         """Call `write_unsaved` on the main loop."""
         self.write_unsaved()
 
-    def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Record a member's identity, and `save`."""
-        self.note_peer(member, incarnation, boot, nonce)
-        self.save()
-
     def remember_history(self, history: PeerHistory) -> None:
         """Record the evidence of disk rollbacks, and `save`. Raises `DiskFullError`, and then records nothing."""
         before, self.history = self.history, history

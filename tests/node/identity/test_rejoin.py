@@ -157,7 +157,8 @@ def test_a_leader_publishes_a_new_incarnation_that_its_disk_already_knows() -> N
         node = cluster.nodes[cluster.followers()[0]]
         node.rejoin.on_own_rollback("refused by a member", node.rejoin.incarnation)
         options = node.options
-        leader.env.directory.remember_peer(node.member_id, options.incarnation, options.boot, options.nonce)
+        leader.env.directory.note_peer(node.member_id, options.incarnation, options.boot, options.nonce)
+        leader.env.directory.save()
         assert node.rejoin.is_rejoining
         await until(lambda: not node.rejoin.is_rejoining)
 

@@ -83,5 +83,6 @@ def test_a_new_boot_of_a_known_member_is_saved_before_its_hello_is_answered() ->
         assert rig.calls == [2]
 
     rig = Rig()
-    rig.directory.remember_peer(2, 5, 0, 7)
+    rig.directory.note_peer(2, 5, 0, 7)
+    rig.directory.save()
     trio.run(main)
