@@ -131,6 +131,12 @@ async def test_a_zone_that_nobody_has_named_gets_a_warning_on_a_host_with_other_
 
 
 @with_a_job
+async def test_a_host_that_differs_only_in_summer_warns_of_the_zone_in_winter(job):
+    await job.call("1 2:00", THREE, "XXX-1")
+    assert "keeps the time zone XXX-1" in await job.call("1 2:00", THREE, BERLIN)
+
+
+@with_a_job
 async def test_a_day_is_that_of_the_given_zone(job):
     await job.call("1 12:00", "1d", "XXX9", timezone=ATHENS)
     for when in ("1 21:59", "1 22:00", "2 12:00"):

@@ -1,0 +1,36 @@
+"""What the handler of `coord queue work` records of a command."""
+
+from __future__ import annotations
+
+from subprocess import CalledProcessError
+
+import pytest
+
+from coord.cli.item_command import ItemCommand
+from coord.client.clock import boot_time
+from tests.client.recipes.blocking_rig import a_client, served
+
+START = "subprocess.CalledProcessError: Command 'sh' returned non-zero exit status 3"
+
+
+@pytest.mark.parametrize(
+    ("output", "recorded"),
+    [
+        ("", "."),
+        ("\x1b[31mdisk\x1b[0m\0is\r\nfull\n", ": disk is full"),
+        ("x" * 9000 + "end", ": " + "x" * 220 + "end"),
+        ("ü" * 9000, ": " + "ü" * 111),
+    ],
+    ids=["none", "colours", "long", "cut within a letter"],
+)
+def test_the_record_has_as_much_of_the_error_output_as_fits(output, recorded):
+    with (
+        served() as (_, listener),
+        a_client(listener, timeout=60, clock=boot_time) as client,
+        client.session(600) as session,
+    ):
+        queue = client.queue("q")
+        queue.put(output.encode())
+        with pytest.raises(CalledProcessError), queue.claim(session, attempts=1) as item:
+            ItemCommand(["sh", "-c", "cat >&2; exit 3"], lambda: None).run(item)
+        assert [one.error for one in queue.list_set_aside()] == [START + recorded]
