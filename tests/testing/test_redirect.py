@@ -369,3 +369,49 @@ def test_a_client_of_a_tests_own_server_stays(
     """
     passes(pytester, tests)
     assert keys(real) == [b"first", b"of the module", b"second"]
+
+
+@pytest.mark.parametrize("fixture", ["", "coord_node", "coord_endpoints"])
+def test_a_variable_that_a_late_import_sets_leads_to_no_real_cluster(
+    pytester: pytest.Pytester, real: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch, fixture: str
+) -> None:
+    monkeypatch.delenv("COORD_ENDPOINTS")
+    pytester.makepyfile(settings=f"import os\nREAL = os.environ['COORD_ENDPOINTS'] = '{real.endpoints[0]}'")
+    tests = f"""
+        def test_imports({fixture}):
+            import settings
+            if "{fixture}":
+                from app import client
+                client.put("own", b"")
+            is_kept = os.environ["COORD_ENDPOINTS"] != settings.REAL
+            assert is_kept == {fixture == "coord_endpoints"}, "a new program finds the node by this variable"
+
+        def test_later(coord_node):
+            import app, settings
+            app.client.put("own", b"")
+            with coord.connect_sync(settings.REAL, timeout=60) as lazy:
+                lazy.put("lazy", b"")
+            assert keys(coord_node) == [b"lazy", b"own"]
+
+        async def test_simulated(coord_cluster):
+            import settings
+            with refused("open the async client"):
+                await coord.connect(settings.REAL).__aenter__()
+    """
+    passes(pytester, tests)
+    assert keys(real) == []
+
+
+def test_a_late_import_may_write_back_what_the_test_has_set(
+    pytester: pytest.Pytester, real: coord.BlockingClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("COORD_ENDPOINTS")
+    pytester.makepyfile(settings="import os\nos.environ.update(dict(os.environ))")
+    tests = f"""
+        def test_own_server(coord_endpoints, monkeypatch):
+            monkeypatch.setenv("COORD_ENDPOINTS", "{real.endpoints[0]}")
+            import settings, app
+            app.client.put("own", b"")
+    """
+    passes(pytester, tests)
+    assert keys(real) == [b"own"]

@@ -20,7 +20,7 @@ from coord.client.connection.reconnect import dial_websocket
 from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.views.cache.sync import BlockingInformer
-from coord.client.sync.driver import BlockingDriver
+from coord.client.sync.driver import BlockingDriver, is_importing
 from coord.client.sync.portal import Portal
 from coord.client.sync.watch import BlockingWatch
 from coord.errors import ConnectionFailed
@@ -51,6 +51,24 @@ def endpoints_named_by(variables: Mapping[str, str]) -> set[str]:
     return set(map(str, found))
 
 
+def watch_imports(forbid: Callable[[set[str]], None], node: Callable[[], str], patch: Patch) -> None:
+    """Call `forbid` with the endpoints that a module names by setting a variable while it is imported.
+
+    Afterwards, nothing tells that from a test that has named a server of its own. `node` returns the fixtures' node.
+    """
+    set_variable = type(os.environ).__setitem__
+
+    def note_and_set(variables: Any, name: str, value: str) -> None:
+        names_cluster = variables is os.environ and name in (endpoints.VARIABLE, profile.VARIABLE)
+        if names_cluster and value != variables.get(name) and is_importing():
+            forbid(endpoints_named_by({name: value}) - {node()})
+            if node() and variables.get(name) == node():
+                return  # the programs that the test starts have no other protection
+        set_variable(variables, name, value)
+
+    patch(type(os.environ), "__setitem__", note_and_set)
+
+
 def _names(rotation: Rotation) -> set[str]:
     return set(map(str, rotation.endpoints))
 
@@ -70,6 +88,10 @@ class Isolation:
             if _names(driver.rotation) & self._forbidden:
                 pause_views(driver)
         self._guard(patch)
+
+    def forbid(self, names: Collection[str]) -> None:
+        """Take further endpoints for those of a real cluster."""
+        self._forbidden.update(names)
 
     def redirect_to(self, node: str) -> None:
         """Let the blocking clients that would be refused, and those of earlier tests, begin anew at the node."""

@@ -45,20 +45,41 @@ class _DevelopersCluster:
         self.inherited = _variables()
         self.after_imports: dict[str, str] = {}
         self.of_clients: set[str] = set()
+        self._of_late_imports: set[str] = set()
         self.node = ""
         """The endpoint of `coord_node`, while that runs."""
         self._patch = pytest.MonkeyPatch()
         self._isolation: Isolation | None = None
+        self._watching: pytest.MonkeyPatch | None = None
+
+    def watch_imports(self) -> None:
+        """Note the clusters that modules name from now on, also in tests without coord's fixtures."""
+        from coord.testing.isolation import watch_imports
+
+        if self._watching is None:
+            self._watching = pytest.MonkeyPatch()
+            watch_imports(self._forbid, lambda: self.node, self._watching.setattr)
+
+    def stop_watching(self) -> None:
+        """Undo `watch_imports`."""
+        if self._watching is not None:
+            self._watching.undo()
+
+    def _forbid(self, endpoints: set[str]) -> None:
+        self._of_late_imports |= endpoints
+        if self._isolation is not None:
+            self._isolation.forbid(endpoints)
 
     def hide(self) -> Isolation:
         """Hide it until `show`."""
         from coord.testing.isolation import Isolation, endpoints_named_by
 
+        self.watch_imports()
         if self._isolation is None:
             for name, value in self.inherited.items():
                 if os.environ.get(name) == value:  # what the tests have set stays
                     self._patch.delenv(name)
-            named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports)
+            named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports) | self._of_late_imports
             namespace = self.inherited.get("COORD_NAMESPACE", "").strip()
             self._isolation = Isolation(named | self.of_clients, namespace, self._patch.setattr)
         return self._isolation
@@ -89,6 +110,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker `coord_cluster`, and note the developer's variables."""
     config.stash[_DEVELOPER] = _DevelopersCluster()
+    config.add_cleanup(config.stash[_DEVELOPER].stop_watching)
     config.addinivalue_line(
         "markers",
         "coord_cluster(size=3, seed=0, lasts_s=600, **options): the cluster of the fixture coord_cluster: number of "
@@ -144,6 +166,8 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """Note what the imports have left: clients, and variables such as those of a `.env` file."""
     developer = session.config.stash[_DEVELOPER]
     developer.after_imports = _variables()
+    if any({"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())) for item in session.items):
+        developer.watch_imports()
     if "coord.client.connection.endpoints" in sys.modules:
         from coord.testing.isolation import endpoints_of_clients
 

@@ -43,7 +43,8 @@ LONGEST_S: Final = 1e6
 """Stands for no limit, which the locks of threads do not accept."""
 
 
-def _is_importing() -> bool:
+def is_importing() -> bool:
+    """Return whether the import of a module has led to this call."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
         frame = frame.f_back
@@ -74,7 +75,7 @@ class BlockingDriver(Unpicklable):
     """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
     is_command: bool = field(default=False, init=False)
     """True in coord's own commands. They do not fork, so the client's thread may load modules."""
-    is_of_module: bool = field(factory=_is_importing, init=False)
+    is_of_module: bool = field(factory=is_importing, init=False)
     """True if an import has made it. coord's fixtures redirect such a client, and cannot tell that afterwards."""
     is_closed: bool = field(default=False, init=False)
     core: ClientCore = field(init=False)
