@@ -202,6 +202,64 @@ def test_a_failure_forbids_a_later_lock_only_within_the_same_job(client, pool):
     assert held.is_lost
 
 
+@pytest.mark.parametrize("is_later_lock", [False, True])
+def test_a_later_lock_can_be_handed_to_the_next_job_of_any_worker(client, pool, is_later_lock):
+    shared = client.lock("a", wait=0)
+
+    def fail():
+        with pytest.raises(LockTaken):
+            shared.acquire()
+        if is_later_lock:
+            pool.submit(shared.release).result()
+            pool.submit(shared.acquire).result()
+
+    def finish():
+        with nullcontext() if is_later_lock else pytest.raises(RuntimeError, match="has not taken"):
+            shared.release()
+
+    pool.submit(shared.acquire).result()
+    for job in (fail, finish):
+        job()
+    assert len(list(client.range("a/", prefix=True))) == (0 if is_later_lock else 1)
+
+
+def test_a_wrapper_that_hides_the_failure_frees_no_later_lock(client, pool):
+    shared = client.lock("a", wait=0)
+
+    class Wrapper:
+        def __enter__(self):
+            with suppress(LockTaken):
+                shared.acquire()
+
+        def __exit__(self, *_):
+            shared.release()
+
+    first = pool.submit(shared.acquire).result()
+    with pytest.raises(RuntimeError, match="has not taken"), Wrapper():
+        first.release()
+        second = pool.submit(shared.acquire).result()
+    client.put("k", b"", fence=second)
+
+
+def test_a_generator_that_another_job_resumes_frees_no_later_lock(client, pool):
+    """FastAPI runs the two halves of a dependency as two jobs."""
+    shared = client.lock("a", wait=0)
+
+    def dependency():
+        with suppress(LockTaken):
+            shared.acquire()
+        first.release()
+        yield pool.submit(shared.acquire).result()
+        shared.release()
+
+    first = pool.submit(shared.acquire).result()
+    halves = dependency()
+    with pytest.raises(RuntimeError, match="has not taken"):
+        for job in (lambda: next(halves), lambda: next(halves, None)):
+            job()
+    assert list(client.range("a/", prefix=True))
+
+
 def test_release_frees_no_block_and_nothing_after_any_other_failure(client, pool, monkeypatch):
     shared = client.lock("a")
     with shared as held:
