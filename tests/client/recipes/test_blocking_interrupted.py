@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 import time
@@ -27,11 +28,6 @@ pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptio
 
 CLIENT = str(Path(coord.__file__).parent / "client")
 GONE_S = 2.0
-BEFORE_EXIT = "call Bridged.__exit__"
-"""An interrupt here comes before any code of the client could end the session, so the lease is still kept alive.
-
-No lock depends on that lease any more.
-"""
 
 
 class Interrupter:
@@ -75,9 +71,8 @@ def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others
                         scenario(client)
                     if not interrupter.where:
                         break
-                    leases = 3 if interrupter.where.startswith(BEFORE_EXIT) else 2
                     give_up = time.monotonic() + GONE_S
-                    while (left := left_behind(node, others, leases)) and time.monotonic() < give_up:
+                    while (left := left_behind(node, others, 2)) and time.monotonic() < give_up:
                         time.sleep(0.002)
                     if left:
                         wrong.append((interrupter.where, left))
@@ -160,13 +155,11 @@ def test_interrupting_recipes_leaves_nothing_in_a_session_that_stays_open(use: U
                     pass
                 if not interrupter.where:
                     break
-                # Before the first step of the block's end, no code of the client has run that could clean up.
-                if ".__exit__ in" not in interrupter.where or not interrupter.where.startswith("call"):
-                    give_up = time.monotonic() + GONE_S
-                    # Other users of the session can also claim the name again.
-                    while node.keys_below(b"a/") or session.claims:
-                        assert time.monotonic() < give_up, interrupter.where
-                        time.sleep(0.002)
+                give_up = time.monotonic() + GONE_S
+                # Other users of the session can also claim the name again.
+                while node.keys_below(b"a/") or session.claims:
+                    assert time.monotonic() < give_up, interrupter.where
+                    time.sleep(0.002)
         assert at > 50
 
 
@@ -188,8 +181,51 @@ def test_interrupting_a_lock_of_the_client_leaves_it_free(use) -> None:
                 pass
             if not interrupter.where:
                 break
-            if interrupter.where.startswith("call AcquirableLock.__exit__"):
-                lock.__exit__(None, None, None)
             wait_until(lambda: not node.keys_below(b"a/"))
             wait_until(lambda: not pool_in(client).blocks)
         assert at > 50
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_lock_is_free_before_the_program_sees_an_interrupt_of_its_exit(has_failed: bool) -> None:
+    with served() as (node, listener), a_client(listener) as client:
+        interrupter = Interrupter(1)
+        try:
+            with client.lock("a/x", "a/y") as held:
+                sys.setprofile(interrupter)
+                if has_failed:
+                    raise KeyError
+        except KeyboardInterrupt:
+            assert held.is_lost
+            assert node.keys_below(b"a/") == []
+        assert interrupter.where.startswith("call AcquirableLock.__exit__")
+
+
+def test_a_collected_generator_keeps_its_lock_until_its_block_ends() -> None:
+    with served() as (node, listener), a_client(listener) as client:
+        lock = client.lock("a")
+        was_lost = []
+
+        def work(cycle):
+            with lock as held:
+                try:
+                    yield
+                finally:
+                    was_lost.append(held.is_lost)
+
+        cycle = []
+        cycle.append(work(cycle))
+        next(cycle[0])
+        del cycle
+        gc.collect()
+        wait_until(lambda: not node.keys_below(b"a/"))
+        assert was_lost == [False]
+
+
+def test_a_program_that_drops_an_exit_method_keeps_its_lock() -> None:
+    with served() as (_, listener), a_client(listener) as client:
+        lock = client.lock("a")
+        method = lock.__exit__
+        held = lock.__enter__()
+        del method
+        client.put("k", b"", fence=held)

@@ -13,10 +13,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
+from coord.client.recipes.runner.skipped_exit import Statement, take_statement, watched_exit
 from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.requests import Request
 from coord.client.sync import threads
@@ -51,6 +53,12 @@ class Entered(Generic[Value]):
         self._turn = self.portal.driver.loop.lock()
         """Makes the exit wait for an entry that is being cancelled."""
         self._open: tuple[AbstractAsyncContextManager[Value], Value] | None = None
+        self._at_end: object = None
+
+    def if_not_left_by(self, statement: Statement | None, clean_up: Callable[[], object]) -> None:
+        """Have a function called if the program's `with` statement ends without leaving the block."""
+        if statement is not None:
+            self._at_end = statement.at_end(clean_up)
 
     def enter(self) -> Value:
         """Enter the block. If this raises, the caller has to `leave` it all the same."""
@@ -58,6 +66,7 @@ class Entered(Generic[Value]):
 
     def leave(self, *, has_failed: bool = False) -> None:
         """Leave the block if it is entered, and wait for that. Raises what the exit raises."""
+        self._at_end = None
         portal = self.portal
         if self._is_gone:
             return
@@ -91,6 +100,7 @@ class Entered(Generic[Value]):
 
     def leave_soon(self) -> None:
         """S26: finish in the background what Ctrl-C has interrupted."""
+        self._at_end = None
         if not self._is_gone:
             self.portal.begin(self._leave, True)
 
@@ -126,15 +136,18 @@ class Bridged(ABC, Generic[Value]):
         """Check the end of a block that has not raised."""
 
     def __enter__(self) -> Self:
+        statement = take_statement(self)
         entered = self._bridge()
         try:
             self._adopt(entered.enter())
+            entered.if_not_left_by(statement, partial(entered.leave, has_failed=True))
             self._entered = entered
         except BaseException:
             entered.leave(has_failed=True)  # S26: leave no key behind, even after Ctrl-C
             raise
         return self
 
+    @watched_exit
     def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         # There is no call before the `try`, because Ctrl-C could interrupt it.
         if (entered := self._entered) is not None:
