@@ -1,5 +1,7 @@
 """The end of a wait says whether the lock is taken or the cluster is away, and comes in time (S26)."""
 
+import pickle
+
 import pytest
 import trio
 
@@ -67,14 +69,73 @@ def test_a_wait_ends_in_time_if_every_endpoint_refuses(make, has_session, wait, 
     run_scenario(scenario)
 
 
-def test_a_try_under_a_session_ends_with_the_error_of_the_outage():
+def test_a_try_under_a_session_is_unreachable_and_also_the_error_of_the_outage():
     async def scenario(node, network, opened):
         async with opened[0].session(60) as session:
             network.cut(ONE)
             error, took_s = await failure_of(session.lock("a", wait=0))
-            assert (type(error), took_s) == (ConnectionFailed, 1.5)
+            assert isinstance(error, LockUnreachable)
+            assert isinstance(error, ConnectionFailed)
+            assert (list(error.causes), error.may_pass, took_s) == ([ONE], True, 1.5)
+            assert opened[0].counters.lock_timeouts == 1
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    "outage",
+    [
+        ConnectionFailed("away", causes={ONE: coord.errors.ConnectionCause.BUSY}),
+        coord.errors.no_leader(),
+        coord.errors.no_space(),
+        coord.errors.Behind("behind"),
+        coord.errors.OutcomeUnknown("no answer"),
+        coord.errors.DeadlineExceeded("no answer"),
+        coord.errors.QuotaExceeded("coord: quota exceeded", b"a", "keys", 1, 1),
+    ],
+    ids=lambda outage: type(outage).__name__,
+)
+def test_the_error_of_a_try_keeps_all_of_the_outage_also_in_a_pickle(outage, monkeypatch):
+    def fail(*arguments, **options):
+        raise outage
+
+    async def scenario(node, network, opened):
+        async with opened[0].session(60) as session:
+            error, _ = await failure_of(session.lock("a", wait=0))
+        for one in (error, pickle.loads(pickle.dumps(error))):
+            assert isinstance(one, LockUnreachable)
+            assert isinstance(one, type(outage))
+            assert vars(one) == vars(outage)
+            assert str(one) == str(outage)
+
+    monkeypatch.setattr("coord.client.recipes.locks.lock.steps.Contender.enter", fail)
+    run_scenario(scenario)
+
+
+def test_an_outage_does_not_look_like_an_empty_queue_to_a_try():
+    async def scenario(node, network, opened):
+        async with opened[0].session(60) as session:
+            network.cut(ONE)
+            error, _ = await failure_of(opened[0].queue("jobs").claim(session, wait=0))
+            assert type(error) is ConnectionFailed
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(("wait", "earlier_s", "expected_s"), [(0, 0, 1.2), (30, 0, 5), (None, 0, 5), (3, 4, 1)])
+def test_a_client_that_has_never_connected_is_unreachable_and_says_for_how_long(wait, earlier_s, expected_s):
+    async def scenario(cluster):
+        await cluster.kill("n1")
+        async with cluster.client(lazy=True) as client:
+            if earlier_s:
+                await failure_of(client.lock("a", wait=earlier_s))
+            error, took_s = await failure_of(client.lock("a", wait=wait))
+            assert isinstance(error, LockUnreachable)
+            assert isinstance(error, ConnectionFailed)
+            assert took_s == expected_s
+            assert f"within {expected_s} s" in str(error)
+
+    play(scenario, size=1)
 
 
 def test_a_try_outlasts_a_slow_answer():

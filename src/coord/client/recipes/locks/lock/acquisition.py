@@ -27,7 +27,8 @@ from coord.client.recipes.locks.lock.reentry import (
 from coord.client.recipes.locks.lock.several import confirm, enter_if_free
 from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
-from coord.client.recipes.outages import why_unanswered
+from coord.client.recipes.locks.lock.unreachable import as_unreachable
+from coord.client.recipes.outages import is_outage, why_unanswered
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.steps import RETRY_S
 from coord.errors import CoordError, LockTaken, LockTimeout, LockUnreachable
@@ -79,8 +80,12 @@ class Acquisition(ABC, Generic[Owned]):
         try:
             held = self.held = await self._acquire()
         except BaseException as error:
-            self._counters.lock_timeouts += isinstance(error, LockTimeout)
             self._finish()
+            # To a claim or a run, a `LockTimeout` of a single try means that there is nothing to do.
+            if isinstance(error, CoordError) and is_outage(error) and type(self._contender) is Contender:
+                self._counters.lock_timeouts += 1
+                raise as_unreachable(error) from error
+            self._counters.lock_timeouts += isinstance(error, LockTimeout)
             raise
         finally:
             if self._has_tried is not None:
@@ -250,7 +255,12 @@ class Acquisition(ABC, Generic[Owned]):
 
     def _raise_if_refused(self) -> None:
         if self._is_refused:
-            raise unreachable(REFUSED_S, self._driver.core.rotation)
+            raise self._no_endpoint_reached()
+
+    def _no_endpoint_reached(self) -> CoordError:
+        # A wait that is longer than one call may have had a connection at first.
+        waited_s = min(round(self._driver.now() - self._began_at, 2), self._driver.timeout)
+        return unreachable(waited_s, self._driver.core.rotation)
 
     # -- telling a taken lock from an outage
 

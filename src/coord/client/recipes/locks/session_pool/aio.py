@@ -19,7 +19,16 @@ from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S, Blocks
 from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
-from coord.errors import ClientClosed, CoordError, LockLost, LockTaken, LockUnreachable, ResourceExhausted, SessionLost
+from coord.errors import (
+    ClientClosed,
+    ConnectionFailed,
+    CoordError,
+    LockLost,
+    LockTaken,
+    LockUnreachable,
+    ResourceExhausted,
+    SessionLost,
+)
 from coord.runtime.loop import Event, Nursery
 
 
@@ -155,6 +164,9 @@ class PooledAcquisition(Acquisition[Owned]):
         if not pooled.opened.is_set():
             self._raise_if_refused()
             return None
+        if isinstance(pooled.error, ConnectionFailed) and pooled.error.may_pass:
+            # An earlier caller may have begun the grant, whose error names the time since then.
+            raise self._no_endpoint_reached()
         if pooled.error is not None:
             raise pooled.error
         return pooled.session
