@@ -35,7 +35,8 @@ _TTL_S: Final = 40
 
 
 def play(scenario: Scenario, seed: int = 1, size: int = 3, **options: Any) -> None:
-    """Run a scenario on a cluster that has just started."""
+    """Run a scenario on a cluster that has just started, by default with cluster version 1."""
+    options.setdefault("founds_newest", False)
 
     async def main() -> None:
         with trio.fail_after(_DURATION_S_MAX):

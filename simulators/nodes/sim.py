@@ -190,7 +190,7 @@ async def _note_applying(cluster: Cluster, world: World, step_s: float) -> None:
 
 def options_of(plan: Plan) -> dict[str, Any]:
     """Return the options of the cluster that a plan asks for."""
-    options = dict(plan.options)
+    options: dict[str, Any] = {"founds_newest": False, **plan.options}
     if "restore" in plan.features:
         options["archive"] = ARCHIVE
     if plan.features and "releases" not in plan.features:

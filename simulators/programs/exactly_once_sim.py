@@ -191,7 +191,7 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
 async def _play(report: Report, trace: Trace) -> None:
     plan = report.plan
     randomness = random.Random(plan.seed)
-    async with open_cluster(plan.size, seed=plan.seed, trace=trace, **plan.options) as cluster:
+    async with open_cluster(plan.size, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster:
         call_log = CallLog(fork(randomness), trace, trio.current_time() + plan.seconds)
         nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, call_log.ends_at)
         async with trio.open_nursery() as nursery:

@@ -91,7 +91,10 @@ def run(
 async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None:
     plan, observer = report.plan, JobObserver(trace, may_rewind=FORCED in features)
     randomness = random.Random(plan.seed)
-    async with open_cluster(3, seed=plan.seed, trace=trace, **plan.options) as cluster, trio.open_nursery() as nursery:
+    async with (
+        open_cluster(3, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster,
+        trio.open_nursery() as nursery,
+    ):
         async with cluster.client("operator") as client:
             await client.set_cluster_version()
         operator = Operator(cluster, observer, fork(randomness), features)

@@ -123,7 +123,10 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
 async def _play(observer: _Observer, trace: Trace) -> None:
     plan = observer.report.plan
     randomness, over = random.Random(plan.seed), trio.Event()
-    async with open_cluster(3, seed=plan.seed, trace=trace, **plan.options) as cluster, trio.open_nursery() as nursery:
+    async with (
+        open_cluster(3, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster,
+        trio.open_nursery() as nursery,
+    ):
         for index in range(randomness.choice((1, 1, 2, 3))):
             nursery.start_soon(_keep_running, cluster, observer, fork(randomness), f"p{index}", over)
         ends_at = trio.current_time() + plan.seconds

@@ -7,9 +7,10 @@ from functools import partial
 import pytest
 import trio
 
-from coord.errors import ApiError, DataLoss, OutcomeUnknown
+from coord.errors import ApiError, DataLoss, FailedPrecondition, OutcomeUnknown
 from coord.protocol.ops import AlarmAction, Op
-from coord.testing.cluster import Cluster, State
+from coord.testing.cluster import Cluster, State, open_cluster
+from coord.testing.deterministic import run_seeded
 from coord.testing.sim.connection import ConnectionLost
 from coord.types import AlarmType
 from simulators.nodes.convergence import state_of
@@ -184,3 +185,13 @@ def test_a_client_that_connects_during_the_corrupt_alarm_can_disarm_it() -> None
             await client.put("a", b"1")
 
     play(scenario)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_new_cluster_has_the_newest_rules_from_its_first_call(size: int) -> None:
+    async def main() -> None:
+        async with open_cluster(size) as cluster, cluster.client() as client, client.lock("a") as lock:
+            with pytest.raises(FailedPrecondition, match="must keep that lease"):
+                await client.put(lock.key, b"")
+
+    run_seeded(0, main)

@@ -145,7 +145,7 @@ class Cluster:
         """The user of each `connection`, as if a certificate named it."""
         self._nursery = nursery
         self._auto_rejoin: bool = options.pop("auto_rejoin", False)
-        self._options = options
+        self._options = {"founds_newest": True, **options}  # as `coord serve` does
         self.happened: Counter[str] = Counter()
         """How often the nodes have logged each event."""
         names = tuple(f"n{number + 1}" for number in range(size))
