@@ -2,6 +2,7 @@
 
 # ruff: noqa: PT012  # the statements are those of a program
 
+import asyncio
 import logging
 import subprocess
 import sys
@@ -258,6 +259,56 @@ def test_a_generator_that_another_job_resumes_frees_no_later_lock(client, pool):
         for job in (lambda: next(halves), lambda: next(halves, None)):
             job()
     assert list(client.range("a/", prefix=True))
+
+
+def test_a_later_lock_can_be_handed_to_a_pool_whose_jobs_have_one_function(client, pool):
+    shared = client.lock("a", wait=0)
+
+    def job(takes):
+        if takes:
+            shared.acquire()
+        else:
+            shared.release()
+
+    first = shared.acquire()
+    assert isinstance(pool.submit(job, takes=True).exception(), LockTaken)
+    first.release()
+    second = shared.acquire()
+    pool.submit(job, takes=False).result()
+    assert second.is_lost
+
+
+def test_a_release_without_an_acquire_is_refused(client):
+    shared = client.lock("a")
+    with pytest.raises(RuntimeError, match="has not taken"):
+        shared.release()
+    with shared as held, pytest.raises(RuntimeError, match="at the end of its block"):
+        held.release()
+
+
+def test_a_thread_whose_lock_was_lost_does_not_free_that_of_the_next(client, pool):
+    shared = client.lock("a", wait=60)
+    first = shared.acquire()
+    client.delete(first.key)
+    assert first.lost.wait(60)
+    second = pool.submit(shared.acquire).result()
+    with pytest.raises(LockLost):
+        shared.release()
+    client.put("k", b"", fence=second)
+
+
+def test_two_tasks_of_a_thread_do_not_share_a_reentrant_block(client):
+    lock = client.lock("a", reentrant=True)
+
+    async def second():
+        with pytest.raises(ValueError, match="already"), lock:
+            pass
+
+    async def first():
+        with lock:
+            await asyncio.create_task(second())
+
+    asyncio.run(first())
 
 
 def test_release_frees_no_block_and_nothing_after_any_other_failure(client, pool, monkeypatch):

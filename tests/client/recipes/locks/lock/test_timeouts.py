@@ -404,3 +404,25 @@ def test_the_errors_of_a_lock_are_in_coord():
     for name in ("LockTimeout", "LockTaken", "LockUnreachable", "LockLost", "FenceLost", "SessionLost", "ClientClosed"):
         assert getattr(coord, name) is getattr(coord.errors, name)
     assert LockTaken.__bases__ == LockUnreachable.__bases__ == (LockTimeout,)
+
+
+def test_a_loss_cancels_an_inner_block_that_is_shielded_from_the_outer():
+    async def scenario(node, network, opened):
+        client, other = opened
+        caught = []
+
+        async def enter_twice():
+            async with client.lock("a") as outer:
+                await other.delete(outer.key)
+                with trio.CancelScope(shield=True):
+                    try:
+                        await hold(client.lock("a", reentrant=True), 5)
+                    except coord.LockLost:
+                        caught.append(trio.current_time() - began)
+
+        began = trio.current_time()
+        with pytest.raises(coord.LockLost):
+            await enter_twice()
+        assert caught[0] < 1
+
+    run_scenario(scenario, 2)
