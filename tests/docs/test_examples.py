@@ -8,6 +8,7 @@ import select
 import shlex
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,7 @@ PAGES = (
     "docs/elections.md",
     "docs/locks.md",
     "docs/protocol.md",
+    "docs/reference/locks.md",
     "docs/reference/python.md",
 )
 PROGRAMS = examples("python", *PAGES)
@@ -63,11 +65,53 @@ def on_threads(code: str) -> str:
     return code.replace("trio.run(main)", "main()").replace("trio.sleep(", "time.sleep(")
 
 
-ON_TRIO = [(where, code) for where, code in PROGRAMS if "trio.run(main)" in code]
+CONNECTS = re.compile(r"^(?=with coord\.connect_sync\()", re.MULTILINE)
+AWAITED = re.compile(
+    r"(?<!def )\b(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim|wait_registered|sleep)"
+    r"|clean|serve)\("
+)
+"""The calls in the examples that a task has to await. A call that is missing here fails its test with a warning."""
+
+
+def on_trio(code: str) -> str:
+    """Return a program for asyncio or for the blocking client as Trio runs it."""
+    if "trio.run(main)" in code:
+        return code
+    code = re.sub(r"import (?:asyncio|time)\n+", "", code).replace("import coord\n", "import coord\nimport trio\n")
+    code = re.sub(r"(?:asyncio|time)\.sleep", "trio.sleep", code)
+    if "asyncio.run(main())" in code:
+        code = re.sub(r"tasks\.create_task\((\w+)\((.*)\)\)", r"nursery.start_soon(\1, \2)", code)
+        code = code.replace("asyncio.TaskGroup() as tasks", "trio.open_nursery() as nursery")
+        return code.replace("asyncio.run(main())", "trio.run(main)")
+    head, body = CONNECTS.split(code)
+    code = f"{head.rstrip()}\n\n\ndef main() -> None:\n{textwrap.indent(body, '    ')}\n\ntrio.run(main)\n"
+    is_async = r"def |with (?!api\.use)|for \w+ in (?:client\.range|watch|leaders)"
+    code = re.sub(rf"^ *(?={is_async})", r"\g<0>async ", AWAITED.sub(r"await \g<0>", code), flags=re.MULTILINE)
+    return code.replace("connect_sync(", "connect(").replace("coord.Blocking", "coord.")
+
+
+def other_forms(code: str) -> dict[str, str]:
+    """Return a program for the two runtimes that it was not written for, or nothing if it needs threads."""
+    if "trio.run(main)" in code:
+        return {"asyncio": on_asyncio(code), "threads": on_threads(code)}
+    if "asyncio.run(main())" in code and "import coord" in code:
+        return {"trio": on_trio(code), "threads": on_threads(on_trio(code))}
+    if CONNECTS.search(code) and "subprocess" not in code:
+        return {"trio": on_trio(code), "asyncio": on_asyncio(on_trio(code))}
+    return {}
+
+
+def all_forms(code: str) -> list[object]:
+    """Return a program for each of the three runtimes, as the parameters of a test."""
+    forms = {"unchanged": code, **other_forms(code)}
+    assert len(forms) == 3
+    return [pytest.param(form, id=name) for name, form in forms.items()]
+
+
 TRANSLATED = [
-    pytest.param(translate(code), id=f"{where} {translate.__name__}")
-    for where, code in ON_TRIO
-    for translate in (on_asyncio, on_threads)
+    pytest.param(runtime, form, id=f"{where} {runtime}")
+    for where, code in PROGRAMS
+    for runtime, form in other_forms(code).items()
 ]
 README_COMMANDS = [
     command
@@ -109,9 +153,10 @@ def test_the_program_of_the_readme_runs_for_a_team(team: Access) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("code", TRANSLATED)
-def test_a_program_for_trio_runs_on_asyncio_and_threads(code: str, access: Access) -> None:
-    assert "trio" not in code
+@pytest.mark.parametrize(("runtime", "code"), TRANSLATED)
+def test_a_program_runs_on_the_other_runtimes(runtime: str, code: str, access: Access) -> None:
+    marks = {"trio": "trio", "asyncio": "asyncio", "threads": "connect_sync"}
+    assert [name for name, mark in marks.items() if mark in code] == [runtime]
     ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
 
