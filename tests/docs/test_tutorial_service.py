@@ -55,6 +55,14 @@ class Reader:
                 time.sleep(1)
 
 
+def test_the_page_shows_each_file_whole_and_they_have_at_most_150_lines() -> None:
+    paths = (ROOT / "examples/shop").iterdir()
+    files = {path.name: path.read_text(encoding="utf-8") for path in paths if path.is_file()}
+    blocks = (match["code"] for match in BLOCK.finditer(PAGE))
+    assert {named[1]: code for code in blocks if (named := re.match(r"(?:#|--) (\S+)\n", code))} == files
+    assert sum(text.count("\n") for text in files.values()) <= 150
+
+
 def test_the_page_starts_the_processes_of_the_procfile() -> None:
     assert not [name for name, command in PROCFILE.items() if f"\n{command} &> {name}.log &\n" not in PAGE]
 

@@ -1,26 +1,39 @@
-"""The page about workers shows the files of the example, which `make lifecycle` runs."""
+"""The programs of the page about workers print what the page says, on a real node."""
 
 from __future__ import annotations
 
-import re
+import sys
 
 import pytest
 
-from tests.docs.test_examples import BLOCK, ROOT, examples, on_asyncio, on_threads
+from tests.docs.test_examples import all_forms, examples, run
 from tests.docs.test_jobs import printed_by
 
-PAGE = (ROOT / "docs/workers.md").read_text(encoding="utf-8")
-FILES = {path.name: path.read_text(encoding="utf-8") for path in (ROOT / "examples/shop").iterdir() if path.is_file()}
+pytestmark = pytest.mark.slow
+GREETS, FAILS, HANGS, ASYNC = (code for _, code in examples("python", "docs/workers.md"))
+((_, PUT),) = examples("sh", "docs/workers.md")
 
 
-def test_the_page_shows_each_file_whole_and_they_have_at_most_150_lines():
-    blocks = (match["code"] for match in BLOCK.finditer(PAGE))
-    assert {named[1]: code for code in blocks if (named := re.match(r"(?:#|--) (\S+)\n", code))} == FILES
-    assert sum(text.count("\n") for text in FILES.values()) <= 150
+def test_the_first_worker_greets_a_guest_from_the_command_line(client_shell, tmp_path):
+    (tmp_path / "greet.py").write_text(GREETS)
+    client_shell.run(f"{sys.executable} -u greet.py >greeted 2>log &\n{PUT}")
+    client_shell.run("until [ -s greeted ] || ! kill -0 $!; do sleep 0.1; done")
+    assert client_shell.run("kill $!; wait $!; echo $?; cat greeted") == "0\nhello world\n"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
-def test_the_small_program_runs(translate, access):
-    code = translate(examples("python", "docs/workers.md")[-1][1]).replace("_sync(lazy=True)", "_sync()")
-    assert printed_by(code, access) == "hello world\n"
+@pytest.mark.parametrize(
+    ("code", "logged", "printed"),
+    [
+        pytest.param(FAILS, "OSError: the mail server is busy", "sent at attempt 2\n", id="error"),
+        pytest.param(HANGS, "time limit", "converted at attempt 2\n", id="time limit"),
+    ],
+)
+def test_a_failure_is_logged_and_the_second_attempt_succeeds(code, logged, printed, access):
+    ended = run([sys.executable, "-c", code], access)
+    assert (ended.returncode, ended.stdout) == (0, printed)
+    assert logged in ended.stderr
+
+
+@pytest.mark.parametrize("code", all_forms(ASYNC))
+def test_the_small_program_runs(code, access):
+    assert printed_by(code.replace("_sync(lazy=True)", "_sync()"), access) == "hello world\n"
