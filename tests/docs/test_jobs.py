@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 import sys
+import time
 
 import pytest
 
-from tests.docs.test_examples import examples, on_asyncio, run
+from tests.docs.test_examples import examples, on_trio, run
 
 pytestmark = pytest.mark.slow
-ONCE, POOL = (code for _, code in examples("python", "docs/jobs.md"))
+ONCE, POOL, ASYNC_POOL = (code for _, code in examples("python", "docs/jobs.md"))
 ((_, CRONTAB),) = examples("crontab", "docs/jobs.md")
 
 
@@ -18,6 +19,13 @@ def printed_by(code, access):
     ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
     return ended.stdout
+
+
+def test_the_first_command_prints_the_date_once_in_a_minute(client_shell):
+    command = examples("sh", "docs/jobs.md")[0][1]
+    minute = time.time() // 60
+    dates = client_shell.run(command * 2).splitlines()
+    assert 1 <= len(dates) <= 1 + time.time() // 60 - minute
 
 
 def test_the_cron_job_succeeds_once_on_three_hosts(client_shell, tmp_path):
@@ -57,9 +65,9 @@ def test_the_migration_runs_once(access):
     assert [printed_by(ONCE, access) for _ in range(2)] == ["migrating to v42\n", ""]
 
 
-@pytest.mark.parametrize("translate", [str, on_asyncio])
-def test_the_worker_pool_shares_its_names(translate, client_shell, tmp_path):
-    (tmp_path / "pool.py").write_text(translate(POOL))
+@pytest.mark.parametrize("code", [POOL, ASYNC_POOL, on_trio(ASYNC_POOL)], ids=["threads", "asyncio", "trio"])
+def test_the_worker_pool_shares_its_names(code, client_shell, tmp_path):
+    (tmp_path / "pool.py").write_text(code)
     client_shell.run("touch a b")
     wait = "until [ $(grep -c ^working {}) -ge {} ]; do sleep 0.1; done".format
     # A shell starts its background jobs with Ctrl-C ignored.
