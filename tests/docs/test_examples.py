@@ -36,6 +36,7 @@ PAGES = (
     "docs/client.md",
     "docs/discovery.md",
     "docs/elections.md",
+    "docs/guarantees.md",
     "docs/locks.md",
     "docs/protocol.md",
     "docs/reference/locks.md",
@@ -159,6 +160,12 @@ def test_a_program_runs_on_the_other_runtimes(runtime: str, code: str, access: A
     assert [name for name, mark in marks.items() if mark in code] == [runtime]
     ended = run([sys.executable, "-c", code], access)
     assert (ended.returncode, ended.stderr) == (0, "")
+
+
+@pytest.mark.slow
+def test_the_late_write_of_the_guarantees_is_refused(access: Access) -> None:
+    ((_, code),) = examples("python", "docs/guarantees.md")
+    assert run([sys.executable, "-c", code], access).stdout == "refused\n"
 
 
 def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() -> None:
