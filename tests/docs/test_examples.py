@@ -170,7 +170,7 @@ def test_the_late_write_of_the_guarantees_is_refused(access: Access) -> None:
 
 def test_the_first_program_of_the_client_differs_only_by_what_its_page_says() -> None:
     first, second, third = (code for _, code in examples("python", "docs/client.md")[:3])
-    assert (on_asyncio(first), on_threads(first)) == (second, third)
+    assert (on_threads(third), on_asyncio(third)) == (first, second)
 
 
 @pytest.mark.parametrize("command", README_COMMANDS)
