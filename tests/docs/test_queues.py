@@ -7,16 +7,21 @@ import re
 import pytest
 
 import coord
-from tests.docs.test_examples import examples, on_asyncio, on_threads
+from tests.docs.test_examples import all_forms, examples
 from tests.docs.test_jobs import printed_by
 
 pytestmark = pytest.mark.slow
-WORKER, THREADS, OPERATOR = (code for _, code in examples("python", "docs/queues.md"))
+WORKER, THREADS, OPERATOR, GETTER = (code for _, code in examples("python", "docs/queues.md"))
 
 
-@pytest.mark.parametrize("translate", [str, on_asyncio, on_threads])
-def test_the_queue_gives_a_failed_item_again(translate, access):
-    assert printed_by(translate(WORKER), access) == "b'7.png' 1\nb'7.png' 2\n"
+@pytest.mark.parametrize("code", all_forms(GETTER))
+def test_get_takes_the_item(code, access):
+    assert printed_by(code, access) == "b'resize 7.png'\n"
+
+
+@pytest.mark.parametrize("code", all_forms(WORKER))
+def test_the_queue_gives_a_failed_item_again(code, access):
+    assert printed_by(code, access) == "b'7.png' 1\nb'7.png' 2\n"
 
 
 def test_a_pool_of_threads_works_on_an_item(access):
