@@ -30,6 +30,8 @@ def test_a_prefix_comes_back_and_other_keys_stay(shell: Shell) -> None:
     shell.run(SERVE)
     shell.run("coord put shop/cfg/a kept; coord put other old; coord snapshot save coord.snapshot")
     shell.run("coord del --prefix shop/; coord put other new; real=$COORD_ENDPOINTS; unset COORD_ENDPOINTS")
+    operations = PAGE.with_name("operations.md").read_text(encoding="utf-8")
+    shell.run(BLOCK.findall(operations.partition("## Practise a restore")[2])[0])
     shell.run(export)
     shell.run(f"export COORD_ENDPOINTS=$real\n{imports}")
     assert shell.run("coord get --prefix ''") == "other\nnew\nshop/cfg/a\nkept\n"
