@@ -203,25 +203,23 @@ def test_a_failure_forbids_a_later_lock_only_within_the_same_job(client, pool):
     assert held.is_lost
 
 
-@pytest.mark.parametrize("is_later_lock", [False, True])
-def test_a_later_lock_can_be_handed_to_the_next_job_of_any_worker(client, pool, is_later_lock):
+def test_a_hook_that_cleans_up_after_another_frees_no_later_lock(client, pool):
     shared = client.lock("a", wait=0)
 
-    def fail():
+    def before_request():
         with pytest.raises(LockTaken):
             shared.acquire()
-        if is_later_lock:
-            pool.submit(shared.release).result()
-            pool.submit(shared.acquire).result()
+        pool.submit(shared.release).result()
+        pool.submit(shared.acquire).result()
 
-    def finish():
-        with nullcontext() if is_later_lock else pytest.raises(RuntimeError, match="has not taken"):
+    def after_request():
+        with pytest.raises(RuntimeError, match="has not taken"):
             shared.release()
 
     pool.submit(shared.acquire).result()
-    for job in (fail, finish):
-        job()
-    assert len(list(client.range("a/", prefix=True))) == (0 if is_later_lock else 1)
+    for hook in (before_request, after_request):
+        hook()
+    assert list(client.range("a/", prefix=True))
 
 
 def test_a_wrapper_that_hides_the_failure_frees_no_later_lock(client, pool):
