@@ -433,6 +433,26 @@ def test_a_refused_write_that_comes_again_soon_has_its_old_place(pause_s: float,
     play(scenario, write_bytes_per_s=1000)
 
 
+@pytest.mark.parametrize("repeated", [100, 3000])
+def test_a_write_that_is_repeated_starves_no_loop_of_new_ones(repeated: int) -> None:
+    async def scenario(team: Team) -> None:
+        passed = []
+
+        async def loop(size: int) -> None:
+            for number in range(10_000):
+                if (await timed(team.ann.put, "same" if size == repeated else f"new/{number}", bytes(size)))[0]:
+                    passed.append(size)
+
+        team.owe(3_000)
+        with trio.move_on_after(30):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(loop, 100)
+                nursery.start_soon(loop, 3000)
+        assert min(passed.count(100), passed.count(3000)) >= 7
+
+    play(scenario, write_bytes_per_s=1000)
+
+
 def test_a_transaction_that_loses_its_race_while_it_waits_costs_no_bytes() -> None:
     async def scenario(team: Team) -> None:
         async def take(_: int) -> None:

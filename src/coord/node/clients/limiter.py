@@ -17,7 +17,7 @@ from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import groupby
-from math import exp
+from math import exp, inf, nextafter
 from typing import Any, Final
 from zlib import crc32
 
@@ -117,6 +117,9 @@ class Account:
     """The rates for which some wait. A new request must not take their tokens."""
     places: dict[int, tuple[float, float]] = field(factory=dict)
     """`since` and the deadline of refused writes, by digest. Without them, luck would decide among those that retry."""
+    places_by_size: dict[int, tuple[float, float]] = field(factory=dict)
+    """One of them for each power of two, which a new write of that size takes. A program that goes on to its next write
+    would else always stand behind one that repeats its write."""
     connections: set[Activity] = field(factory=set)
     """Those within the limit."""
     excess: dict[Activity, float] = field(factory=dict)
@@ -157,16 +160,26 @@ class Account:
         request.since = now
         if request.write:
             request.digest = crc32(encode(request.write[1:]))
-            since, refused_at = self.places.pop(request.digest, (now, now))
+            since, refused_at = self._take_place(request.digest, request.written_bytes.bit_length()) or (now, now)
             if now - refused_at < _PLACE_KEPT_S:
                 request.since = since
         insort(self.waiting, request, key=lambda one: one.since)
         self.waiting_bytes += request.memory_bytes
 
+    def _take_place(self, digest: int, size_bits: int) -> tuple[float, float] | None:
+        if own := self.places.pop(digest, None):
+            if self.places_by_size.get(size_bits) == own:
+                del self.places_by_size[size_bits]
+            return own
+        # The refused write may still come again, and then goes first.
+        left = self.places_by_size.pop(size_bits, None)
+        return left and (nextafter(left[0], inf), left[1])
+
     def keep_place(self, request: _Request) -> None:
         """Remember the place of a write whose time is up."""
         if request.digest is not None:
-            self.places.setdefault(request.digest, (request.since, request.deadline))
+            place = self.places.setdefault(request.digest, (request.since, request.deadline))
+            self.places_by_size.setdefault(request.written_bytes.bit_length(), place)
             if len(self.places) > USER_WAITING_MAX:
                 del self.places[next(iter(self.places))]
 
