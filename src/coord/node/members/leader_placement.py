@@ -18,10 +18,12 @@ from coord.node.election import Election
 from coord.node.inspect.fan_out import Answer, FanOut
 from coord.node.inspect.report import Report, read_report, round_trips_of
 from coord.node.peers.links import Peers
-from coord.node.peers.round_trips import FAR_S, to_quorum_s
+from coord.node.peers.round_trips import to_quorum_s
 from coord.protocol.ops import Method
 from coord.transport.link import ROUND_TRIP_INTERVAL_S
 
+_MARGIN_S: Final = 0.005
+"""A move must save this much. Round trips on a LAN, or between the zones of a region, are shorter."""
 _COMPARISONS: Final = 4
 """A voter must be nearer in so many comparisons in a row. Each has a new sample of every link."""
 _COMPARISONS_MAX: Final = 256
@@ -62,7 +64,7 @@ class LeaderPlacement(Part):
         self._next_comparison = self.clock() + ROUND_TRIP_INTERVAL_S
         raft = self.raft
         own_s = to_quorum_s(self.member_id, {self.member_id: self.peers.round_trips_s()}, raft.configuration)
-        if not self._may_move or own_s < FAR_S:
+        if not self._may_move or own_s < _MARGIN_S:
             self._wins.clear()
             return
         if self._term != raft.term:
@@ -101,7 +103,7 @@ class LeaderPlacement(Part):
             self.wake()
 
     def _find_nearer(self, reports: Mapping[int, Report], seconds: Mapping[int, float]) -> list[int]:
-        """Return the able voters whose round trip to a quorum is at most half this member's, and 20 ms less."""
+        """Return the able voters whose round trip to a quorum is at most half this member's, and 5 ms less."""
         # A busy leader seems far from everybody, and so would its successor. A ping can wait here on both its ways.
         own_s = seconds.get(self.member_id, inf) - 2 * median(self._stalls_s)
         if own_s == inf:
@@ -110,7 +112,7 @@ class LeaderPlacement(Part):
         return [
             member
             for member in sorted(reports.keys() & configuration.voters - configuration.blank)
-            if seconds[member] <= min(own_s / 2, own_s - FAR_S) and self._is_able(member, reports)
+            if seconds[member] <= min(own_s / 2, own_s - _MARGIN_S) and self._is_able(member, reports)
         ]
 
     def _is_able(self, member: int, reports: Mapping[int, Report]) -> bool:

@@ -13,7 +13,7 @@ from coord.raft.quorum import complete_quorum
 from coord.raft.types import Configuration
 
 FAR_S: Final = 0.02
-"""Round trips that differ by less count as the same distance."""
+"""Round trips that differ by less count as the same distance in the log."""
 _SAMPLES: Final = 4
 
 RoundTrips = Mapping[int, Mapping[int, float]]
