@@ -76,6 +76,8 @@ def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch
         (lines(*ANSWER["kvs"]), PAIRS),
         (json.dumps(ANSWER["kvs"], indent=2), PAIRS),
         (lines({"key": "a", "flags": 0, "value": "YSBiCmMK"}), {b"a": b"a b\nc\n"}),
+        (lines({"key": "a", "flags": None, "value": "Yg=="}), {b"a": b"b"}),
+        ('[{"key": "a", "flags": "0", "value": "Yg=="}]', {b"a": b"b"}),
         (lines({"key": "a", "flags": 0, "value": "/w=="}), {b"a": b"\xff"}),
         (lines(*reversed(OF_CONSUL)), PAIRS),
         (lines({"key": "a", "flags": 0, "value": None}), {b"a": b""}),

@@ -109,7 +109,7 @@ class _Reader:
     def _read_list(self) -> None:
         for _ in self.text.items():
             item = self._item(self.text.value())
-            if (tool := _tool_of(item)) is _CONSUL:
+            if (tool := _tool_of(item)) is _CONSUL and type(item["flags"]) in (int, float):
                 self._add(item, tool)
             elif tool is None and item.keys() == {"key", "value"}:
                 hint = "if it is text, jq -c '.[]' makes lines of the list. If it is Base64, name it value_base64"
@@ -175,7 +175,7 @@ class _Reader:
         if key in pairs:
             raise text.wrong("has a key for the second time", f"it is {quote(key[:_SHOWN_MAX])}")
         for unknown in sorted(item.keys() - self._known):  # S42
-            if unknown == "flags" and item[unknown] == 0:
+            if unknown == "flags" and not _is_set(item[unknown]):
                 continue  # Consul prints it for each key, and nothing is lost
             if len(self._known) == _FIELDS_MAX:
                 raise text.wrong("has too many fields that an import does not know", EXAMPLE)
@@ -215,7 +215,9 @@ def _tool_of(item: _Item) -> _Tool | None:
         # Only their order tells coord's fields from etcd's.
         first = next(name for name in item if name in ("value", "mod_revision"))
         return None if first == "value" else _ETCD
-    return _CONSUL if type(item.get("flags")) in (int, float) else None
+    # A converter or a spreadsheet may have quoted Consul's number, or left its zero out.
+    flags = item.get("flags") or 0
+    return _CONSUL if "flags" in item and (type(flags) in (int, float) or str(flags).isdecimal()) else None
 
 
 def _is_set(number: object) -> bool:
