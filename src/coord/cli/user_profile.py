@@ -73,7 +73,7 @@ def add_user(
     )
     for change in additions(user, state):
         change.make(client)
-    if file and not saved:
+    if file and not (saved and saved.cert):
         warn_if_certificate_is_missing(settings)
     return list(removals(user, state))
 
@@ -124,6 +124,7 @@ def renew_password(
         current = _current(settings, None, namespace)
         client.user_password(name, password, keep_old=True)
         _save(None, None, current, name, password)
+        warn_if_certificate_is_missing(settings)
         return True
     path = Path(file).resolve()
     pending = path.with_name(f".{path.name}.new")
@@ -146,6 +147,8 @@ def renew_password(
             client.user_password(name, password, keep_old=True)
         _save(path, saved, current, name, password)
         pending.unlink(missing_ok=True)
+    if not (saved and saved.cert):
+        warn_if_certificate_is_missing(settings)
     return not has_old or saved is None or saved.password != password
 
 

@@ -308,5 +308,9 @@ def test_a_profile_that_lacks_a_certificate_gets_a_warning(tmp_path):
         )
         operator.run("user", "add", "a", "--save-profile=a.toml")
         assert "no client without a certificate" in operator.errors
+        for file in ("a.toml", "-"):
+            operator.run("user", "passwd", "a", f"--save-profile={file}")
+            assert "no client without a certificate" in operator.errors
+            operator.run("user", "passwd", "a", "--end-old")
         operator.apply(SHOP + "save-profile = 'shop.toml'")
         assert "no client without a certificate" in operator.errors
