@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import codecs
 import re
-from typing import Final
+import tomllib
+from contextlib import suppress
+from typing import Any, Final
 
 _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
@@ -20,7 +22,8 @@ _TYPOGRAPHIC: Final = {
     "\u2018": "a plain '",
     "\u2019": "a plain '",
 }
-STRINGS_AND_COMMENTS: Final = re.compile(
+_LINE_DOTS_MAX: Final = 100
+_STRINGS_AND_COMMENTS: Final = re.compile(
     r"""(?s)"{3}(?:\\.|.)*?"{3,5}|'{3}.*?'{3,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#[^\n]*+"""
 )
 _ASSIGNMENT: Final = re.compile(r"""\s*["']?([\w-]+)["']?\s*=""")
@@ -43,10 +46,24 @@ def decode_text(data: bytes) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def repetition_hint(text: str) -> str:
+def parse_toml(text: str) -> dict[str, Any]:
+    """Return the table of settings, a profile or a file of users. Raises `ValueError`, which repeats no value."""
+    # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
+    if all(line.count(".") <= _LINE_DOTS_MAX for line in _STRINGS_AND_COMMENTS.sub("", text).split("\n")):
+        try:
+            with suppress(RecursionError):
+                return tomllib.loads(text)
+        except ValueError as error:
+            raise ValueError(f"it is no TOML: {error}{typography_hint(text) or _repetition_hint(text)}") from None
+    raise ValueError("it is nested too deeply, in too many lists, tables or dotted names: give each setting a line")
+
+
+def _repetition_hint(text: str) -> str:
     """Return a hint about the first setting that is set twice, or an empty string. TOML's error has no name."""
     first_lines: dict[str, int] = {}
     for number, line in enumerate(text.split("\n"), 1):
+        if line.lstrip().startswith("["):
+            first_lines.clear()  # another table may have the same setting
         if (match := _ASSIGNMENT.match(line)) and (first := first_lines.setdefault(match[1], number)) != number:
             return f"; {match[1]} is set in line {first} and again in line {number}: keep one of them"
     return ""

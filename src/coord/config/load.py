@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import difflib
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +17,7 @@ from coord.errors import ConfigError
 from coord.limits import KIB
 from coord.printable import join_lines
 from coord.redaction import hide_login, refuse_secret
-from coord.text_file import STRINGS_AND_COMMENTS, decode_text, repetition_hint, typography_hint
+from coord.text_file import decode_text, parse_toml
 
 _BY_NAME: Final = {option.name: option for option in OPTIONS}
 _HOUR_MS: Final = 3_600_000
@@ -31,7 +29,6 @@ _NUMBERS_IN_ETCD: Final = {
 }
 """etcd's files have these durations as bare numbers. Up to so many milliseconds, they get no warning."""
 _FILE_BYTES_MAX: Final = 256 * KIB
-_NESTING_MARKS_MAX: Final = 200
 _PROBLEMS_MAX: Final = 50
 _YAML_LINE: Final = re.compile(r"""^[ {]*+["']?[a-z][\w-]*+["']? *+:""", re.MULTILINE)
 _CLIENT_VARIABLES: Final = frozenset(
@@ -155,11 +152,11 @@ def _gather(
         text = ""
         try:
             text = read_file(file.text)
-            document = _parse_toml(text)
+            document = parse_toml(text)
         except (OSError, ValueError) as error:
             return settings, [
                 *problems,
-                f"--config-file is {file}; it cannot be read: {error}{_hint(text)}",
+                f"--config-file is {file}; it cannot be read: {error}{_yaml_hint(text)}",
             ]
         for name, value in document.items():
             if len(problems) == _PROBLEMS_MAX:
@@ -171,19 +168,6 @@ def _gather(
             else:
                 settings.setdefault(name, Setting(_as_text(value, name), "file", f"from {file.text}"))
     return settings, problems
-
-
-def _hint(text: str) -> str:
-    return typography_hint(text) or repetition_hint(text) or _yaml_hint(text)
-
-
-def _parse_toml(text: str) -> dict[str, Any]:
-    """Read TOML. Raises `ValueError`."""
-    # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
-    if sum(map(STRINGS_AND_COMMENTS.sub("", text).count, "[{.")) <= _NESTING_MARKS_MAX:
-        with suppress(RecursionError):
-            return tomllib.loads(text)
-    raise ValueError('it has too many lists, tables or dotted names; each setting is a line such as name = "n1"')
 
 
 def _yaml_hint(text: str) -> str:

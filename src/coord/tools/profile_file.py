@@ -12,11 +12,12 @@ from typing import Any
 
 from coord.atomic_file import write_atomically
 from coord.client.connection.profile import render_value
+from coord.text_file import decode_text
 
 
 def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:
     """Set these keys in a valid profile, in one step. Raises `OSError`."""
-    replace_text(path, with_values(path.read_text(encoding="utf-8-sig"), values))
+    replace_text(path, with_values(decode_text(path.read_bytes()), values))
 
 
 def with_values(toml: str, values: Mapping[str, str | Sequence[str]]) -> str:

@@ -19,6 +19,7 @@ from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.client.connection.profile import Profile, pem_of, read_profile, render_profile
 from coord.client.connection.profile_file import with_profile
 from coord.client.core.credentials import Credentials
+from coord.tools.profile_file import update_profile
 from tests.cli.runners import clean_environ, run_here
 from tests.integration.certificates import Files
 
@@ -46,6 +47,8 @@ def test_a_profile_is_read_as_it_was_written(password: str, tmp_path: Path) -> N
         ("", "needs a line such as"),
         ("endpoints = []", "no endpoint"),
         ("password = secret", "no TOML"),
+        ('password =\u00a0"secret"', "type a blank instead"),
+        ("a." * 500 + "a = 1", "nested too deeply"),
         ("pasword = 'secret'", "'pasword' is no key"),
         ("user = 1", "text in quotes"),
         ("password = 'secret'", "needs user"),
@@ -129,3 +132,12 @@ def test_one_file_is_enough_for_commands_and_both_clients(tmp_path: Path, monkey
         trio.run(put)
         words = ["get", "--prefix", "a", "--dial-timeout=60s", "--command-timeout=60s"]
         assert run_here(words, clean_environ(COORD_PROFILE=path)) == (0, b"a\n1\nab\n2\n", b"")
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-16", "\r\n"), ("utf-8-sig", "\r")])
+def test_a_profile_is_read_and_updated_whichever_editor_has_saved_it(tmp_path, encoding, newline):
+    file = tmp_path / "app.toml"
+    file.write_text('endpoints = ["a:1"]\nuser = "shop"\npassword = "old"\n', encoding, newline=newline)
+    assert read_profile(file).password == "old"
+    update_profile(file, {"password": "new"})
+    assert (read_profile(file).user, read_profile(file).password) == ("shop", "new")

@@ -79,8 +79,9 @@ class Profile:
 
 def read_profile(path: str | os.PathLike[str]) -> Profile:
     """Read a profile. Raises `ValueError`, which names the file and what is wrong, and repeats no secret."""
-    import tomllib  # only here: most commands start faster without these
-    from pathlib import Path
+    from pathlib import Path  # only here: most commands start faster without these
+
+    from coord.text_file import decode_text, parse_toml
 
     refuse_secret("the path of the profile", os.fsdecode(path))
     try:
@@ -89,15 +90,11 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
             data = opened.read(_FILE_BYTES_MAX + 1)
         if len(data) > _FILE_BYTES_MAX:
             raise ValueError("it has more than 1 MiB: name a TOML file with endpoints and credentials")
-        table = tomllib.loads(data.decode("utf-8-sig"))
+        table = parse_toml(decode_text(data))
         texts, endpoints = _texts_in(table), _endpoints_in(table)
         requires_tls = all(endpoint.is_tls for endpoint in parse_endpoints(endpoints))
     except OSError as error:
         raise ValueError(hide_login(f"profile {redact(str(path))}: {error.strerror}", str(path))) from None
-    except UnicodeError:
-        raise ValueError(f"profile {path}: it is no text in UTF-8") from None
-    except tomllib.TOMLDecodeError as error:
-        raise ValueError(f"profile {path}: it is no TOML: {error}") from None
     except (ValueError, RuntimeError) as error:
         raise ValueError(f"profile {path}: {error}") from None
     for key in _PEM_KEYS:

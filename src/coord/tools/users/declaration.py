@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import difflib
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -19,13 +18,12 @@ from coord.protocol.check import check_name
 from coord.protocol.passwords import check_password
 from coord.protocol.user_limits import LIMIT_MAX, NO_LIMITS, Limits
 from coord.sizes import size_bytes
-from coord.text_file import STRINGS_AND_COMMENTS, decode_text, typography_hint
+from coord.text_file import decode_text, parse_toml
 from coord.types import PermissionType
 
 ROOT: Final = "root"
 BUILTIN_ROLES: Final = (ROOT, "backup")
 FILE_BYTES_MAX: Final = 4 * MIB
-_LINE_DOTS_MAX: Final = 100
 _LIMITS: Final = tuple(name.replace("_", "-") for name in Limits._fields)
 _GRANTS: Final = {
     "namespace": PermissionType.READWRITE,
@@ -124,15 +122,7 @@ def declaration_of(document: Mapping[str, Any], folder: Path, read: Callable[[Pa
 def _document(data: bytes) -> dict[str, Any]:
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"it has more than {FILE_BYTES_MAX // MIB} MiB: name a TOML file with users")
-    text = decode_text(data)
-    # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
-    if all(line.count(".") <= _LINE_DOTS_MAX for line in STRINGS_AND_COMMENTS.sub("", text).split("\n")):
-        try:
-            with suppress(RecursionError):
-                return tomllib.loads(text)
-        except ValueError as error:
-            raise ValueError(f"it is no TOML: {error}{typography_hint(text)}") from None
-    raise ValueError("its lists or tables are nested too deeply: 'coord apply --help' shows a file")
+    return parse_toml(decode_text(data))
 
 
 def _refuse_unknown(table: Mapping[str, Any], known: Iterable[str], place: str) -> None:
