@@ -71,7 +71,8 @@ class Container:
         deadline = time.monotonic() + grace_s
         if self._pre_stop and self.process.poll() is None:
             with suppress(OSError, ValueError, subprocess.TimeoutExpired):
-                subprocess.run(self.command(self._pre_stop), stdin=subprocess.DEVNULL, timeout=grace_s, check=False)
+                # The hook ends with the container. If it were killed here, nobody would reap its child.
+                subprocess.Popen(self.command(self._pre_stop), stdin=subprocess.DEVNULL).wait(grace_s)
         for number, wait_s in ((signal.SIGTERM, max(2, deadline - time.monotonic())), (signal.SIGKILL, None)):
             if self.process.poll() is None:
                 with suppress(OSError, ValueError):

@@ -84,7 +84,9 @@ class Pod:
             self.container = container = Container(self._pod, volumes, self._files, self._links(), log)
         self._report("Running", {"running": {}})
         self._watch(container)
-        status = container.stop(self._pod["spec"]["terminationGracePeriodSeconds"])
+        metadata = (self._objects.current(self._pod) or self._pod)["metadata"]
+        grace_s = metadata.get("deletionGracePeriodSeconds", self._pod["spec"]["terminationGracePeriodSeconds"])
+        status = container.stop(grace_s)
         self.container = None
         policy = self._pod["spec"]["restartPolicy"]
         goes_on = not self._is_ending() and (policy == "Always" or (policy == "OnFailure" and status != 0))

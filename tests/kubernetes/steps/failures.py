@@ -6,7 +6,7 @@ import json
 
 from tests.kubernetes import manual, pods, release
 from tests.kubernetes.release import KUBECTL, UPGRADE
-from tests.kubernetes.shell import delete, refused, sh, until
+from tests.kubernetes.shell import refused, sh, until
 
 _REFUSED = "--set resources.limits.memory=512Mi"
 """The limit is below the request, so the API server refuses the StatefulSet after the first Job."""
@@ -47,7 +47,7 @@ def mended_install() -> None:
     written = release.written()
 
     refused(f"{UPGRADE} {_UNSCHEDULABLE} --wait --timeout=40s")
-    delete(KUBECTL, "pod/coord-1")
+    sh(f"{KUBECTL} delete pod/coord-1 --grace-period=5 --wait=false")
     until(lambda: not any(map(release.is_ready, release.member_pods().values())), "the quorum is lost")
     _roll_back()
     release.check_members()
