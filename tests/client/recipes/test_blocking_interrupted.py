@@ -201,6 +201,21 @@ def test_a_lock_is_free_before_the_program_sees_an_interrupt_of_its_exit(has_fai
         assert interrupter.where.startswith("call AcquirableLock.__exit__")
 
 
+def test_an_item_is_handed_back_before_the_program_sees_an_interrupt_of_its_exit() -> None:
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        queue = client.queue("a")
+        queue.put(b"work")
+        interrupter = Interrupter(1)
+        try:
+            with queue.claim(session, attempts=1) as item:
+                sys.setprofile(interrupter)
+        except KeyboardInterrupt:
+            assert item.is_lost
+        assert interrupter.where.startswith("call BlockingWorkContext.__exit__")
+        with queue.claim(session, attempts=1, wait=0) as again:
+            assert again.value == b"work"
+
+
 def test_a_collected_generator_keeps_its_lock_until_its_block_ends() -> None:
     with served() as (node, listener), a_client(listener) as client:
         lock = client.lock("a")

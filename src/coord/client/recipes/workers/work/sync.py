@@ -11,6 +11,7 @@ from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.sync import AcquirableLock, Owned
 from coord.client.recipes.runner.bridge import run_steps
+from coord.client.recipes.runner.skipped_exit import watched_exit
 from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.workers.work.steps import Work
 from coord.client.sync import threads
@@ -23,6 +24,7 @@ class BlockingWorkContext(AcquirableLock[Owned]):
     def __init__(self, session: BlockingLeaseHolder, kind: type[Owned], work: Work, wait: float | None) -> None:
         super().__init__(session.driver, session._begin, kind, Terms([work], wait))
 
+    @watched_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
