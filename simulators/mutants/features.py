@@ -137,6 +137,13 @@ MUTANTS: Final = (
                 "if kind == LockKind.ETCD or not",
                 "if True or not",
             ),
+            (
+                "lose a kind when the row of its lease is full",
+                "two fences of one name",
+                "coord.mvcc.writes.apply",
+                "self.spilled.keep(key, note)",
+                "pass",
+            ),
         )
     ),
     Mutant(

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
+from unittest.mock import patch
 
 import trio
 
@@ -21,6 +22,11 @@ _NAME: Final = "f/1"
 _TTL_S: Final = 6
 REFUSED: Final = "puts that would have taken a contender's lease"
 RECREATED: Final = "copies of released keys"
+
+
+def full_lease_rows() -> AbstractContextManager[object]:
+    """Leave no room for notes in the row of a lease, as if each session held hundreds of locks."""
+    return patch("coord.mvcc.sessions.leases.LOCK_NOTES_BYTES_PER_LEASE", 0)
 
 
 async def hold_any_kind(caller: Caller, cluster: Cluster) -> None:

@@ -29,6 +29,7 @@ from coord.codec import decode
 from coord.errors import AnswerGone
 from coord.mvcc import quotas
 from coord.mvcc.backend import Table
+from coord.mvcc.sessions import leases
 from coord.protocol.features import USERS
 from coord.protocol.release import known_by
 from coord.testing.checks.ledger import Ledger
@@ -87,6 +88,7 @@ class OldRelease:
         knows = known_by(release)
         indexes = takewhile(lambda index: played.versions[index] <= knows, sorted(ledger.entries))
         constants = {name: getattr(quotas, name) for name in SMALL_QUOTAS}
+        constants["LOCK_NOTES_BYTES_PER_LEASE"] = vars(leases)["LOCK_NOTES_BYTES_PER_LEASE"]
         request = [(index, *ledger.entries[index]) for index in indexes], {index for _, index in self.stored}, constants
         environment = {**os.environ, "PYTHONPATH": f"{source / 'src'}{os.pathsep}{source}"}
         command = [sys.executable, "-P", str(_PROGRAM)]

@@ -18,8 +18,9 @@ def main() -> None:
     """See the module's docstring."""
     entries, wanted, constants = pickle.load(sys.stdin.buffer)
     # The run has made these small, and they decide what apply stores.
-    if (quotas := sys.modules.get("coord.mvcc.quotas")) is not None:
-        vars(quotas).update(constants)
+    for name in ("coord.mvcc.quotas", "coord.mvcc.leases", "coord.mvcc.sessions.leases"):
+        if name in sys.modules:
+            vars(sys.modules[name]).update(constants)
     backend = MemoryBackend()
     machine = StateMachine(backend)
     answers, rows = {}, {}

@@ -34,6 +34,7 @@ from simulators.checks.progress import ProgressChecker
 from simulators.model.replay import replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge
+from simulators.nodes.copies import full_lease_rows
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
@@ -101,6 +102,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     with ExitStack() as scaled:
         if "quotas" in plan.features:
             scaled.enter_context(small_quotas(random.Random(seed)))
+        if "copies" in plan.features and seed % 3 == 0:
+            scaled.enter_context(full_lease_rows())
         if "slices" in plan.features or plan.slice_s:
             scaled.enter_context(small_slices(random.Random(seed)))
         if plan.slice_s:

@@ -211,7 +211,8 @@ LOCK_LIST_BYTES_MAX: Final = MIB
 LOCK_VALUE_BYTES_LISTED: Final = 256
 INSTANCE_METADATA_BYTES_LISTED: Final = 4 * KIB
 LOCK_NOTES_BYTES_PER_LEASE: Final = 32 * KIB
-"""What the row of a lease remembers of its locks. Each takes the size of its key, and 24 bytes."""
+"""What the row of a lease remembers of its locks. Each takes the size of its key, and 24 bytes. Beyond that, times
+are dropped, and kinds get rows of their own (`mvcc/sessions/spilled_kinds.py`)."""
 LOCKS_NOTED_PER_COMPACTION: Final = 10_000
 """How many locks one compaction searches for the times that it would forget. The next requests wait for that. It
 decides what apply stores, so another limit needs a feature."""

@@ -14,6 +14,7 @@ from importlib import resources
 from itertools import count
 from pathlib import Path
 
+from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
 from coord.protocol.entries import WritesHeader, encode_floor, encode_version, encode_writes
 from coord.protocol.features import FEATURES, NEWEST
 from coord.protocol.peer.cluster_status import Replacement
@@ -102,6 +103,9 @@ def store_parts() -> Iterator[tuple[str, bytes]]:
     for time_ms in (5_000, 7_000, 3_000):
         with_users.apply(encode_writes(WritesHeader(7, 1, 128, time_ms), [frame([0, PUT, None, [b"a", b""]])]))
     later["times"] = with_users.rows()["times"]
+    with_users.entry([0, PUT, None, [b"k" * LOCK_NOTES_BYTES_PER_LEASE + b"/5", b"", 5]], resolved={0: (3, 2)})
+    later["kinds"] = with_users.rows()["kinds"]
+    assert later["kinds"]
     for table, rows in sorted({**rig.rows(), **later}.items()):
         yield f"store {table}", repr(sorted(rows.items())).encode()
     keys, values = stored_records([(1 << 32, b"record")])

@@ -26,6 +26,7 @@ class Table(StrEnum):
     IMPORTS = "imports"
     TIMES = "times"
     QUOTAS = "quotas"
+    KINDS = "kinds"
 
 
 def join_ends(records: Sequence[bytes | memoryview], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:

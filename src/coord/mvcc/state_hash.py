@@ -20,7 +20,7 @@ from coord.mvcc.auth.rows import StoredAuth
 from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.cluster import ClusterState
 from coord.mvcc.quotas import Quotas
-from coord.mvcc.sessions.leases import LeaseTable
+from coord.mvcc.sessions.leases import LeaseTable, LockNote
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.mvcc.writes.exactly_once import ClientTable
 from coord.types import Holder
@@ -47,6 +47,8 @@ class StateCopy:
     """There are none below cluster version 3, so the hash of leases is then that of older releases."""
     sessions: dict[int, str]
     """The same holds below version 4."""
+    spilled: dict[bytes, LockNote]
+    """The same holds below version 6."""
 
 
 def copy_state(
@@ -85,7 +87,13 @@ def copy_state(
     if cluster.restored_ms:
         hashed.append(cluster.restored_ms)
     return StateCopy(
-        encode(hashed), leases.copy(), clients.copy(), auth.stored(), leases.holders.copy(), leases.sessions.copy()
+        encode(hashed),
+        leases.copy(),
+        clients.copy(),
+        auth.stored(),
+        leases.holders.copy(),
+        leases.sessions.copy(),
+        leases.spilled.copy(),
     )
 
 
@@ -95,6 +103,11 @@ def digest_steps(state: StateCopy) -> Steps[list[int]]:
     for count, (lease, holder) in enumerate(state.holders.items(), 1):
         leases = (leases + _hash(encode([lease, *holder.to_wire()])) + (lease in state.sessions)) % _MODULUS
         if not count % _SLICE_ROWS:
+            yield
+    budget = SliceBudget()
+    for key, note in state.spilled.items():
+        leases = (leases + _hash(encode([key, note.fence, note.permits, note.is_election]))) % _MODULUS
+        if budget.should_yield(1 + (len(key) >> 10)):
             yield
     clients = yield from _hash_rows(state.clients, _CLIENT)
     return [_hash(state.cluster), leases, clients]

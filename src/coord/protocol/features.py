@@ -331,6 +331,7 @@ SPARED_LEASES: Final = Feature(
     ),
 )
 KEPT_LEASES: Final = Feature("contenders-keep-their-leases", 6)
+SPILLED_KINDS: Final = Feature("spilled-kinds-of-locks", 6, ("file store kinds",))
 
 FEATURES: Final = (
     FIRST_RELEASE,
@@ -395,6 +396,7 @@ FEATURES: Final = (
     RESTORE_TIMES,
     NOTED_RESTORES,
     KEPT_LEASES,
+    SPILLED_KINDS,
 )
 
 

@@ -1,6 +1,7 @@
 """Kinds of one name wait for each other, and different names do not."""
 
 from collections import namedtuple
+from contextlib import AsyncExitStack
 from itertools import product
 
 import pytest
@@ -77,6 +78,23 @@ def test_a_semaphore_below_a_read_write_lock_does_not_take_its_holder_for_a_lock
     async def scenario(client, one, other):
         async with KINDS[side](one, "x"):
             await hold(KINDS["semaphore"](other, f"x/{side}", wait=0), 0)
+
+    with_sessions(scenario)
+
+
+def test_a_session_with_many_semaphores_keeps_the_kind_of_a_further_one():
+    async def scenario(client, one, other):
+        name = "x" * 1_000
+        async with AsyncExitStack() as held:
+            for number in range(40):
+                await held.enter_async_context(one.session.semaphore(f"{number:01000}", 3))
+            async with other.session.lock(name):
+                with pytest.raises(LockTaken):
+                    await hold(one.session.semaphore(name, 3, wait=0), 0)
+            async with one.session.semaphore(name, 3):
+                await hold(other.session.semaphore(name, 3, wait=0), 0)
+            async with one.session.lock(f"{name}/write"):
+                await hold(other.session.lock(name, wait=0), 0)
 
     with_sessions(scenario)
 

@@ -12,6 +12,7 @@ import pytest
 
 from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError
+from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.cluster_ids import is_successor
@@ -24,7 +25,7 @@ from coord.store.snapshot.contents import Contents, inspect
 from coord.store.store import open_store
 from coord.wal.recovery import recover
 from tests.kill_points import kill_at_every_step
-from tests.mvcc.rig import DELETE, GRANT, Rig, run
+from tests.mvcc.rig import DELETE, GRANT, PUT, Rig, run
 
 OWN = Member(1, "n1", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))
 OTHER = Member(2, "n2", ("http://127.0.0.1:3",), ())
@@ -203,3 +204,15 @@ def test_a_backup_of_a_later_version_is_refused(made: tuple[Path, Rig], monkeypa
         pytest.raises(DataDirError, match=r"coord [0-9.]+ only knows 1: use coord 0\.7 or later"),
     ):
         inspect(file.read, "file")
+
+
+def test_a_kind_that_its_lease_has_no_room_for_is_restored(tmp_path: Path) -> None:
+    rig, key = Rig(), b"k" * LOCK_NOTES_BYTES_PER_LEASE + b"/5"
+    rig.apply(encode_version(NEWEST))
+    rig.write(GRANT, 60, 5)
+    rig.entry([0, PUT, None, [key, b"", 5]], resolved={0: (Resolved.PERMITS, 3)})
+    restored(snapshot_of(rig, tmp_path), tmp_path / "data")
+    machine, close = opened(tmp_path / "data")
+    permits = machine.locks.noted_permits(key)
+    close()
+    assert permits == 3

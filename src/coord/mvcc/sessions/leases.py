@@ -55,6 +55,7 @@ class LeaseTable:
         "named",
         "saved",
         "sessions",
+        "spilled",
     )
 
     def __init__(self) -> None:
@@ -72,6 +73,8 @@ class LeaseTable:
         self.sessions: dict[int, str] = {}
         """Those among them that are sessions of coord's client, with their users."""
         self._notes: dict[int, dict[bytes, LockNote]] = {}
+        self.spilled: dict[bytes, LockNote] = {}
+        """The kinds of living contenders that found their lease's row full, by key (`spilled_kinds.py`)."""
         self.named: dict[bytes, dict[bytes, None]] = {}
         """The keys that are named after their lease, by their prefix. So locks are found among any number of keys."""
         self.saved: set[bytes] = set()
@@ -135,6 +138,9 @@ class LeaseTable:
     def note_of(self, lease: int, key: bytes, fence: int) -> LockNote:
         """Return the note of a contender, or an empty one."""
         note = self._notes.get(lease, {}).get(key)
+        # If both places have a note of this contender, that in the row is the later one.
+        if key in self.spilled and (note is None or note.fence != fence):
+            note = self.spilled[key]
         return note if note is not None and note.fence == fence else LockNote(fence)
 
     def note(self, lease: int, key: bytes, note: LockNote, live: LiveNotes) -> bool:
@@ -161,7 +167,7 @@ class LeaseTable:
         return True
 
     def notes(self) -> list[dict[bytes, LockNote]]:
-        """Return the notes of each lease by key. Some may be of deleted keys."""
+        """Return the notes in the row of each lease by key. Some may be of deleted keys."""
         return list(self._notes.values())
 
     def forget_holders(self) -> list[int]:

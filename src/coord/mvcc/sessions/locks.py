@@ -280,6 +280,11 @@ class Locks:
                     found.add(prefix)
             if budget.should_yield(1 + (len(notes) >> 2)):
                 yield
+        for key in list(self.leases.spilled):
+            if (prefix := prefix_of(key)).endswith(_AMBIGUOUS):
+                found.add(prefix)
+            if budget.should_yield(1):
+                yield
         return found
 
     def _arrived_ms(self, note: LockNote, compacted: int) -> int:

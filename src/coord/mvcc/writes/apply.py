@@ -33,6 +33,7 @@ from coord.mvcc.quotas import Quotas
 from coord.mvcc.reads.ranges import RangeReader
 from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.locks import Locks
+from coord.mvcc.sessions.spilled_kinds import SpilledKinds
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
 from coord.mvcc.writes.admission import REQUIRED_FEATURE, admit
 from coord.mvcc.writes.exactly_once import (
@@ -57,7 +58,7 @@ from coord.mvcc.writes.txn import ResultBuffer, TooLarge, Transaction, delete_on
 from coord.mvcc.writes.writer import Writer
 from coord.protocol.check import check_write
 from coord.protocol.entries import Frame
-from coord.protocol.features import LEASE_HOLDERS, SESSION_OWNERS
+from coord.protocol.features import LEASE_HOLDERS, SESSION_OWNERS, SPILLED_KINDS
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
 from coord.protocol.user_limits import limit_text
 from coord.protocol.write_batches import check_body, is_run, writes_of
@@ -71,6 +72,8 @@ _COMPACT: Final = int(Op.COMPACT)
 _SESSION_ID_MIN: Final = 1 << 32
 """A session of any release numbers its grant, and draws an id of 63 bits. Ids that programs choose are smaller."""
 _LARGE_ITEMS: Final = 4 * LARGE_DELETE_KEYS
+_FULL_ROW_WORK: Final = 32
+"""To find that the row of a lease is full, all its notes are read."""
 
 
 @define
@@ -123,6 +126,7 @@ class WriteApplier:
     imports: Imports
     locks: Locks
     quotas: Quotas
+    spilled: SpilledKinds
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
     writers: dict[str, None] = field(factory=dict)
@@ -329,10 +333,7 @@ class WriteApplier:
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
             if self.auth.is_enabled:
-                if writer.leases.large or context.user not in self.auth.merged:
-                    yield from self.auth.prepare(context.user, op, arguments, writer.budget)
-                self.auth.check(context.user, op, arguments, guard)
-                self.auth.check_sessions(context.user, op, arguments)
+                yield from self._check_access(context.user, op, arguments, guard)
             if guard is not None:
                 self._check_guard(guard)
             if self.cluster.no_space or op in REQUIRED_FEATURE:
@@ -341,7 +342,9 @@ class WriteApplier:
             result = made if isinstance(made, bytes) else (yield from made)
             if self.quotas.by_prefix and writer.draft:
                 yield from self.quotas.charge(writer, None if context.is_import else write, self.cluster.version)
-            # Only now is the put certain, and a rollback would leave the note.
+            # Only now is the write certain, and a rollback would not undo a change of notes.
+            if writer.leases.spilled:
+                yield from self.spilled.drop(writer.deleted_keys())
             if resolved is not None and op == _PUT and resolved[0] == Resolved.PERMITS:
                 self._note_lock(arguments[0], *resolved[1:3])
         except (NodeError, MemoryError):
@@ -374,6 +377,12 @@ class WriteApplier:
         applied.is_denied |= error.code is Code.PERMISSION_DENIED
         return error_answer(self.writer.revision, error)
 
+    def _check_access(self, user: str, op: int, arguments: list[Any], guard: list[Any] | None) -> Steps[None]:
+        if self.writer.leases.large or user not in self.auth.merged:
+            yield from self.auth.prepare(user, op, arguments, self.writer.budget)
+        self.auth.check(user, op, arguments, guard)
+        self.auth.check_sessions(user, op, arguments)
+
     def _check_guard(self, guard: list[Any]) -> None:
         # S27: this comes before the compares, so that after a lost fence not even the failure branch runs.
         key, create = guard
@@ -389,8 +398,13 @@ class WriteApplier:
         state = self.writer.index.state(key)
         if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[LEASE]:
             _, _, fence, _, lease = state
-            if self.writer.leases.note(lease, key, LockNote(fence, permits, is_election=is_election), {}):
+            note = LockNote(fence, permits, is_election=is_election)
+            if self.writer.leases.note(lease, key, note, {}):
                 self._put_lease(lease)
+            elif SPILLED_KINDS.is_on(self.cluster.version) and self.writer.is_contender(key):
+                # S56: only a delete ends a contender, so no other change has to drop its kind.
+                self.spilled.keep(key, note)
+                self.writer.budget.work += _FULL_ROW_WORK
 
     def _delete(self, context: EntryContext, arguments: list[Any]) -> bytes | Steps[bytes | TooLarge]:
         if is_single_key(arguments):

@@ -138,6 +138,11 @@ class Writer:
             yield from keys
             start = keys[-1] + b"\0"
 
+    def deleted_keys(self) -> Iterator[bytes]:
+        """Return the keys that the open draft deletes."""
+        draft = self.draft
+        return (draft[place] for place in range(0, len(draft), 4) if draft[place + 1] == _DELETE)
+
     def growth(self) -> Iterator[Growth]:
         """Yield what the open draft adds to each key that it changes."""
         draft, size = self.draft, self.index.size
