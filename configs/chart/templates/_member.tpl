@@ -37,7 +37,7 @@ spec:
         - --data-dir=/var/lib/coord/data
         - --backup-dir=/backups
         - --listen-metrics-urls=http://0.0.0.0:7381
-        - {{ print "--host-whitelist=" (concat $hosts .Values.hostNames | join ",") | quote }}
+        - {{ print "--host-whitelist=" (concat $hosts (.Values.hostNames | default list) | join ",") | quote }}
         {{- range $flag, $value := .Values.settings }}
         - {{ print "--" $flag "=" (ternary $value (toJson $value) (kindIs "string" $value)) | include "coord.argument" }}
         {{- end }}

@@ -26,13 +26,15 @@ kind: Job
 metadata:
   name: {{ trunc 46 $name }}-{{ $step }}-{{ $digest }}
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{ list $.Values.jobLabels $labels | include "coord.strings" }}
+  labels: {{ list $.Values.jobLabels $labels (dict "coord/step" $step) | include "coord.strings" }}
   annotations: {{ list $.Values.jobAnnotations $hook | include "coord.strings" }}
 spec:
-  # The command repeats what may pass. A pod that is evicted does not count as a failure.
-  backoffLimit: 0
+  # The command repeats what may pass, so its own failure is final. A pod that is evicted or killed starts again.
+  backoffLimit: 3
   podFailurePolicy:
-    rules: [{action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}]
+    rules:
+      - {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}
+      - {action: FailJob, onExitCodes: {containerName: coord, operator: NotIn, values: [137, 143]}}
   # Argo CD would wait for ever for a pod that cannot start, or for another kind of sidecar.
   activeDeadlineSeconds: {{ add $.Values.jobTimeoutSeconds 300 }}
   {{- /* Argo CD and Flux would make a Job that is no hook again. */}}

@@ -1,8 +1,8 @@
 {{- if include "coord.enabled" .Values }}
 {{- $name := include "coord.name" . }}
 {{- /* A pod's label has the name, a dash and a hash of ten characters, and may have 63. */}}
-{{- if or (gt (len $name) 52) (not (regexMatch "^[a-z][-a-z0-9]*$" $name)) }}
-{{- fail (print $name " becomes a host name: give the release, or fullnameOverride, at most 52 letters, digits and dashes, with a letter first") }}
+{{- if or (gt (len $name) 52) (not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" $name)) }}
+{{- fail (print $name " becomes a host name: give the release, or fullnameOverride, at most 52 letters, digits and dashes, with a letter first and no dash last") }}
 {{- end }}
 {{- $pods := list }}
 {{- range until (int .Values.size) }}

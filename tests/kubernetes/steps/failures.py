@@ -74,6 +74,9 @@ def removed_team() -> None:
     assert release.secret("shop", "coord-shop") == secret
     release.upgrade("--set teams.old.enabled=false")
 
+    refused(f"{UPGRADE} --set image=localhost/coord:typo --timeout=5s")
+    _roll_back()
+
     pods.new_namespace("second")
     second = f"cd {manual.home()}; helm install coord configs/chart -n second -f values.yaml --set size=1"
     assert "belongs to the release at coord.coord.svc" in refused(second)

@@ -17,7 +17,7 @@ _TEAM = "--set teams.billing.namespace=billing/"
 def rendered() -> None:
     """kubectl applies all objects at once, hooks too. It deletes nothing, and cannot change a Job."""
     release.start_anew()
-    apply, wait = manual.blocks("Deploy from Git")[0].splitlines()
+    clean, apply, wait = manual.blocks("Deploy from Git")[0].splitlines()
     with release.stranger_at_members():
         for one in reversed(_render("")):
             _apply([one])
@@ -30,6 +30,13 @@ def rendered() -> None:
         assert ("billing" in release.users()) == (flags == _TEAM)
         release.check_members(count=size)
         pods.check_program("shop")
+
+    # No Job comes, and the size is back while two voters delay their stop.
+    _apply([one for one in _render("--set size=1") if one["kind"] != "Job"])
+    time.sleep(15)
+    manual.run(f"{clean}\n{apply}\n{wait}")
+    release.check_members(count=3)
+    pods.check_program("shop")
 
     release.stop_program()
     sh(f"{KUBECTL} delete secret coord-ca coord-ca.active; kubectl -n shop delete secret coord-shop")
@@ -69,7 +76,7 @@ def _run_hooks(objects: list[Any], phase: str) -> None:
     hooks = [one for one in objects if phase in _annotation(one, "hook")]
     hooks.sort(key=lambda one: int(_annotation(one, "hook-weight") or 0))
     _delete(hooks)
-    _apply(hooks)
+    sh("kubectl apply --field-manager=argocd-controller -f -", yaml.safe_dump_all(hooks))
     sh(f"{KUBECTL} wait --for=condition=complete job/{hooks[-1]['metadata']['name']} --timeout=5m")
 
 

@@ -46,13 +46,14 @@ class FakeApi(Api):
             del self.objects[f"infra/configmaps/{self.release.account}"]
 
     def make_pods(self, *states: str) -> None:
-        """Each state has some of the words old, running, ready and ending."""
+        """Each state has some of the words old, running, starting, again, ready and ending."""
         for name, state in zip(self.release.pods(len(states)), states, strict=True):
             metadata = {"uid": name, "labels": {"controller-revision-hash": "0" if "old" in state else "1"}}
             if "ending" in state:
                 metadata["deletionTimestamp"] = "now"
             own = {"running": {}} if "running" in state or "ready" in state else {"waiting": {}}
             containers = [{"name": "sidecar", "state": {"running": {}}}, {"name": "coord", "state": own}]
+            containers[1] |= {"started": "starting" not in state, "restartCount": int("again" in state)}
             conditions = [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": str("ready" in state)}]
             status = {"conditions": conditions, "containerStatuses": containers}
             self.objects[f"infra/pods/{name}"] = {"metadata": metadata, "status": status}

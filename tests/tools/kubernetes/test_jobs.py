@@ -122,13 +122,27 @@ def test_a_job_of_other_values_changes_nothing_and_is_deleted(site) -> None:
 
 def test_the_job_that_is_no_hook_waits_for_its_stateful_set_and_never_fails(site) -> None:
     site.install()
-    del site.api.objects["infra/serviceaccounts/locks-setup"]
+    site.api.make_hooks("of an interrupted upgrade")
     site.api.make_pods("old", "ready", "ready")
     for changed in ({"size": 1}, {"template": "new"}):
         site.job(**changed).unblock()
     assert site.said == ["Warning: the Job has waited in vain: the StatefulSet locks does not have these values"] * 2
     site.job().unblock()
     assert site.said[2:] == ["pod locks-0: replace"]
+
+
+@pytest.mark.parametrize(
+    ("manager", "marked_at", "is_rollback"),
+    [("helm", "1", True), ("helm-controller", "2", False), ("argocd-controller", "3", False), ("kubectl", "1", False)],
+)
+def test_what_an_earlier_run_of_hooks_has_left_does_not_count(site, manager, marked_at, is_rollback) -> None:
+    site.install()
+    account = {"creationTimestamp": "2", "managedFields": [{"manager": manager}]}
+    site.api.patch("serviceaccounts", "infra", "locks-setup", {"metadata": account})
+    site.api.patch("configmaps", "infra", "locks-setup", {"metadata": {"creationTimestamp": marked_at}})
+    with nullcontext() if is_rollback else pytest.raises(CommandError, match="storage must stay"):
+        site.job(storage="new").prepare()
+    assert any(one.endswith(",coord/step=unblock") for one in site.api.deleted) == (manager != "kubectl")
 
 
 def test_a_release_is_not_renamed_away_from_its_data(site) -> None:

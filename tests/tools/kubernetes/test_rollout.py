@@ -16,6 +16,7 @@ def may_stop(site, pod: str = "locks-2", waited_s: float = 0) -> bool:
     ("pods", "waited_s", "replaced"),
     [
         (("old", "old", ""), 0, [0, 1]),
+        (("old running starting", "old running starting again", "old running again"), 0, [1]),
         (("old ready", "old", "old ending"), 0, [1]),
         (("old running", "old running", "running"), 0, []),
         (("old running", "old running", "running"), TAKEOVER_S, [0, 1]),
@@ -60,6 +61,21 @@ def test_a_pod_beyond_the_size_waits_for_its_removal_and_at_last_asks_for_it(sit
     may_stop(site, waited_s=TAKEOVER_S)
     assert site.cluster.removals == [(1, 2)]
     assert may_stop(site)
+
+
+def test_pods_whose_size_is_back_stop_one_by_one(site) -> None:
+    def stopping() -> list[str]:
+        return [pod for pod, one in rollouts.items() if one.may_stop(pod, Members(RELEASE, site.cluster, print), 0)]
+
+    rollouts = {pod: Rollout(RELEASE, site.api, print) for pod in ("locks-1", "locks-2")}
+    site.install()
+    site.api.run(size=1)
+    site.api.make_pods("ready", "running ending", "running ending")
+    assert stopping() == []
+    site.api.run(size=3)
+    assert stopping() == ["locks-2"]
+    site.api.make_pods("ready", "running ending", "ready")
+    assert "locks-1" in stopping()
 
 
 def test_a_pod_waits_for_the_status_of_the_last_change(site) -> None:

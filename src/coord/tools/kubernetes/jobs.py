@@ -22,6 +22,7 @@ from coord.tools.kubernetes.advice import Advice
 from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.ca import Cas, root_profile, texts_of, write_ca
 from coord.tools.kubernetes.ca_secrets import CaSecrets
+from coord.tools.kubernetes.hooks import Hooks
 from coord.tools.kubernetes.members import Members, connect
 from coord.tools.kubernetes.release import Release, StatefulSet
 from coord.tools.kubernetes.rollout import Rollout
@@ -30,7 +31,6 @@ from coord.tools.wait import Wait
 
 Result = TypeVar("Result")
 
-_VALUES_LABEL: Final = "coord/values"
 _PAUSE_S: Final = 1.0
 _SECRET_WAIT_S: Final = 3.0
 """In a rollback, a team's Secret is waited for only this long, because its namespace may be gone for good."""
@@ -71,7 +71,8 @@ class Job:
     def prepare(self) -> None:
         """Refuse bad values, create the CA, and change the members while their pods run. Raises `CommandError`."""
         with self._as_hook():
-            if not self._repeat(self._is_rollback):
+            self._repeat(self._hooks.reset_unblock)
+            if not self._repeat(self._hooks.is_rollback):
                 self._teams.check()
                 self._repeat(self._check_name_stays)
                 self._repeat(self._check_storage_stays)
@@ -83,14 +84,14 @@ class Job:
 
         `helm --wait`, Flux and Argo CD run `finish` only once all pods of the release are ready, also a parent chart's.
         """
+        repeat = partial(self._repeat, is_hook=False)
         try:
-            self._repeat(self._check_update_has_begun)
-            cas = self._repeat(self._settle_ca)
-            with self._connect(cas) as members:
-                self._repeat(partial(self._unblock_pods, members, Wait()))
-                teams = evolve(self._teams, is_early=True)
-                self._repeat(partial(teams.apply, members.client, cas.for_clients))
-                self._repeat(partial(self._resize, members))
+            repeat(self._check_update_has_begun)
+            cas = self._repeat(self._settle_ca, is_hook=False)
+            with self._connect(cas, is_hook=False) as members:
+                repeat(partial(self._unblock_pods, members, Wait()))
+                repeat(partial(evolve(self._teams, is_early=True).apply, members.client, cas.for_clients))
+                repeat(partial(self._resize, members))
         except CommandError as error:
             # This Job is no hook. If it failed, Argo CD would fail each further sync of these values.
             self.say(f"Warning: {error.text}")
@@ -115,24 +116,24 @@ class Job:
     @contextmanager
     def _as_hook(self) -> Iterator[None]:
         try:
-            self._repeat(self._delete_other_jobs)
+            self._repeat(self._hooks.delete_outdated_jobs)
             yield
         except CommandError as error:
             is_rollback = False
             with suppress(CommandError):
-                self._delete_other_jobs()
-                is_rollback = self._current_digest() == self.values.digest and self._is_rollback()
+                self._hooks.delete_outdated_jobs()
+                is_rollback = self._hooks.is_rollback()
             # If a hook of a rollback fails, Helm leaves the release pending, and refuses each upgrade.
             if not is_rollback or isinstance(error.__cause__, _QuorumAtRiskError):
                 raise
             self.say(f"Warning: the rollback goes on, although {'; '.join(filter(None, (error.text, error.hint)))}")
 
-    def _repeat(self, step: Callable[[], Result]) -> Result:
+    def _repeat(self, step: Callable[[], Result], *, is_hook: bool = True) -> Result:
         said = ""
         wait = Wait(self.deadline - time.monotonic(), pause_s_max=_PAUSE_S)
         while True:
             try:
-                if self._current_digest() != self.values.digest:
+                if not self._hooks.is_current(is_hook=is_hook):
                     raise NotYetError("the release has other values than this Job")
                 return step()
             except (NotYetError, CoordError) as error:
@@ -150,24 +151,9 @@ class Job:
     def _see_logs(self) -> str:
         return f"'{self.release.kubectl} logs -l app.kubernetes.io/name={self.release.name}' shows what the pods say"
 
-    def _digest_of(self, kind: str, name: str) -> str:
-        found = self.api.get(kind, self.release.namespace, name) if self.values.digest else None
-        return str((found or {}).get("metadata", {}).get("labels", {}).get(_VALUES_LABEL, ""))
-
-    def _current_digest(self) -> str:
-        """A Job may outlive its values: Helm gives it up at a timeout, and kubectl never waits for it."""
-        of_hooks = self._digest_of("serviceaccounts", self.release.account)
-        return of_hooks or self._digest_of("configmaps", self.release.name)
-
-    def _is_rollback(self) -> bool:
-        """Helm repeats the hooks of the old revision as they are. It only leaves out this ConfigMap."""
-        return self._digest_of("configmaps", self.release.account) != self.values.digest
-
-    def _delete_other_jobs(self) -> None:
-        """If a finished Job stayed, kubectl would not run it again when the release returns to its values."""
-        if digest := self._current_digest():
-            selector = f"app.kubernetes.io/name={self.release.account},{_VALUES_LABEL},{_VALUES_LABEL}!={digest}"
-            self.api.delete_jobs(self.release.namespace, selector)
+    @property
+    def _hooks(self) -> Hooks:
+        return Hooks(self.release, self.api, self.values.digest)
 
     @property
     def _teams(self) -> Teams:
@@ -178,7 +164,7 @@ class Job:
         problems = self._teams.apply(members.client, cas.for_clients)
         text = ". ".join(problem.text for problem in problems)
         may_pass = any(isinstance(problem, NotYetError) for problem in problems)
-        if may_pass and not (wait.is_over and self._is_rollback()):
+        if may_pass and not (wait.is_over and self._hooks.is_rollback()):
             raise NotYetError(text)
         return text
 
@@ -197,8 +183,8 @@ class Job:
         return secrets.settle(self._teams.have_secrets)
 
     @contextmanager
-    def _connect(self, cas: Cas) -> Iterator[Members]:
-        stateful_set = self._repeat(partial(self.release.stateful_set, self.api))
+    def _connect(self, cas: Cas, *, is_hook: bool = True) -> Iterator[Members]:
+        stateful_set = self._repeat(partial(self.release.stateful_set, self.api), is_hook=is_hook)
         pods = self.release.pods(max(self.values.size, stateful_set.replicas if stateful_set else 0))
         with file_errors():
             root = root_profile(write_ca(self.work, texts_of(cas.active)), *map(self.release.client_url, pods))
@@ -235,7 +221,7 @@ class Job:
             return
         size = self.values.size
         restarts = found.template != self.values.template
-        may_wait = not self._is_rollback()
+        may_wait = not self._hooks.is_rollback()
         try:
             voters = self._restore_quorum(members)
         except CoordError as error:

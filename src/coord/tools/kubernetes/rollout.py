@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from attrs import frozen
+from attrs import define, field
 
 from coord.errors import CoordError
 from coord.tools.kubernetes.api import Api, Object
@@ -18,13 +18,14 @@ TAKEOVER_S: Final = 45.0
 """How long the work is left to a Job, or to an election."""
 
 
-@frozen
+@define
 class Rollout:
     """All methods raise `CommandError`, and may be repeated."""
 
     release: Release
     api: Api
     say: Callable[[str], None]
+    _was_beyond_size: bool = field(default=False, init=False)
 
     def unblock(self, stateful_set: StatefulSet, waited_s: float) -> None:
         """Replace the outdated pods that count in no quorum.
@@ -61,13 +62,18 @@ class Rollout:
         if not stateful_set.revision and waited_s < TAKEOVER_S:
             return False
         stays = pod in self.release.pods(stateful_set.size)
-        if stays and not _is_outdated(own, stateful_set):
+        self._was_beyond_size |= not stays
+        if not self._was_beyond_size and not _is_outdated(own, stateful_set):
             return True  # an eviction has asked the disruption budget, and a deletion is the operator's choice
         voters = {self.release.pod(ordinal) for ordinal in members.voters()}
         if pod not in voters:
             return True
         if stays:
             ready = {name for name, one in self._pods(stateful_set).items() if _is_ready(one)}
+            if self._was_beyond_size:
+                # The size is back, but no deletion can be undone. The pods that wait here go one by one, from the last.
+                ending = self._pods(stateful_set, are_ending=True)
+                ready |= {name for name, one in ending.items() if name < pod and _is_running(one)}
             others = voters - {pod}
             return others <= ready or len(others & ready) > len(voters) // 2
         if waited_s >= TAKEOVER_S:
@@ -76,10 +82,12 @@ class Rollout:
                 members.remove_beyond(stateful_set.size)
         return False
 
-    def _pods(self, stateful_set: StatefulSet) -> dict[str, Object]:
+    def _pods(self, stateful_set: StatefulSet, *, are_ending: bool = False) -> dict[str, Object]:
         names = self.release.pods(min(stateful_set.replicas, SIZE_MAX))
         found = {name: self.api.get("pods", self.release.namespace, name) for name in names}
-        return {name: pod for name, pod in found.items() if pod and "deletionTimestamp" not in pod["metadata"]}
+        return {
+            name: pod for name, pod in found.items() if pod and ("deletionTimestamp" in pod["metadata"]) == are_ending
+        }
 
 
 def _is_outdated(pod: Object, stateful_set: StatefulSet) -> bool:
@@ -91,7 +99,8 @@ def _is_ready(pod: Object) -> bool:
 
 
 def _is_running(pod: Object) -> bool:
-    """A pod may have sidecars."""
+    """A pod may have sidecars. And a container that keeps crashing also runs now and then."""
     return any(
-        one["name"] == "coord" and "running" in one["state"] for one in pod["status"].get("containerStatuses", ())
+        one["name"] == "coord" and "running" in one["state"] and (one.get("started", True) or not one["restartCount"])
+        for one in pod["status"].get("containerStatuses", ())
     )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import secrets
-import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -14,6 +13,7 @@ from attrs import evolve, frozen
 
 from coord.client.connection.profile import Profile, render_profile
 from coord.client.sync.client import BlockingClient
+from coord.text_file import parse_toml
 from coord.tools.errors import EXIT_INPUT, CommandError
 from coord.tools.kubernetes.api import Api
 from coord.tools.kubernetes.release import Release
@@ -139,7 +139,7 @@ class Teams:
             return None
         table: dict[str, Any] = {}
         with suppress(ValueError):
-            table = tomllib.loads(texts.get(PROFILE, ""))
+            table = parse_toml(texts.get(PROFILE, ""))
         service = _SERVICE.search(str(table.get("endpoints")))
         if service and service[1] != self.release.service:
             raise CommandError(
@@ -168,7 +168,7 @@ class Teams:
             return
         unedited = render_profile(evolve(profile, cacert=saved.ca, namespace=saved.namespace))
         remedy = "correct it, or delete it and upgrade again"
-        if self.may_update and tomllib.loads(saved.text) == tomllib.loads(unedited):
+        if self.may_update and parse_toml(saved.text) == parse_toml(unedited):
             self.api.update_secret(*self._place(user.name), texts)
             self.say(f"{secret}: update")
         elif saved.namespace != user.namespace:
