@@ -68,7 +68,7 @@ def on_threads(code: str) -> str:
 
 CONNECTS = re.compile(r"^(?=with coord\.connect_sync\()", re.MULTILINE)
 AWAITED = re.compile(
-    r"(?<!def )\b(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim|wait_registered|sleep)"
+    r"(?<!def )(?<!\.)\b(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim|wait_registered|sleep)"
     r"|clean|serve)\("
 )
 """The calls in the examples that a task has to await. A call that is missing here fails its test with a warning."""
