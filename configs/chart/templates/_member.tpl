@@ -11,6 +11,8 @@ metadata:
 spec:
   {{- include "coord.pod" . | nindent 2 }}
   serviceAccountName: {{ $name }}-member
+  # The API server copies each of these fields to the other. A rollback to a chart without the account must drop both.
+  serviceAccount: {{ $name }}-member
   # A pod uses this time only while the quorum needs it.
   terminationGracePeriodSeconds: 180
   topologySpreadConstraints:
