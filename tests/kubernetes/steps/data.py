@@ -99,7 +99,7 @@ def automatic_backup() -> None:
         return pods.log_of("coord", "coord-0").count("backup.file.finished")
 
     release.start_anew()
-    release.install("--set settings.backup-interval=20s")
+    release.install("--set settings.backup-interval=1m")
     release.start_program()
     release.stop_program()
     written = release.written()

@@ -138,3 +138,15 @@ def test_a_ca_that_expires_soon_is_refused_but_does_not_block_an_upgrade(site) -
         site.job(ca_secret="own").prepare()
     site.api.run()
     site.job(ca_secret="own").prepare()
+
+
+def test_a_stateful_set_that_comes_before_its_config_map_shows_no_lost_ca(site) -> None:
+    site.api.run(ready=0)
+    del site.api.objects["infra/configmaps/locks"]
+    site.job().prepare()
+    assert CA in site.api.objects
+
+
+def test_both_files_come_from_one_version_of_a_volume(tmp_path: Path) -> None:
+    (tmp_path / "..data").symlink_to(write_ca(tmp_path / "..1", ca := new()))
+    assert texts_of(Cas.read(tmp_path, tmp_path / "none").active) == ca

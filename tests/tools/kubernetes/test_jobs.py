@@ -243,3 +243,29 @@ def test_a_restart_waits_only_if_it_would_cost_the_quorum(site, size, ready, upd
     else:
         job.prepare()
         assert site.said == []
+
+
+@pytest.mark.parametrize(("replicas", "size", "scaled"), [(2, 3, 3), (3, 1, 3), (3, 5, 3)])
+def test_a_restart_that_waits_only_brings_back_the_pods_of_voters(site, replicas, size, scaled) -> None:
+    site.install(ready=2)
+    site.api.scale("infra", "locks", replicas)
+    with pytest.raises(CommandError, match="only 2 of 3"):
+        site.job(size=size, template="new").prepare()
+    assert site.replicas == scaled
+
+
+def test_a_rollback_does_not_wait_for_the_pod_that_it_may_mend(site) -> None:
+    site.install(ready=2)
+    site.api.make_hooks(is_rollback=True)
+    site.job(template="new").prepare()
+    assert site.said == []
+
+
+def test_the_last_job_waits_for_objects_that_come_late(site, monkeypatch) -> None:
+    with pytest.raises(CommandError, match="waited in vain: the StatefulSet locks does not exist"):
+        site.job().finish()
+    site.install()
+    site.problems = [NotYetError("no Role")]
+    monkeypatch.setattr("coord.tools.wait.Wait.pause", lambda _: site.problems.clear())
+    site.job(deadline=math.inf).finish()
+    assert site.said[0] == "Waiting: no Role"

@@ -74,6 +74,8 @@ def test_pods_whose_size_is_back_stop_one_by_one(site) -> None:
     assert stopping() == []
     site.api.run(size=3)
     assert stopping() == ["locks-2"]
+    site.api.make_pods("ready", "ending")
+    assert stopping() == []
     site.api.make_pods("ready", "running ending", "ready")
     assert "locks-1" in stopping()
 
@@ -93,3 +95,24 @@ def test_nothing_holds_a_pod_without_a_quorum_or_a_release(site) -> None:
     Rollout(RELEASE, site.api, print).delay_stop("locks-2", Members(RELEASE, site.cluster, print))
     del site.api.objects["infra/statefulsets/locks"]
     assert may_stop(site)
+
+
+def test_a_pod_goes_on_waiting_while_the_api_server_is_away(site, monkeypatch) -> None:
+    events = [
+        lambda: setattr(site.api, "forbidden", ("GET",)),
+        lambda: setattr(site.api, "forbidden", ()),
+        lambda: site.api.make_pods("ready", "ready"),
+    ]
+    monkeypatch.setattr("coord.tools.wait.Wait.pause", lambda _: events.pop(0)())
+    site.install()
+    site.api.make_pods("ready", "", "old ending")
+    Rollout(RELEASE, site.api, print).delay_stop("locks-2", Members(RELEASE, site.cluster, print))
+    assert not events
+
+
+def test_neither_a_learner_nor_a_pod_that_is_gone_waits(site) -> None:
+    site.install(1)
+    site.cluster.member_add([RELEASE.peer_url("locks-1")])
+    assert may_stop(site, "locks-0")
+    site.api.make_pods("ready", "ready ending")
+    assert may_stop(site, "locks-1")

@@ -9,6 +9,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import CoordError
+from coord.tools.errors import NotYetError
 from coord.tools.kubernetes.api import Api, Object
 from coord.tools.kubernetes.members import Members
 from coord.tools.kubernetes.release import SIZE_MAX, Release, StatefulSet
@@ -51,7 +52,12 @@ class Rollout:
         wait = Wait(pause_s_max=1.0)
         # The pod's own node is asked. If it has no quorum, or has ended at its removal, there is nothing to wait for.
         with suppress(CoordError):
-            wait.until(lambda: self.may_stop(pod, members, wait.waited_s))
+            is_free = self.may_stop(pod, members, 0.0)
+            while not is_free:
+                wait.pause()
+                # Only the first refusal ends the wait, as after an uninstallation, which has deleted the account.
+                with suppress(NotYetError):
+                    is_free = self.may_stop(pod, members, wait.waited_s)
 
     def may_stop(self, pod: str, members: Members, waited_s: float) -> bool:
         """Return False while the quorum needs a pod that a smaller size or an update stops. Raises `CoordError`."""
