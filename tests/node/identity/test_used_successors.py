@@ -188,6 +188,8 @@ def test_a_follower_that_knows_a_floor_takes_no_write_until_its_leader_has_raise
         node = next(node for node in map(site.node, site.machines) if not node.election.is_leading)
         node.env.directory.remember_lineage(Lineage((Replacement(node.cluster_id, 5, 0, 4, floor=10**15),)))
         node.revision_floor.check()
+        assert node.service.state == "below-floor"
+        assert "until its revision is above" in str(node.service.health()["linearizable_read"])
         client = SimClient(node)
         with pytest.raises(Unavailable):
             await client.put(b"early", b"")

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 import trio
-from attrs import evolve
 
 from coord.errors import ApiError, DataDirError, OutcomeUnknown
+from coord.node.effects import configuration
 from coord.node.node import Node
 from coord.node.peers.known_members import REMOVED_LINK_GRACE_S
 from coord.protocol.ops import Method
@@ -185,13 +185,15 @@ def test_a_member_that_is_not_published_yet_is_not_ready() -> None:
             await until(lambda node=node: node.service.health()["joined"] is None)
             assert not node.service.status()["errors"]
         node = cluster.nodes[cluster.followers()[0]]
-        let_in = node.raft.configuration
-        node.raft.apply_configuration(evolve(let_in, blank=frozenset((node.member_id,))))
+        node.publication.is_known = False
+        node.rejoin = Mock(wraps=node.rejoin, is_rejoining=False)
+        node.rejoin.blank.return_value = {node.member_id}
+        assert node.member_id in configuration(node).blank
         error = node.service.health()["joined"]
         assert error is not None
         assert error.text == "etcdserver: this member's vote does not count yet: the cluster has not accepted it"
         assert node.service.status()["errors"] == [error.text]
-        node.raft.apply_configuration(evolve(let_in, blank=frozenset((cluster.nodes[leader].member_id,))))
+        node.rejoin.blank.return_value = {cluster.nodes[leader].member_id}
         assert node.service.health()["joined"] is None, "it is another one's vote"
 
     play_on_cluster(scenario)

@@ -45,6 +45,8 @@ def test_the_limits_of_a_running_member(state: State) -> None:
     assert life_cycle.is_blank() == (state in ("joining", "rejoining"))
     assert life_cycle.holds_requests() == (state == "replaying")
     assert life_cycle.sends_clients_away() == (state == "suspended")
+    assert life_cycle.refuses_writes() == (state == "below-floor")
+    assert bool(life_cycle.failed_checks()) == (state != "serving")
 
 
 def test_the_limits_of_all_states_apply_and_the_first_gives_the_name() -> None:
@@ -53,6 +55,7 @@ def test_the_limits_of_all_states_apply_and_the_first_gives_the_name() -> None:
     assert life_cycle.is_blank()
     assert life_cycle.holds_requests()
     assert life_cycle.sends_clients_away()
+    assert life_cycle.failed_checks() == {"joined": State.JOINING, "linearizable_read": State.REPLAYING}
 
 
 def test_a_read_asks_its_condition_directly() -> None:
@@ -86,6 +89,7 @@ def test_the_states_of_rare_moments(facts: str, states: str) -> None:
         removed=SimpleNamespace(is_set=lambda: "removed" in facts),
         raft=SimpleNamespace(role=Role.FOLLOWER),
         replay=SimpleNamespace(is_active=False),
+        revision_floor=SimpleNamespace(is_due=False),
     )
     assert [state for state, holds in conditions_of(node).items() if holds()] == states.split()
 
@@ -125,6 +129,19 @@ def test_raft_and_the_health_checks_agree_with_the_table() -> None:
         await cluster.start("n4")
         await reaches(cluster.nodes["n4"], State.JOINING)
         await reaches(cluster.nodes["n4"], State.LEARNER)
+
+    play_on_cluster(scenario)
+
+
+def test_a_healthy_node_fails_the_check_of_any_state_that_it_is_put_in() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes[await cluster.leader()]
+        await reaches(node, State.SERVING)
+        for state in conditions_of(node):
+            node.life_cycle.follow({state: lambda: True})
+            failed = [check for check, error in node.service.health().items() if error]
+            assert failed == [TABLE[state].fails]
+        node.life_cycle.follow(conditions_of(node))
 
     play_on_cluster(scenario)
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from coord import errors
 from coord.errors import ApiError
 from coord.mvcc.auth.store import Login
 from coord.node.inspect.status import health, status
@@ -16,6 +17,7 @@ from coord.protocol.locks import LockWait
 from coord.protocol.ops import Method
 from coord.types import AlarmType
 
+_LOCK_WAIT = int(Method.LOCK_WAIT)
 _FREQUENT = frozenset(map(int, (Method.RANGE, Method.TXN, Method.LOCK_WAIT)))
 """Only the reader and the waits for locks have work with these requests."""
 
@@ -80,7 +82,8 @@ class Service:
         auth = self.machine.auth
         if (auth.is_enabled and not self.logins.admits(sink, ids)) or not self.node.audit.allows_writes(sink, ids):
             return
-        if (floor := self.node.revision_floor).is_due and not floor.admits(sink, ids):
+        if self.node.life_cycle.refuses_writes():
+            self._refuse(sink, ids)
             return
         self._seen[user := sink.login.name] = None
         if user in auth.limits and auth.is_enabled:
@@ -89,8 +92,8 @@ class Service:
             self.node.consensus.writes(sink, client, low, ids, body, decoded)
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
-        floor = self.node.revision_floor
-        if floor.is_due and method == Method.LOCK_WAIT and not floor.admits(sink, [(request_id, timeout_ms)]):
+        if method == _LOCK_WAIT and self.node.life_cycle.refuses_writes():
+            self._refuse(sink, [(request_id, timeout_ms)])
             return
         auth = self.machine.auth
         self._seen[user := sink.login.name] = None
@@ -106,6 +109,11 @@ class Service:
             self.node.loop.wake_for_requests()
         else:
             self.node.loop.wake()
+
+    def _refuse(self, sink: Sink, ids: Ids) -> None:
+        # All clients know that nothing was proposed after this very error, and try again.
+        self.node.outbox.refuse(sink, ids, errors.no_leader())
+        self.node.wake()
 
     def has_other_keys(self, prefix: bytes) -> bool:
         return self.machine.locks.has_other_keys(prefix)

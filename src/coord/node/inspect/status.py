@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from coord import __version__, errors
-from coord.errors import ApiError
+from coord.errors import ApiError, Unavailable
+from coord.node.members.states import TABLE, Check, State
 from coord.node.node import Node
 from coord.types import AlarmType, Role
 
@@ -35,43 +36,41 @@ def status(node: Node) -> dict[str, Any]:
 
 def health(node: Node) -> dict[str, ApiError | None]:
     """Return for each check of `/readyz` why it fails, or None."""
-    remedy = _corrupt_remedy(node)
-    return {
-        "data_corruption": errors.corrupt(remedy) if remedy else None,
-        "serializable_read": None,
-        "linearizable_read": _why_not_ready(node),
-        "non_learner": errors.not_for_learner() if node.raft.role is Role.LEARNER else None,
-        "joined": None if _is_joined(node) else errors.not_joined(),
-    }
+    failed = {check: _why_failed(node, check, state) for check, state in node.life_cycle.failed_checks().items()}
+    if not node.cluster_id:
+        # A founder is unconfirmed, and so not ready anyway. The page must not say that it has joined a cluster.
+        failed[Check.JOINED] = errors.not_joined()
+    return {check.value: failed.get(check) for check in Check}
 
 
-def _is_joined(node: Node) -> bool:
-    """Return whether this member's vote counts. Until then, losing another member may cost the quorum."""
-    return bool(node.machine.cluster_id) and not node.publication.is_blank
-
-
-def _why_not_ready(node: Node) -> ApiError | None:
+def _why_failed(node: Node, check: Check, state: State) -> ApiError:
+    """Find the words for what the table has decided."""
+    if check is Check.DATA_CORRUPTION:
+        return errors.corrupt(_corrupt_remedy(node))
+    if check is Check.NON_LEARNER:
+        return errors.not_for_learner()
+    if check is Check.JOINED:
+        return errors.not_joined()
     if node.rejoin.is_rejoining:
         return errors.rolled_back(node.name, node.readiness.missing())
-    return node.readiness.why_not_ready()
+    if (why := node.readiness.why_not_ready()) is not None:
+        return why
+    return Unavailable(f"etcdserver: {node.name} is in the state {state} until {TABLE[state].until}")
 
 
 def _status_errors(node: Node) -> list[str]:
+    checks = health(node)
     found = []
-    if (why := _why_not_ready(node)) is not None:
+    if why := checks[Check.LINEARIZABLE_READ] or checks[Check.JOINED]:
         found.append(why.text)
-    elif not _is_joined(node):
-        found.append(errors.not_joined().text)
     found.extend(f"memberID:{member:x} alarm:{AlarmType(kind).name} " for member, kind in node.quota.alarms())
-    if remedy := _corrupt_remedy(node):
-        found.append(errors.corrupt(remedy).text)
+    if corruption := checks[Check.DATA_CORRUPTION]:
+        found.append(corruption.text)
     return [*found, *node.warnings.values()]
 
 
 def _corrupt_remedy(node: Node) -> str:
     alarms, members = node.machine.alarms, node.machine.members
-    if not node.machine.is_corrupt:
-        return ""
     names = [
         row.name or f"{member:x}" for member, row in sorted(members.items()) if (member, AlarmType.CORRUPT) in alarms
     ]

@@ -67,6 +67,11 @@ suspended (S41, S43)
     2. It still knows a leader, so its watchers stay. They never learn that they miss events.
     So C acts as if it had no leader, and its clients go to A or B.
 
+below-floor (S55)
+    1. A's cluster is chosen in place of another one, which has given out higher revisions.
+    2. A grants a lock before the entry that raises its revision, so the fencing token falls.
+    So A refuses writes and waits for locks until it has applied that entry.
+
 The other states only report what Raft or the state machine decides.
 """
 
@@ -100,6 +105,7 @@ class State(StrEnum):
     REPLAYING = auto()
     SUSPENDED = auto()
     UNCONFIRMED = auto()
+    BELOW_FLOOR = "below-floor"
     SERVING = auto()
 
 
@@ -118,8 +124,19 @@ class Serves(Enum):
     CLOSED = "no: it takes no clients"
     HOLDS = "reads wait"
     SENDS_AWAY = "no: clients go elsewhere"
+    ONLY_READS = "only reads"
     NOT_READY = "what it can"
     YES = "yes"
+
+
+class Check(StrEnum):
+    """The checks of `/readyz`, in the order of its page."""
+
+    DATA_CORRUPTION = auto()
+    SERIALIZABLE_READ = auto()
+    LINEARIZABLE_READ = auto()
+    NON_LEARNER = auto()
+    JOINED = auto()
 
 
 @frozen
@@ -129,6 +146,8 @@ class Row:
     votes: Votes
     serves: Serves
     until: str
+    fails: Check | None = None
+    """The states of a start need none: until it takes clients, a member answers `/readyz` without its node."""
 
 
 TABLE: Final[Mapping[State, Row]] = {
@@ -137,14 +156,24 @@ TABLE: Final[Mapping[State, Row]] = {
     State.STARTING:    Row(Votes.OFF,      Serves.CLOSED,     "it has read its data, and is no clone"),
     State.RESTORED:    Row(Votes.OFF,      Serves.CLOSED,     "no other cluster has the addresses of its members"),
     State.PROBING:     Row(Votes.YES,      Serves.CLOSED,     "it has applied its log, and has asked the others"),
-    State.REMOVED:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "its process ends"),
-    State.REJOINING:   Row(Votes.BLANK,    Serves.NOT_READY,  "the others accept its rolled-back disk"),
-    State.JOINING:     Row(Votes.BLANK,    Serves.NOT_READY,  "the cluster has registered its data directory"),
-    State.LEARNER:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "it is promoted"),
-    State.CORRUPT:     Row(Votes.YES,      Serves.NOT_READY,  "the alarm CORRUPT is disarmed"),
-    State.REPLAYING:   Row(Votes.YES,      Serves.HOLDS,      "it has caught up with the leader"),
-    State.SUSPENDED:   Row(Votes.YES,      Serves.SENDS_AWAY, "it reaches a quorum, and its disk keeps up"),
-    State.UNCONFIRMED: Row(Votes.YES,      Serves.NOT_READY,  "a quorum confirms that it is current"),
+    State.REMOVED:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "its process ends",
+                           fails=Check.LINEARIZABLE_READ),
+    State.REJOINING:   Row(Votes.BLANK,    Serves.NOT_READY,  "the others accept its rolled-back disk",
+                           fails=Check.JOINED),
+    State.JOINING:     Row(Votes.BLANK,    Serves.NOT_READY,  "the cluster has registered its data directory",
+                           fails=Check.JOINED),
+    State.LEARNER:     Row(Votes.NO_VOTER, Serves.NOT_READY,  "it is promoted",
+                           fails=Check.NON_LEARNER),
+    State.CORRUPT:     Row(Votes.YES,      Serves.NOT_READY,  "the alarm CORRUPT is disarmed",
+                           fails=Check.DATA_CORRUPTION),
+    State.REPLAYING:   Row(Votes.YES,      Serves.HOLDS,      "it has caught up with the leader",
+                           fails=Check.LINEARIZABLE_READ),
+    State.SUSPENDED:   Row(Votes.YES,      Serves.SENDS_AWAY, "it reaches a quorum, and its disk keeps up",
+                           fails=Check.LINEARIZABLE_READ),
+    State.UNCONFIRMED: Row(Votes.YES,      Serves.NOT_READY,  "a quorum confirms that it is current",
+                           fails=Check.LINEARIZABLE_READ),
+    State.BELOW_FLOOR: Row(Votes.YES,      Serves.ONLY_READS, "its revision is above those of the stopped cluster",
+                           fails=Check.LINEARIZABLE_READ),
     State.SERVING:     Row(Votes.YES,      Serves.YES,        "another state begins"),
 }  # fmt: skip
 
@@ -159,6 +188,7 @@ class LifeCycle:
     is_blank: Condition = bool
     holds_requests: Condition = bool
     sends_clients_away: Condition = bool
+    refuses_writes: Condition = bool
     _entered: State = State.STARTING
     _logged: State = State.STARTING
     _conditions: Mapping[State, Condition] = field(factory=dict)
@@ -166,7 +196,18 @@ class LifeCycle:
     @property
     def state(self) -> State:
         """The first state of the table that this member is in."""
-        return next(state for state in TABLE if state is self._entered or self._conditions.get(state, bool)())
+        return next(state for state in TABLE if self._is_in(state))
+
+    def failed_checks(self) -> dict[Check, State]:
+        """Return the checks of `/readyz` that fail, each with the first state that fails it."""
+        failed: dict[Check, State] = {}
+        for state, row in TABLE.items():
+            if row.fails is not None and self._is_in(state):
+                failed.setdefault(row.fails, state)
+        return failed
+
+    def _is_in(self, state: State) -> bool:
+        return state is self._entered or self._conditions.get(state, bool)()
 
     def enter(self, state: State) -> None:
         """Go on to a state of the start, or end the start with `SERVING`."""
@@ -189,6 +230,7 @@ class LifeCycle:
         self.is_blank = any_state(lambda row: row.votes is Votes.BLANK)
         self.holds_requests = any_state(lambda row: row.serves is Serves.HOLDS)
         self.sends_clients_away = any_state(lambda row: row.serves is Serves.SENDS_AWAY)
+        self.refuses_writes = any_state(lambda row: row.serves is Serves.ONLY_READS)
 
     def log_change(self) -> None:
         """Log the state, if it has changed since the last call."""

@@ -7,13 +7,10 @@ from typing import Final
 
 from attrs import define
 
-from coord import errors
 from coord.node.context import Part
-from coord.node.ports import Sink
 from coord.node.writes.restore_time import RestoreTime
 from coord.protocol.entries import encode_floor
 from coord.protocol.features import REVISION_FLOORS
-from coord.protocol.id_run import Ids
 
 _WARNING: Final = "fencing tokens"
 
@@ -29,7 +26,7 @@ class RevisionFloor(Part):
     tell_leader: Callable[[], None]
     warnings: dict[str, str]
     is_due: bool = True
-    """False if writes need not ask `admits`."""
+    """False if the last check found the floor reached. Writes then save the cost of `is_awaited`."""
 
     def check(self) -> None:
         """Have the revision raised if it is too low. Call it each second, after a choice, and on a new leader."""
@@ -46,12 +43,6 @@ class RevisionFloor(Part):
         else:
             self.tell_leader()
 
-    def admits(self, sink: Sink, ids: Ids) -> bool:
-        """Return whether writes or waits for a lock may begin. Refuse them if a token could be below the floor."""
-        self.is_due = self.machine.revision < self.floor()
-        if not self.is_due or not REVISION_FLOORS.is_on(self.machine.version):
-            return True
-        # All clients know that nothing was proposed after this very error, and try again.
-        self.outbox.refuse(sink, ids, errors.no_leader())
-        self.wake()
-        return False
+    def is_awaited(self) -> bool:
+        """Return whether a token could be below the floor, and an entry is going to mend that."""
+        return self.machine.revision < self.floor() and REVISION_FLOORS.is_on(self.machine.version)
