@@ -17,6 +17,7 @@ from pathlib import Path
 from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
 from coord.protocol.entries import WritesHeader, encode_floor, encode_version, encode_writes
 from coord.protocol.features import FEATURES, NEWEST
+from coord.protocol.peer.choice import OLD_YIELDS
 from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
 from coord.store.data_directory import open_data_directory
@@ -53,7 +54,7 @@ def directory_files() -> Iterator[tuple[str, bytes]]:
     opened.note_peer(8, 11, 2, 12)
     opened.save()
     opened.remember_history(PeerHistory((5,), (2, 9), {8: (11, (2, 6))}, {9: (4,)}))
-    opened.remember_lineage(Lineage((Replacement(3, 4, 5, 1, ("http://a:1",)),), 3, ("http://b:1",)))
+    opened.remember_lineage(Lineage((Replacement(3, 4, 5, OLD_YIELDS, ("http://a:1",)),), 3, ("http://b:1",)))
     for name, version in (("identity", 1), ("peers", 1), ("past", 1), ("lineage", 1), ("identity", 2)):
         opened.need(version)
         file = disk.open(_DIRECTORY / "n1" / name)

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 from attrs import evolve, frozen
 
 from coord.protocol.cluster_ids import is_related, restored_id
+from coord.protocol.peer.choice import NO_CHOICE
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, Replacement
 
 LINEAGE_FORMAT: Final = 1
@@ -48,7 +49,7 @@ class Lineage:
         `made.new` is 0 if each member was restored by itself. Then the first leader chooses the id, by `new_id`.
         """
         replaced = (one for one in self.replacements if one.new == made.old != one.stopped)
-        earlier = [evolve(one, new=made.new, choice=0, floor=0, first_revision=0) for one in replaced]
+        earlier = [evolve(one, new=made.new, choice=NO_CHOICE, floor=0, first_revision=0) for one in replaced]
         return Lineage((*earlier, made)[-REPLACEMENTS_MAX:], first_index=first_index)
 
     def serving(self, replacements: tuple[Replacement, ...]) -> Lineage:

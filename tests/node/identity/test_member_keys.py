@@ -13,6 +13,7 @@ from coord.node.identity.key_monitor import applied_keys
 from coord.node.peers.links import Peers
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method
+from coord.protocol.peer.choice import Choice
 from coord.protocol.peer.cluster_status import ClusterStatus, Replacement
 from coord.protocol.peer.frames import decode_frame, encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_hello, encode_answer
@@ -121,7 +122,7 @@ def test_another_key_at_the_address_of_a_member_gets_nothing_and_stops_nothing(k
         await cluster.kill(name)
         old = dead.cluster_id
         new = restored_id(old, 1)
-        status = ClusterStatus(new, -(10**9), (Replacement(old, new, -(10**9), 7),), (-(10**9), 0))
+        status = ClusterStatus(new, -(10**9), (Replacement(old, new, -(10**9), Choice.from_wire(7)),), (-(10**9), 0))
         answers = {
             "welcome": evolve(welcome, evidence=FAR),
             "keys": evolve(welcome, keys=MemberKeys(old, 10**9, {dead.member_id: b"x" * 32})),

@@ -28,6 +28,7 @@ from coord.protocol.cluster_ids import is_related, is_successor, replaces, resto
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.checksum import encode_with_checksum
+from coord.protocol.peer.choice import NEW_IS_USED, NEW_YIELDS, NO_CHOICE, OLD_YIELDS, Choice
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Replacement
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, decode_hello, encode_answer
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
@@ -50,7 +51,7 @@ def old(served=None, *known) -> ClusterStatus:
 
 
 def new(choice=0) -> ClusterStatus:
-    return ClusterStatus(NEW, 150, (evolve(MADE, choice=choice),), is_used=False)
+    return ClusterStatus(NEW, 150, (evolve(MADE, choice=Choice.from_wire(choice)),), is_used=False)
 
 
 def stops(own: ClusterStatus, other: ClusterStatus, is_at_member: bool = True) -> bool:
@@ -73,42 +74,50 @@ def test_the_old_cluster_stops_unless_it_has_served_without_a_break(served, old_
 
 def test_an_old_member_without_a_break_stores_nothing_and_undoes_a_stop() -> None:
     assert learned(old((0, 200)), new(), is_at_member=True) == ()
-    assert learned(old((0, 200)), old(None, evolve(MADE, choice=1)), is_at_member=True) == ()
-    assert not stops(old((0, 200), evolve(MADE, choice=1)), old())
+    assert learned(old((0, 200)), old(None, evolve(MADE, choice=OLD_YIELDS)), is_at_member=True) == ()
+    assert not stops(old((0, 200), evolve(MADE, choice=OLD_YIELDS)), old())
 
 
 def test_the_highest_choice_holds_whatever_the_quorum_does() -> None:
-    assert not stops(old(None, evolve(MADE, choice=1)), new(2))
+    assert not stops(old(None, evolve(MADE, choice=OLD_YIELDS)), new(2))
     assert stops(new(1), old((0, 200)))
-    assert stops(old((0, 200), evolve(MADE, choice=2)), new(3))
-    assert not stops(new(3), old((0, 200), evolve(MADE, choice=2)))
+    assert stops(old((0, 200), evolve(MADE, choice=NEW_YIELDS)), new(3))
+    assert not stops(new(3), old((0, 200), evolve(MADE, choice=NEW_YIELDS)))
 
 
 def test_a_member_learns_from_a_fellow_member() -> None:
-    assert stops(old((101, 200)), old(None, evolve(MADE, choice=1)))
+    assert stops(old((101, 200)), old(None, evolve(MADE, choice=OLD_YIELDS)))
     assert learned(ClusterStatus(NEW, 900), new(), is_at_member=True) == (MADE,)
 
 
 def test_at_another_address_than_a_members_only_a_predecessor_counts() -> None:
     assert not stops(old(), new(), is_at_member=False)
-    assert not stops(old(), old(None, evolve(MADE, choice=1)), is_at_member=False)
+    assert not stops(old(), old(None, evolve(MADE, choice=OLD_YIELDS)), is_at_member=False)
     assert stops(new(), old((0, 200)), is_at_member=False)
 
 
 def test_a_foreign_or_a_stopped_cluster_stops_nobody() -> None:
     assert not stops(old(), ClusterStatus(NEW + 1, 150))
     assert not stops(old(), ClusterStatus(0, 150))
-    assert learned(old(), ClusterStatus(NEW, 150, (MADE, Replacement(NEW, NEWER, 120, 1))), is_at_member=True) == ()
+    assert (
+        learned(old(), ClusterStatus(NEW, 150, (MADE, Replacement(NEW, NEWER, 120, OLD_YIELDS))), is_at_member=True)
+        == ()
+    )
 
 
 def test_a_successors_successor_counts_from_the_first_recovery() -> None:
-    lineage = Lineage((evolve(MADE, choice=1),)).continued(Replacement(NEW, NEWER, 300, 0, ("url",)), 0)
-    assert lineage == Lineage((Replacement(OLD, NEWER, 100), Replacement(NEW, NEWER, 300, 0, ("url",))))
+    lineage = Lineage((evolve(MADE, choice=OLD_YIELDS),)).continued(
+        Replacement(NEW, NEWER, 300, NO_CHOICE, ("url",)), 0
+    )
+    assert lineage == Lineage((Replacement(OLD, NEWER, 100), Replacement(NEW, NEWER, 300, NO_CHOICE, ("url",))))
     assert stops(old((200, 400)), ClusterStatus(NEWER, 350, lineage.replacements, is_used=False))
     restored = ClusterStatus(NEWER, 350, lineage.replacements[1:], is_used=False)
     assert stops(old((301, 400)), restored)
     assert not stops(old((300, 400)), restored)
-    assert Lineage((evolve(MADE, choice=2),)).continued(Replacement(NEW, NEWER, 300), 0).replacements[0].old == NEW
+    assert (
+        Lineage((evolve(MADE, choice=NEW_YIELDS),)).continued(Replacement(NEW, NEWER, 300), 0).replacements[0].old
+        == NEW
+    )
 
 
 def test_of_two_restores_of_one_backup_the_later_is_new_once_it_serves() -> None:
@@ -125,13 +134,15 @@ def test_a_cluster_is_at_least_as_old_as_its_process() -> None:
 
 
 def test_members_that_disagree_on_the_new_cluster_come_to_one_choice() -> None:
-    both = Replacement(NEW, SIBLING, 1, 1), Replacement(SIBLING, NEW, 2, 1)
+    both = Replacement(NEW, SIBLING, 1, OLD_YIELDS), Replacement(SIBLING, NEW, 2, OLD_YIELDS)
     assert {merged(own, order)[0].stopped for own in (NEW, SIBLING) for order in (both, both[::-1])} == {SIBLING}
 
 
 def test_a_choice_keeps_the_known_time_and_urls_and_the_oldest_are_forgotten() -> None:
     known = evolve(MADE, old_urls=("url",))
-    assert merged(NEW, [known, Replacement(OLD, NEW, 7, 2), Replacement(1, 2, 3)]) == (evolve(known, choice=2),)
+    assert merged(NEW, [known, Replacement(OLD, NEW, 7, NEW_YIELDS), Replacement(1, 2, 3)]) == (
+        evolve(known, choice=NEW_YIELDS),
+    )
     many = [Replacement(OLD, NEW + number, -number) for number in range(REPLACEMENTS_MAX + 1)]
     assert merged(OLD, many) == tuple(many[-2::-1])
 
@@ -158,8 +169,8 @@ def test_a_client_follows_a_successor_or_the_highest_choice() -> None:
 
 
 def test_the_status_is_an_item_that_earlier_releases_lack() -> None:
-    status = ClusterStatus(NEW, 150, (evolve(MADE, choice=1, old_urls=("url",)),), (160, 170)).shifted(-200)
-    assert status == ClusterStatus(NEW, -50, (Replacement(OLD, NEW, -100, 1, ("url",)),), (-40, -30))
+    status = ClusterStatus(NEW, 150, (evolve(MADE, choice=OLD_YIELDS, old_urls=("url",)),), (160, 170)).shifted(-200)
+    assert status == ClusterStatus(NEW, -50, (Replacement(OLD, NEW, -100, OLD_YIELDS, ("url",)),), (-40, -30))
     welcome = Welcome(NEW, 1, 2, (), 3, 4, 5, 1)
     for answer in (welcome, Refusal(RefusalCode.STOPPED, "why")):
         for sent in (answer, evolve(answer, status=status)):
@@ -253,7 +264,7 @@ def test_without_records_on_both_sides_the_higher_id_is_new() -> None:
     assert stops(new(), ClusterStatus(NEWER, 50))
     # That it has outlasted a mistaken recovery does not make a cluster younger.
     assert stops(
-        ClusterStatus(OLD, 900, (Replacement(OLD, SIBLING, 800, 2),)),
+        ClusterStatus(OLD, 900, (Replacement(OLD, SIBLING, 800, NEW_YIELDS),)),
         ClusterStatus(NEWER, 350, (Replacement(NEW, NEWER, 300),)),
     )
 
@@ -268,7 +279,7 @@ def test_a_clock_that_was_set_back_makes_no_restored_cluster_younger_than_its_pr
 
 
 def test_a_later_choice_brings_the_urls_that_a_member_lacked() -> None:
-    later = evolve(MADE, choice=2, old_urls=("url",))
+    later = evolve(MADE, choice=NEW_YIELDS, old_urls=("url",))
     assert merged(NEW, [MADE, later]) == (later,)
     assert merged(NEW, [MADE, evolve(MADE, old_urls=("url",))]) == (MADE,)
 
@@ -285,30 +296,32 @@ NOW_S = 2 * 10**9
 
 @pytest.mark.parametrize("served", [None, (0, 200), (101, 200)])
 def test_a_used_successor_goes_on_whatever_the_old_quorum_has_done(served) -> None:
-    assert learned(old(served), USED, is_at_member=True) == (evolve(MADE, choice=3),)
-    assert learned(USED, old(served), is_at_member=False) == (evolve(MADE, choice=3),), "0.5 stops only for that"
+    assert learned(old(served), USED, is_at_member=True) == (evolve(MADE, choice=NEW_IS_USED),)
+    assert learned(USED, old(served), is_at_member=False) == (evolve(MADE, choice=NEW_IS_USED),), (
+        "0.5 stops only for that"
+    )
     assert not stops(old(served), USED, is_at_member=False)
 
 
 def test_a_resume_of_0_5_holds_against_a_used_successor() -> None:
-    assert stops(USED, old(None, evolve(MADE, choice=2)))
-    assert not stops(old(None, evolve(MADE, choice=2)), USED)
+    assert stops(USED, old(None, evolve(MADE, choice=NEW_YIELDS)))
+    assert not stops(old(None, evolve(MADE, choice=NEW_YIELDS)), USED)
 
 
 def test_a_stopped_cluster_makes_no_choice_for_itself_and_its_earlier_ones_stop_nobody() -> None:
-    lost = Replacement(NEW, NEWER, 120, 1)
+    lost = Replacement(NEW, NEWER, 120, OLD_YIELDS)
     assert learned(evolve(USED, replacements=(MADE, lost)), old(), is_at_member=True) == (MADE, lost)
-    assert not stops(old(), evolve(USED, replacements=(evolve(MADE, choice=3), lost)))
+    assert not stops(old(), evolve(USED, replacements=(evolve(MADE, choice=NEW_IS_USED), lost)))
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 4), (2, 5), (3, 4), (4, 5)])
 def test_a_resume_is_above_each_choice_that_members_make(before: int, after: int) -> None:
-    lost = evolve(MADE, choice=before)
-    won = Replacement(lost.stopped, NEWER, 120, 2)
+    lost = evolve(MADE, choice=Choice.from_wire(before))
+    won = Replacement(lost.stopped, NEWER, 120, NEW_YIELDS)
     replacements = resumed(ClusterStatus(lost.stopped, 0, (lost, won)), 77)
-    assert replacements == (evolve(MADE, choice=after, floor=77), won)
+    assert replacements == (evolve(MADE, choice=Choice.from_wire(after), floor=77), won)
     assert (floor_of(lost.stopped, replacements), floor_of(lost.chosen, replacements)) == (77, 0)
-    assert merged(OLD, [evolve(MADE, choice=after), replacements[0]]) == replacements[:1]
+    assert merged(OLD, [evolve(MADE, choice=Choice.from_wire(after)), replacements[0]]) == replacements[:1]
 
 
 def test_the_chosen_cluster_gets_a_floor_unless_it_is_far_ahead() -> None:
@@ -319,8 +332,8 @@ def test_the_chosen_cluster_gets_a_floor_unless_it_is_far_ahead() -> None:
     assert floor(new(1), 5, old(), 10**15) == NOW_S * 10**6
     assert floor(new(3), 5, old(), 3 * 10**15) > 3 * 10**15
     assert floor(new(3), 10**9, old(), 5) == floor(new(3), 5, old(), 0) == floor(new(), 5, old(), 9) == 0
-    assert floor(old(None, evolve(MADE, choice=2)), 5, new(2), 10**15) == 0
-    assert floor(old(None, evolve(MADE, choice=4, floor=9)), 5, new(4), 10**15) == 9
+    assert floor(old(None, evolve(MADE, choice=NEW_YIELDS)), 5, new(2), 10**15) == 0
+    assert floor(old(None, evolve(MADE, choice=Choice.from_wire(4), floor=9)), 5, new(4), 10**15) == 9
 
 
 def believed(own, other, proof=Proof.NONE, *, is_alone=True, is_starting=True) -> ClusterStatus | None:
@@ -341,16 +354,16 @@ def believed(own, other, proof=Proof.NONE, *, is_alone=True, is_starting=True) -
 )
 def test_a_grown_successor_believes_a_resume_only_from_old_voters(proof, served, is_alone, is_starting, choice) -> None:
     own = evolve(USED, served=served)
-    claim = old((0, 600), evolve(MADE, choice=4, floor=2**60, old_keys=(b"forged",)))
+    claim = old((0, 600), evolve(MADE, choice=Choice.from_wire(4), floor=2**60, old_keys=(b"forged",)))
     other = believed(own, claim, proof, is_alone=is_alone, is_starting=is_starting)
-    assert learned(own, other, is_at_member=False) == (evolve(MADE, choice=choice),)
+    assert learned(own, other, is_at_member=False) == (evolve(MADE, choice=Choice.from_wire(choice)),)
 
 
 @pytest.mark.parametrize("proof", Proof)
 def test_a_dropped_key_resumes_nothing_and_only_a_majority_brings_a_floor(proof: Proof) -> None:
     for known, claim in ((2, 3), (4, 5), (3, 5), (3, 2**64 - 2)):
-        other = believed(new(known), old(None, evolve(MADE, choice=claim)), proof)
-        assert learned(new(known), other, is_at_member=False)[0].choice == known
+        other = believed(new(known), old(None, evolve(MADE, choice=Choice.from_wire(claim))), proof)
+        assert learned(new(known), other, is_at_member=False)[0].choice.to_wire() == known
     other = believed(new(3), evolve(old(), revision=10**15), proof)
     assert bool(with_floor(new(3), other, NOW_S)[0].floor) == (proof is Proof.OLD_MAJORITY)
 
@@ -367,15 +380,20 @@ def test_one_host_is_never_a_majority(voters: bytes, agreeing: bytes, proof: Pro
 
 
 def test_a_resume_is_above_a_choice_that_was_not_believed() -> None:
-    own = old(None, evolve(MADE, choice=1))
-    assert [resumed(own, 0, claim_of(own, new(claim)))[0].choice for claim in (3, 5, 6, 2**63)] == [4, 6, 8, 4]
+    own = old(None, evolve(MADE, choice=OLD_YIELDS))
+    assert [resumed(own, 0, claim_of(own, new(claim)))[0].choice.to_wire() for claim in (3, 5, 6, 2**63)] == [
+        4,
+        6,
+        8,
+        4,
+    ]
 
 
 def test_an_unknown_key_is_not_believed_to_be_a_used_successor() -> None:
-    for own in (old(), old(None, evolve(MADE, choice=1))):
-        assert learned(own, believed(own, evolve(new(7), is_used=True)), is_at_member=True)[0].choice == 1
+    for own in (old(), old(None, evolve(MADE, choice=OLD_YIELDS))):
+        assert learned(own, believed(own, evolve(new(7), is_used=True)), is_at_member=True)[0].choice.to_wire() == 1
     for served, is_starting, has_stopped in ((None, True, True), (None, False, False), ((0, 600), True, False)):
-        own = old(served, evolve(MADE, choice=4))
+        own = old(served, evolve(MADE, choice=Choice.from_wire(4)))
         assert stops(own, believed(own, new(5), is_starting=is_starting)) == has_stopped
 
 
@@ -390,11 +408,11 @@ def test_a_lineage_and_a_status_of_0_5_are_read() -> None:
 
 
 def test_a_floor_belongs_to_its_choice_and_no_merge_loses_the_source() -> None:
-    whole = evolve(MADE, choice=4, floor=9, source=(2, 3))
+    whole = evolve(MADE, choice=Choice.from_wire(4), floor=9, source=(2, 3))
     for one, other in (
-        (whole, evolve(MADE, choice=4)),
-        (whole, evolve(MADE, choice=3, floor=99)),
-        (evolve(whole, source=(0, 0)), evolve(whole, choice=3)),
+        (whole, evolve(MADE, choice=Choice.from_wire(4))),
+        (whole, evolve(MADE, choice=NEW_IS_USED, floor=99)),
+        (evolve(whole, source=(0, 0)), evolve(whole, choice=NEW_IS_USED)),
     ):
         assert merged(OLD, [one, other]) == merged(OLD, [other, one]) == (whole,)
 
@@ -402,7 +420,7 @@ def test_a_floor_belongs_to_its_choice_and_no_merge_loses_the_source() -> None:
 def test_an_unknown_key_counts_only_between_related_clusters_and_for_no_earlier_time() -> None:
     assert believed(old(), ClusterStatus(NEW + 1, 0)) is None
     assert believed(old(), new(2)) is None
-    assert believed(ClusterStatus(NEW, 150), old((0, 600), evolve(MADE, choice=4))) is None
+    assert believed(ClusterStatus(NEW, 150), old((0, 600), evolve(MADE, choice=Choice.from_wire(4)))) is None
     assert not stops(old((400, 600)), believed(old((400, 600)), new()))
     from_older_backup = ClusterStatus(SIBLING, 350, (Replacement(OLD, SIBLING, 300),), (360, 600), is_used=False)
     elder = evolve(USED, served=(200, 600))
@@ -415,7 +433,10 @@ def test_a_floor_is_above_both_clusters_and_is_set_once() -> None:
     own = evolve(new(3), revision=ahead + 5)
     other = evolve(old(), revision=ahead)
     assert with_floor(own, other, NOW_S)[0].floor == ahead + 5 + 10**9
-    for also in (Replacement(NEW, NEWER, 120, 4, floor=2 * ahead), Replacement(NEW, NEWER, 120, 3)):
+    for also in (
+        Replacement(NEW, NEWER, 120, Choice.from_wire(4), floor=2 * ahead),
+        Replacement(NEW, NEWER, 120, NEW_IS_USED),
+    ):
         assert with_floor(evolve(own, replacements=(*own.replacements, also)), other, NOW_S)[0].floor == 0
 
 
@@ -430,6 +451,6 @@ def test_first_revisions_order_related_clusters_if_both_are_known() -> None:
 
 def test_the_first_revision_outlasts_a_choice_but_not_the_next_recovery() -> None:
     made = evolve(MADE, first_revision=9)
-    for both in (made, evolve(MADE, choice=3)), (evolve(MADE, choice=3), made):
-        assert merged(NEW, both) == (evolve(made, choice=3),)
+    for both in (made, evolve(MADE, choice=NEW_IS_USED)), (evolve(MADE, choice=NEW_IS_USED), made):
+        assert merged(NEW, both) == (evolve(made, choice=NEW_IS_USED),)
     assert Lineage((made,)).continued(Replacement(NEW, NEWER, 300), 0).replacements[0].first_revision == 0

@@ -15,6 +15,7 @@ from coord.node.leases.lookahead import Lookahead
 from coord.protocol.entries import encode_floor
 from coord.protocol.invites import parse_record
 from coord.protocol.ops import Method, Op
+from coord.protocol.peer.choice import Choice
 from coord.protocol.peer.cluster_status import Replacement
 from coord.protocol.release import Release
 from coord.store.lineage import Lineage, Quorum
@@ -186,7 +187,9 @@ def test_a_follower_that_knows_a_floor_takes_no_write_until_its_leader_has_raise
     async def scenario(site: Site) -> None:
         await trio.sleep(2)
         node = next(node for node in map(site.node, site.machines) if not node.election.is_leading)
-        node.env.directory.remember_lineage(Lineage((Replacement(node.cluster_id, 5, 0, 4, floor=10**15),)))
+        node.env.directory.remember_lineage(
+            Lineage((Replacement(node.cluster_id, 5, 0, Choice.from_wire(4), floor=10**15),))
+        )
         node.revision_floor.check()
         assert node.service.state == "below-floor"
         assert "until its revision is above" in str(node.service.health()["linearizable_read"])

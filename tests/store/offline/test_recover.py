@@ -16,6 +16,7 @@ from coord.mvcc.backend import Table
 from coord.mvcc.revisions.restore import JUMP
 from coord.node.members.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
+from coord.protocol.peer.choice import NO_CHOICE, OLD_YIELDS
 from coord.protocol.peer.cluster_status import Replacement
 from coord.store.data_directory import LINEAGE_NAME, write_lineage
 from coord.store.lineage import Lineage
@@ -143,13 +144,13 @@ def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_pat
 def test_the_new_cluster_records_what_it_replaces_and_no_longer_counts_as_stopped(tmp_path: Path) -> None:
     """S49."""
     old = make_directory(path := tmp_path / "data").machine.cluster_id
-    write_lineage(RealDisk(), path / LINEAGE_NAME, Lineage((Replacement(old, old + 1, 1, 1),), old))
+    write_lineage(RealDisk(), path / LINEAGE_NAME, Lineage((Replacement(old, old + 1, 1, OLD_YIELDS),), old))
     with open_member(RealDisk(), path) as survivor:
         force_new_cluster(RealDisk(), survivor, random64, wall_clock=lambda: 5.0)
         source = survivor.machine.revision - survivor.uncertain, survivor.machine.revision
     urls = tuple(member.peer_urls[0] for member in (OWN, *OTHERS))
     with started(path) as found:
         made = Replacement(
-            old, found.machine.cluster_id, 5000, 0, urls, source=source, first_revision=found.machine.revision
+            old, found.machine.cluster_id, 5000, NO_CHOICE, urls, source=source, first_revision=found.machine.revision
         )
         assert found.directory.lineage == Lineage((made,), first_index=found.machine.applied_index)

@@ -22,6 +22,7 @@ from coord.node.peers.probe import Dial
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
 from coord.protocol.features import REVISION_FLOORS
+from coord.protocol.peer.choice import Cause
 from coord.protocol.peer.cluster_status import Replacement
 from coord.protocol.peer.hello import Refusal, RefusalCode, decode_hello, encode_answer
 from coord.protocol.peer.member_keys import MemberKeys
@@ -33,11 +34,15 @@ from coord.transport.link import Link, LinkClosed
 _REMIND_S: Final = 60.0
 """How often the log repeats why the member has stopped."""
 _CAUSES: Final = {
-    1: "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored",
-    2: "its cluster {stopped:x} was made to replace cluster {chosen:x}, which served without a break or was chosen",
-    3: "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored, and has been used",
+    Cause.UNUSED: "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored",
+    Cause.UNBROKEN: (
+        "its cluster {stopped:x} was made to replace cluster {chosen:x}, which served without a break or was chosen"
+    ),
+    Cause.USED: (
+        "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored, and has been used"
+    ),
+    Cause.OPERATOR: ("cluster {chosen:x} goes on in place of its cluster {stopped:x}, after 'coord recover --resume'"),
 }
-_CHOSEN: Final = "cluster {chosen:x} goes on in place of its cluster {stopped:x}, after 'coord recover --resume'"
 _OLD_VERSION: Final = (
     "this cluster has not finished its upgrade to coord 0.6, so its fencing tokens cannot rise above the other's: "
     "'coord recover' makes a cluster of this member with higher ones, and --force accepts lower ones"
@@ -81,7 +86,7 @@ class StoppedMember:
     def why(self) -> str:
         """Why this member serves nobody."""
         cause = self.cause
-        text = _CAUSES.get(cause.choice, _CHOSEN).format(stopped=cause.stopped, chosen=cause.chosen)
+        text = _CAUSES[cause.choice.cause].format(stopped=cause.stopped, chosen=cause.chosen)
         return (
             f"{self.flags.name} has stopped serving: {text}. {_own_revisions(cause, self.directory.lineage.revision)}"
         )

@@ -39,6 +39,7 @@ from coord.node.peers.probe import Dial, ask_each, probe, status_probe
 from coord.node.peers.timeouts import PeerTimeouts
 from coord.node.ports import Log
 from coord.protocol.features import REVISION_FLOORS
+from coord.protocol.peer.choice import NO_CHOICE, Choice
 from coord.protocol.peer.cluster_status import ClusterStatus, Interval, Replacement
 from coord.protocol.peer.hello import Hello, Refusal, RefusalCode, Welcome
 from coord.store.data_directory import DataDirectory
@@ -95,7 +96,7 @@ class Succession:
     """The addresses of a predecessor from which it has called since the last round."""
     _other_revision: int = 0
     """The highest that a cluster has shown for which this one has stopped."""
-    _other_choice: int = 0
+    _other_choice: Choice = NO_CHOICE
     """The same for its choice."""
     _is_due: trio.Event = field(factory=trio.Event)
     _is_saving: bool = False
@@ -140,7 +141,8 @@ class Succession:
     def choices(self) -> list[tuple[int, int]]:
         """Return the clusters over which this one was chosen, each with the number of that choice."""
         own = self.cluster_id()
-        return [(one.stopped, one.choice) for one in self.directory.lineage.replacements if one.chosen == own != 0]
+        replacements = self.directory.lineage.replacements
+        return [(one.stopped, one.choice.to_wire()) for one in replacements if one.chosen == own != 0]
 
     def ask_soon(self) -> None:
         """Have `run` ask the others."""
@@ -397,7 +399,7 @@ class Succession:
         return evolve(status, is_used=cluster.is_used(), revision=cluster.machine.revision, member_urls=urls)
 
     def _has_met(self) -> bool:
-        return any(one.choice for one in self._predecessors())
+        return any(one.choice != NO_CHOICE for one in self._predecessors())
 
     def _former_urls(self) -> set[str]:
         return {url for one in self.directory.lineage.of(self.cluster_id()) for url in one.old_urls}

@@ -3,10 +3,11 @@
 Members see different things at different times. So none decides for good: each adds what it can prove to the `choice`
 of a `Replacement`, and the highest choice holds wherever it comes.
 
-1. An old member stops its cluster for an unused new one, unless its quorum has served since before that was made.
-2. The only member of an unused new cluster stops it if an old one shows such a quorum. No old member makes this
-   choice, because it cannot know whether the new cluster has been used since it answered.
-3. A member of either cluster stops the old one, if the new one has been used.
+1. `OLD_YIELDS`: an old member stops its cluster for an unused new one, unless its quorum has served since before that
+   was made.
+2. `NEW_YIELDS`: the only member of an unused new cluster stops it if an old one shows such a quorum. No old member
+   makes this choice, because it cannot know whether the new cluster has been used since it answered.
+3. `NEW_IS_USED`: a member of either cluster stops the old one, if the new one has been used.
 4. Each higher choice comes of an operator's `recover --resume`.
 
 docs/internals/successors.md has the reasons.
@@ -22,14 +23,12 @@ from attrs import evolve
 
 from coord.mvcc.revisions.revision_floor import first_revision
 from coord.protocol.cluster_ids import is_related
+from coord.protocol.peer.choice import NEW_IS_USED, NEW_YIELDS, NO_CHOICE, OLD_YIELDS, Cause, Choice, Side
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Interval, Replacement
 
-_OLD_STOPS: Final = 1
-_NEW_STOPS: Final = 2
-_NEW_IS_USED: Final = 3
 _REVISION_MARGIN: Final = 10**6
 """The member that has answered may lag, and its cluster goes on until it hears of the choice."""
-_DOUBTED_CHOICE_MAX: Final = 1_000
+_DOUBTED_CHOICE_MAX: Final = Choice.from_wire(1_000)
 """An unknown key must not use up the numbers."""
 
 
@@ -50,15 +49,15 @@ def proof_of(own: ClusterStatus, key: bytes, agreeing: Set[bytes]) -> Proof:
     return Proof.OLD_VOTER if voters else Proof.NONE
 
 
-def claim_of(own: ClusterStatus, other: ClusterStatus) -> int:
-    """Return the choice that another cluster says was made between the two, or 0."""
+def claim_of(own: ClusterStatus, other: ClusterStatus) -> Choice:
+    """Return the choice that another cluster says was made between the two."""
     claims = (one.choice for one in merged(own.cluster_id, merged(other.cluster_id, other.replacements)))
-    return next((choice for choice in claims if choice <= _DOUBTED_CHOICE_MAX), 0)
+    return next((choice for choice in claims if choice <= _DOUBTED_CHOICE_MAX), NO_CHOICE)
 
 
 def was_resumed(own: ClusterStatus, other: ClusterStatus) -> bool:
     """Return whether another cluster says that an operator has chosen between the two."""
-    return claim_of(own, other) > _NEW_IS_USED
+    return claim_of(own, other).cause is Cause.OPERATOR
 
 
 def joined(served: Interval | None, other: Interval | None, break_ms: int) -> Interval | None:
@@ -88,7 +87,9 @@ def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> 
     return tuple(
         one
         for one in known
-        if one.old != own.cluster_id or one.choice > _OLD_STOPS or (one.choice and not _began_before(own.served, one))
+        if one.old != own.cluster_id
+        or one.choice > OLD_YIELDS
+        or (one.choice == OLD_YIELDS and not _began_before(own.served, one))
     )
 
 
@@ -101,7 +102,7 @@ def with_floor(own: ClusterStatus, other: ClusterStatus, now_s: float) -> tuple[
     # A successor that has yielded gave out no token.
     return tuple(
         evolve(one, floor=floor)
-        if one.stopped == other.cluster_id and one.choice != _NEW_STOPS and not one.floor
+        if one.stopped == other.cluster_id and one.choice != NEW_YIELDS and not one.floor
         else one
         for one in own.replacements
     )
@@ -112,18 +113,15 @@ def floor_of(cluster_id: int, replacements: Iterable[Replacement]) -> int:
     return max((one.floor for one in replacements if one.chosen == cluster_id), default=0)
 
 
-def resumed(own: ClusterStatus, floor: int, claimed: int = 0) -> tuple[Replacement, ...]:
+def resumed(own: ClusterStatus, floor: int, claimed: Choice = NO_CHOICE) -> tuple[Replacement, ...]:
     """Return the replacements after an operator has chosen a stopped cluster over all that it has stopped for.
 
     `claimed` is the highest choice that one of those has shown, which this member may not have believed.
     """
 
     def reverse(one: Replacement) -> Replacement:
-        # A member that has missed this may still make choice 3.
-        choice = max(one.choice, _NEW_IS_USED, claimed) + 1
-        if choice % 2 == one.choice % 2:
-            choice += 1
-        return evolve(one, choice=choice, floor=floor)
+        other_side = Side.NEW if one.choice.stops is Side.OLD else Side.OLD
+        return evolve(one, choice=max(one.choice, claimed).overruled(stops=other_side), floor=floor)
 
     return tuple(reverse(one) if one.stopped == own.cluster_id else one for one in own.replacements)
 
@@ -135,7 +133,7 @@ def doubted(
 
     A successor has dropped the old keys, one from other hosts has none that its predecessor knows, and a removed host
     can claim to be either. `is_starting` is true until this member may serve. A quorum that has served since `since_ms`
-    counts as running. docs/internals/successors.md has a table of the rules.
+    counts as running. docs/internals/successors.md has a table of the rules, whose rows the comments cite.
     """
     found = between(own, other)
     if found is None:
@@ -144,23 +142,33 @@ def doubted(
     if known is None and found.new == own.cluster_id and _origins(own):
         # This cluster was restored from a backup that is older than the other cluster.
         known = Replacement(found.old, found.new, _made_ms(own))
-    if known is not None and (known.new == own.cluster_id or known.choice > _OLD_STOPS):
-        is_new = known.new == own.cluster_id
-        choice = found.choice if found.new == known.new and found.choice <= _DOUBTED_CHOICE_MAX else known.choice
-        claim = evolve(known, choice=choice, floor=0)
-        # A resume needs the other cluster's nodes stopped. So these hear of it at a start without a running quorum.
-        is_cold = is_starting and not (own.served is not None and own.served[0] <= since_ms)
-        if claim.stopped != own.cluster_id:
-            # Only its own members can resume a cluster.
-            is_believed = claim.choice <= _NEW_IS_USED and known.stopped != own.cluster_id
-        elif is_new:
-            is_believed = is_alone or proof is Proof.OLD_MAJORITY or (is_cold and proof is Proof.OLD_VOTER)
-        else:
-            is_believed = is_cold
-        with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
-        # A revision leads to a floor, and that ends all locks.
-        revision = other.revision if proof is Proof.OLD_MAJORITY else 0
-        return evolve(other, replacements=(claim if is_believed else known, *with_others), revision=revision)
+    if known is None or (known.new != own.cluster_id and known.choice <= OLD_YIELDS):
+        return _as_unused_successor(own, other, found, since_ms)
+
+    is_plausible = found.new == known.new and found.choice <= _DOUBTED_CHOICE_MAX
+    claim = evolve(known, choice=found.choice if is_plausible else known.choice, floor=0)
+    # A resume needs the other cluster's nodes stopped. So these hear of it at a start without a running quorum.
+    has_running_quorum = own.served is not None and own.served[0] <= since_ms
+    is_cold = is_starting and not has_running_quorum
+    if claim.stopped == own.cluster_id == known.new:
+        # Rows 1 to 3: "the predecessor was resumed".
+        is_believed = is_alone or (is_cold and proof is Proof.OLD_VOTER) or proof is Proof.OLD_MAJORITY
+    elif claim.stopped == own.cluster_id:
+        # Row 6: "the successor was resumed in turn".
+        is_believed = is_cold
+    else:
+        # Row 7: "your own cluster was resumed". Only its own members can say that, or end its stop.
+        is_believed = claim.choice.cause is not Cause.OPERATOR and known.stopped != own.cluster_id
+    # Row 4: a revision leads to a floor, and that ends all locks.
+    revision = other.revision if proof is Proof.OLD_MAJORITY else 0
+    with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
+    return evolve(other, replacements=(claim if is_believed else known, *with_others), revision=revision)
+
+
+def _as_unused_successor(
+    own: ClusterStatus, other: ClusterStatus, found: Replacement, since_ms: int
+) -> ClusterStatus | None:
+    """Row 5: "this is a successor". It counts as unused and just made, so it stops only a member without a quorum."""
     if found.old != own.cluster_id or other.stopped_by is not None:
         return None
     made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms), source=found.source)
@@ -205,16 +213,16 @@ def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replac
 
 
 def _decided(found: Replacement, own: ClusterStatus, other: ClusterStatus) -> Replacement:
-    if found.choice > _OLD_STOPS:
+    if found.choice > OLD_YIELDS:
         return found
     if found.old == own.cluster_id:
-        return evolve(found, choice=_NEW_IS_USED if other.is_used else _OLD_STOPS)
+        return evolve(found, choice=NEW_IS_USED if other.is_used else OLD_YIELDS)
     if own.stopped_by is not None:
         return found
     if own.is_used:
-        return evolve(found, choice=_NEW_IS_USED)
+        return evolve(found, choice=NEW_IS_USED)
     if other.served is not None and other.served[0] <= found.made_ms <= other.served[1]:
-        return evolve(found, choice=_NEW_STOPS, floor=0)
+        return evolve(found, choice=NEW_YIELDS, floor=0)
     return found
 
 

@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 
 from coord.errors import DecodeError
 from coord.protocol.fields import BOOL, INT, LIST, UINT, Field, read_fields
+from coord.protocol.peer.choice import NO_CHOICE, Choice, Side
 
 REPLACEMENTS_MAX: Final = 32
 """A member forgets the oldest beyond these."""
@@ -41,14 +42,13 @@ Interval = tuple[int, int]
 class Replacement:
     """Cluster `new` was made at `made_ms`, by a recovery or a restore, to replace cluster `old`.
 
-    `choice` counts the decisions between the two, and the highest one holds. With 0 they have not met. An odd one stops
-    the old cluster, and an even one the new. `old_urls` are the peer URLs that the old cluster had.
+    `old_urls` are the peer URLs that the old cluster had.
     """
 
     old: int
     new: int
     made_ms: int
-    choice: int = 0
+    choice: Choice = NO_CHOICE
     old_urls: tuple[str, ...] = ()
     floor: int = 0
     """The revision that the chosen cluster must reach before it takes a write (S55)."""
@@ -62,17 +62,17 @@ class Replacement:
     @property
     def stopped(self) -> int:
         """The cluster that must not serve, or 0."""
-        return self.choice and (self.old if self.choice % 2 else self.new)
+        return {Side.OLD: self.old, Side.NEW: self.new}.get(self.choice.stops, 0)
 
     @property
     def chosen(self) -> int:
         """The cluster that goes on, or 0."""
-        return self.choice and (self.new if self.choice % 2 else self.old)
+        return {Side.OLD: self.new, Side.NEW: self.old}.get(self.choice.stops, 0)
 
     def to_wire(self) -> list[Any]:
         """Return peer.cddl's `replacement`."""
         later = self.floor, *self.source, self.first_revision, list(self.old_keys)
-        return [self.old, self.new, self.made_ms, self.choice, list(self.old_urls), *later]
+        return [self.old, self.new, self.made_ms, self.choice.to_wire(), list(self.old_urls), *later]
 
     @classmethod
     def from_wire(cls, item: Any) -> Replacement:
@@ -83,7 +83,9 @@ class Replacement:
         if len(keys) > _URLS_MAX or any(type(key) is not bytes for key in keys):
             raise DecodeError(f"the keys of a replacement must be at most {_URLS_MAX} byte strings")
         old_urls = _read_urls("a replacement", urls)
-        return cls(old, new, made_ms, choice, old_urls, floor, (committed, copied), first, tuple(keys))
+        return cls(
+            old, new, made_ms, Choice.from_wire(choice), old_urls, floor, (committed, copied), first, tuple(keys)
+        )
 
 
 @frozen

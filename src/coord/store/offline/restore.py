@@ -152,7 +152,8 @@ class NewClusterWriter:
         if not self._old_id:
             return Lineage(first_index=self._first_index)
         source = committed_revision or self._old_revision, self._old_revision
-        made = Replacement(self._old_id, self._new_id, round(self.now_s * 1000), 0, tuple(self._old_urls), 0, source)
+        made_ms = round(self.now_s * 1000)
+        made = Replacement(self._old_id, self._new_id, made_ms, old_urls=tuple(self._old_urls), source=source)
         if self.policy.reads_clock:
             made = evolve(made, first_revision=self.revision)
         return old.continued(evolve(made, old_keys=tuple(self._old_keys)), self._first_index)

@@ -18,6 +18,7 @@ from coord.codec import encode
 from coord.disk import RealDisk
 from coord.errors import ConnectionCause
 from coord.protocol.cluster_ids import restored_id
+from coord.protocol.peer.choice import OLD_YIELDS
 from coord.protocol.peer.cluster_status import ClusterStatus, Replacement
 from coord.protocol.peer.hello import Refusal, RefusalCode, Welcome, encode_answer
 from coord.server.peers.peer_listener import SocketNetwork
@@ -231,7 +232,7 @@ def test_resume_asks_the_running_node_and_leaves_no_request(
     monkeypatch.setattr("coord.store.offline.resume.ANSWER_TIMEOUT_S", 0.1)
     directory = open_data_directory(RealDisk(), tmp_path, member=OWN.id, token=TOKEN, random64=random64)
     assert "has not stopped for another one" in resume(refuse)[1]
-    directory.remember_lineage(stopped := Lineage((Replacement(0xA, 0xB, 1, 1),), 0xA))
+    directory.remember_lineage(stopped := Lineage((Replacement(0xA, 0xB, 1, OLD_YIELDS),), 0xA))
     assert "exclude each other" in resume(refuse, "--show")[1]
     assert resume(refuse) == (1, "Error: nothing was changed, because force is False\n")
     assert "force is True" in resume(refuse, "--force")[1]
