@@ -16,7 +16,7 @@ from pathlib import Path
 
 from coord.limits import LOCK_NOTES_BYTES_PER_LEASE
 from coord.protocol.entries import WritesHeader, encode_floor, encode_version, encode_writes
-from coord.protocol.features import FEATURES, NEWEST
+from coord.protocol.features import NEWEST
 from coord.protocol.peer.choice import OLD_YIELDS
 from coord.protocol.peer.cluster_status import Replacement
 from coord.raft.types import HardState
@@ -30,6 +30,7 @@ from coord.wal.batch import SnapshotMark, frame_batch
 from coord.wal.segment import Header
 from simulators.stores.media import SimMedium
 from tests.mvcc.rig import GRANT, PUT, TXN, Rig, frame
+from tests.protocol.features import FEATURES
 
 PAGE = Path(__file__).with_name("formats.txt")
 RULE = re.compile(r"^([a-z0-9-]+)\s*=", re.MULTILINE)
@@ -163,7 +164,7 @@ def main() -> None:
             feature.name for feature in FEATURES if name in feature.formats and feature.name not in known.get(name, {})
         ]
         if len(by) != 1:
-            raise SystemExit(f"{name} has changed: name it in a new line of FEATURES, in coord/protocol/features.py")
+            raise SystemExit(f"{name} has changed: name it in a new line of FEATURES, in tests/protocol/features.py")
         known.setdefault(name, {})[by[0]] = fingerprint
     lines = [f"{name:<40} {feature:<28} {value}" for name, by in sorted(known.items()) for feature, value in by.items()]
     PAGE.write_text("\n".join(lines) + "\n", "utf-8")

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import hashlib
 
-from coord.protocol.features import FEATURES, NEWEST, OLDEST, RELEASES, SPARED_LEASES
+from coord.protocol import features
+from coord.protocol.features import NEWEST, OLDEST, RELEASES, SPARED_LEASES, Feature
+from tests.protocol.features import FEATURES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: FEATURES.index(SPARED_LEASES) + 1]
+RELEASED = FEATURES[: [feature.name for feature in FEATURES].index(SPARED_LEASES.name) + 1]
 """The features of release 0.6."""
 RELEASED_SHA256 = "3b2750132ebd9f7309a871c3202943d5c5b4da808aede61d660b562460e411e0"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:
     assert not changed(), (
-        "these formats have changed: name them in a new line of FEATURES in coord/protocol/features.py, with the "
+        "these formats have changed: name them in a new line of FEATURES in tests/protocol/features.py, with the "
         "cluster version since which they may be written, and run `python -m tests.protocol.formats`"
     )
 
@@ -32,6 +34,11 @@ def test_each_change_names_a_feature_of_the_table() -> None:
         assert all(name in by_name[feature].formats for feature in later)
     named = {(name, feature.name) for feature in FEATURES for name in feature.formats}
     assert named <= {(name, feature) for name, by in written_down().items() for feature in by}, "it changed nothing"
+
+
+def test_the_table_has_each_feature_that_the_code_asks_for() -> None:
+    gates = {one for one in vars(features).values() if isinstance(one, Feature)}
+    assert gates <= {Feature(one.name, one.since) for one in FEATURES}
 
 
 def test_each_cluster_version_has_a_release() -> None:
