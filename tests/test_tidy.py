@@ -342,6 +342,14 @@ def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
     assert not [name for name in loaded if name.startswith("coord.client.recipes.")]
 
 
+def test_a_node_starts_without_recipes_and_without_the_tools_that_repair_its_data() -> None:
+    """It would keep them in memory for good. The gauges of queues and jobs load their recipes with the first one."""
+    commands = [f"coord.cli.commands.nodes.{name}" for name in ("serve", "etcd", "kubernetes")]
+    loaded = loaded_by(f"import coord.server.main, {', '.join(commands)}")
+    unneeded = ("coord.client.recipes", "coord.client.sync", "coord.store.offline.restore", "coord.server.clients.join")
+    assert not [name for name in loaded if name.startswith(unneeded)]
+
+
 def test_the_engines_of_commands_print_nothing() -> None:
     """They report to a callback, so that the command decides on the format and the stream."""
     wrong = [

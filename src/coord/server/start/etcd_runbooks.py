@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from coord.config import ServeConfig
 from coord.config.addresses import parse_peer_urls
@@ -28,9 +28,9 @@ from coord.observe.log import Log
 from coord.store.data_directory import ETCD_DATABASE, IDENTITY_NAME, OWN_NAMES
 from coord.store.member_folder import data_path, guard_log, make_member_folder
 from coord.store.offline.policy import ETCD_RUNBOOK
-from coord.store.offline.reader import open_member
-from coord.store.offline.recover import force_new_cluster
-from coord.store.offline.restore import NewCluster, restore
+
+if TYPE_CHECKING:
+    from coord.store.offline.restore import NewCluster
 
 _CONVERTED: Final = "coord-converted"
 """Says which database of etcd was converted."""
@@ -101,6 +101,9 @@ def _etcd_log(config: ServeConfig) -> Path:
 
 
 def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
+    # Every node loads this file, and few ever convert or recover their data.
+    from coord.store.offline.restore import restore
+
     data_dir = Path(config.data_dir).absolute()
     database = data_dir / ETCD_DATABASE
     restored = read_restored_log(_etcd_log(config))
@@ -136,6 +139,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
 
 def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> NewCluster:
     """Return the new cluster. As in etcd, the restore has named its members, whatever `--initial-cluster` says now."""
+    from coord.store.offline.restore import NewCluster
+
     if len(restored.members) == 1 or config.force_new_cluster:
         # Many runbooks give the restore no flags, and so name a member `default` at localhost.
         name, id_seed = config.name, secrets.token_bytes(32)
@@ -154,6 +159,9 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
 
 
 def _force(disk: Disk, path: Path, log: Log) -> None:
+    from coord.store.offline.reader import open_member
+    from coord.store.offline.recover import force_new_cluster
+
     with open_member(disk, path) as survivor:
         others = [member for member in survivor.machine.members.values() if member != survivor.member]
         if others or survivor.is_ahead_of_log:

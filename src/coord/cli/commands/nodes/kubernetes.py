@@ -6,7 +6,7 @@ import json
 import os
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -14,8 +14,6 @@ from typing import Any, Final
 from attrs import evolve
 
 from coord.cli.command import Command, Group
-from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
-from coord.cli.commands.backups.snapshot.restore import founders_of
 from coord.cli.commands.nodes.serve import OPTION_FLAGS, load_settings, run_node
 from coord.cli.flags import Flag, Parsed, duration_value, int_value, refuse_extra_arguments, text_value
 from coord.cli.global_flags import Settings
@@ -23,18 +21,12 @@ from coord.cli.stdio import show_message
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import ConfigError
-from coord.store.offline.policy import IN_POD
-from coord.store.offline.restore import restore
 from coord.store.snapshot.contents import Contents
-from coord.tools.earlier_revisions import Traces
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.kubernetes.api import ApiServer
 from coord.tools.kubernetes.ca import MountedCa, root_profile
-from coord.tools.kubernetes.jobs import Job, Values
-from coord.tools.kubernetes.members import Members, connect
 from coord.tools.kubernetes.pod import LiveValues, Pod, settings_of_pod
 from coord.tools.kubernetes.release import Release
-from coord.tools.kubernetes.rollout import Rollout
 
 
 def _release(line: Parsed) -> Release:
@@ -67,6 +59,10 @@ def _member(line: Parsed, settings: Settings) -> None:
 
 
 def _delay_stop(line: Parsed, settings: Settings) -> None:
+    # A member runs from this file too, and would keep the client in memory for good.
+    from coord.tools.kubernetes.members import Members, connect
+    from coord.tools.kubernetes.rollout import Rollout
+
     release = _release(line)
     rollout = Rollout(release, ApiServer.of_pod(os.environ), show_message)
     with connect(root_profile(Path(line.text("run-dir")), "https://127.0.0.1:7379")) as client:
@@ -74,6 +70,13 @@ def _delay_stop(line: Parsed, settings: Settings) -> None:
 
 
 def _restore(values: LiveValues, config: ServeConfig, file: Path, path: Path) -> Contents:
+    # Few members ever restore a backup.
+    from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
+    from coord.cli.commands.backups.snapshot.restore import founders_of
+    from coord.store.offline.policy import IN_POD
+    from coord.store.offline.restore import restore
+    from coord.tools.earlier_revisions import Traces
+
     random64 = partial(random.SystemRandom().randrange, 1, 2**64)
     traces = Traces.around(config, file)
     policy = traces.inform(evolve(IN_POD, has_long_revisions=values.has_long_revisions))
@@ -105,7 +108,10 @@ def _check_settings(release: Release, settings: Mapping[str, str]) -> None:
         raise CommandError(str(error), hint="correct the chart's value settings; nothing was changed") from None
 
 
-def _run_job(step: Callable[[Job], None], line: Parsed, settings: Settings) -> None:
+def _run_job(name: str, line: Parsed, settings: Settings) -> None:
+    # The Jobs use the client, which a member does not load.
+    from coord.tools.kubernetes.jobs import Job, Values
+
     release = _release(line)
     _check_settings(release, line.given.get("settings", {}))
     # These are no flags, because an upgrade with --reuse-values keeps the image of 0.6.
@@ -113,6 +119,7 @@ def _run_job(step: Callable[[Job], None], line: Parsed, settings: Settings) -> N
     texts = line.text("ca-secret"), line.text("template"), line.text("storage")
     values = Values(line.number("size"), line.given.get("teams", {}), *texts, *of_chart)
     deadline = time.monotonic() + line.seconds("timeout")
+    step = {"prepare": Job.prepare, "unblock": Job.unblock, "finish": Job.finish}[name]
     step(Job(release, values, ApiServer.of_pod(os.environ), Path(line.text("run-dir")), deadline, show_message))
 
 
@@ -123,10 +130,10 @@ _COMMON: Final = (
 )
 
 
-def _job(name: str, step: Callable[[Job], None], text: str) -> Command:
+def _job(name: str, text: str) -> Command:
     return Command(
         name,
-        partial(_run_job, step),
+        partial(_run_job, name),
         usage="--release=NAMESPACE/NAME [flags]",
         text=text,
         examples=f"""coord kubernetes {name} --release=coord/coord --teams='{{"shop": {{"namespace": "shop/"}}}}'""",
@@ -177,8 +184,8 @@ kubernetes = Group(
             flags=_COMMON,
             has_global_flags=False,
         ),
-        _job("prepare", Job.prepare, "Check the values, create the CA, and add or remove members."),
-        _job("unblock", Job.unblock, "Do what pods need to get ready: replace stuck ones, and add members and users."),
-        _job("finish", Job.finish, "Enable authentication, and give each team its user and its Secret."),
+        _job("prepare", "Check the values, create the CA, and add or remove members."),
+        _job("unblock", "Do what pods need to get ready: replace stuck ones, and add members and users."),
+        _job("finish", "Enable authentication, and give each team its user and its Secret."),
     ),
 )
