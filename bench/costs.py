@@ -35,9 +35,9 @@ import coord
 from coord.config import load
 from coord.disk import RealFile
 from coord.etcd.encoding.protobuf import write
+from coord.node.core.options import Environment
+from coord.node.core.ports import Done, Job
 from coord.node.node import Node
-from coord.node.options import Environment
-from coord.node.ports import Done, Job
 from coord.observe.event_spec import Level
 from coord.observe.log import open_log
 from coord.observe.sdnotify import Notifier

@@ -20,7 +20,7 @@ from hpack import Encoder
 from coord.codec import NULL, encode
 from coord.etcd.connection import EtcdConnection
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
-from coord.node.clients.replies import reply_ok
+from coord.node.core.replies import reply_ok
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import IdRun, reply_run
 from coord.transport.http2 import PREFACE, Http2Server

@@ -38,6 +38,27 @@ LAYERS = (
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
+NODE_LAYERS = (
+    {"startup"},
+    {"compose"},
+    {"service", "peer_handler", "handover"},
+    {"inspect", "trust", "effects", "conditions", "turns"},
+    {"node"},
+    {"joining", "successors"},
+    {"dispatch"},
+    {"membership"},
+    {"election"},
+    {"snapshots"},
+    {"writes"},
+    {"clients", "locks"},
+    {"reads"},
+    {"storage"},
+    {"peers", "watches", "leases"},
+    {"core"},
+    {"identity"},
+)
+"""The same for the folders and files of `node/`."""
+
 OF_CLIENTS = {
     "protocol",
     "transport",
@@ -276,6 +297,20 @@ def test_a_package_imports_only_from_lower_layers() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_a_part_of_the_node_imports_only_from_lower_layers() -> None:
+    depths = {part: depth for depth, parts in enumerate(NODE_LAYERS) for part in parts}
+    parts = {module: module.name.split(".")[1] for module in MODULES if module.name.startswith("node.")}
+    assert set(parts.values()) == depths.keys()
+    wrong = [
+        f"{module.at(node)}: {part} imports {other}"
+        for module, part in parts.items()
+        for node, name in imports(module)
+        if name.startswith("coord.node.")
+        if (other := name.split(".")[2]) != part and depths[other] <= depths[part]
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
 def test_no_files_import_each_other() -> None:
     """Imports for types and imports inside functions count too: a `Protocol` ends such a cycle."""
     names = {f"coord.{module.name}".rstrip("."): module for module in MODULES}
@@ -400,7 +435,7 @@ def test_all_interfaces_between_the_parts_of_a_node_are_in_ports() -> None:
     wrong = [
         module.at(node)
         for module in MODULES
-        if module.package == "node" and module.name != "node.ports"
+        if module.package == "node" and module.name != "node.core.ports"
         for node in module.nodes
         if isinstance(node, ast.ClassDef) and any(ast.unparse(base) == "Protocol" for base in node.bases)
     ]

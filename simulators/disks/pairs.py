@@ -10,7 +10,7 @@ from functools import cache
 from typing import Final
 
 from coord.node.identity.hello_check import ROLLBACK_CODES
-from coord.node.peers.handler import ROLLBACK_DETECTED
+from coord.node.peer_handler import ROLLBACK_DETECTED
 from coord.protocol.peer.hello import RefusalCode
 from simulators.disks.member import Entry, Fault, Member, changed, hear, refusal_of, view, vote_guard, with_acknowledged
 

@@ -15,8 +15,8 @@ import trio
 from attrs import define, field
 
 from coord.errors import NodeError
-from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
+from coord.node.successors.succession import ClusterStopped
 from coord.observe.event_file import EventFile
 from coord.observe.event_spec import Level
 from coord.observe.log import LogContext, RecordingLog

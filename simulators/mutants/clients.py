@@ -191,7 +191,7 @@ MUTANTS: Final = (
         "adopt a released key",
         "S26",
         (
-            "coord.node.clients.service",
+            "coord.node.service",
             "        self.node.locks.add(sink, request_id, wait)\n",
             "        found = self.machine.index.state(wait.key)[2]\n"
             "        self.node.locks.add(sink, request_id, wait._replace(create_revision=found))\n",

@@ -55,7 +55,7 @@ MUTANTS: Final = (
             Patch("coord.client.core.client_core", "        self.on_restored()\n", ""),
             # A lock adopts no key that it finds (S26). That alone keeps an old fence from coming back.
             Patch(
-                "coord.node.clients.service",
+                "coord.node.service",
                 "        self.node.locks.add(sink, request_id, wait)\n",
                 "        found = self.machine.index.state(wait.key)[2]\n"
                 "        self.node.locks.add(sink, request_id, wait._replace(create_revision=found))\n",
@@ -70,7 +70,7 @@ MUTANTS: Final = (
         "S36",
         (
             Patch(
-                "coord.node.members.upgrade",
+                "coord.node.membership.upgrade",
                 "is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))",
                 "is_truncated = True",
             ),

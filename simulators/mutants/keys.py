@@ -44,7 +44,7 @@ MUTANTS: Final = (
         "refuses",
         0,
         Patch(
-            "coord.node.members.ca_rotation",
+            "coord.node.trust.ca_rotation",
             "            for one in answers:\n                # A host",
             "            for one in ():\n                # A host",
         ),

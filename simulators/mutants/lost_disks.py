@@ -7,8 +7,8 @@ from typing import Final
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 20
-_ARRIVAL: Final = "coord.node.members.auto_rejoin"
-_CHANGE: Final = "coord.node.members.conf_change"
+_ARRIVAL: Final = "coord.node.startup.auto_rejoin"
+_CHANGE: Final = "coord.node.membership.conf_change"
 
 MUTANTS: Final = (
     Mutant(

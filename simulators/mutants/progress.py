@@ -8,7 +8,7 @@ from simulators.checks.progress import LEASE, LOCK, READ, SESSION, WATCH
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 8
-_READINESS: Final = "coord.node.members.readiness"
+_READINESS: Final = "coord.node.reads.readiness"
 _WAITS: Final = "coord.node.locks.waits"
 
 

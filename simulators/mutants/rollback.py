@@ -30,7 +30,7 @@ MUTANTS: Final = (
         "S1",
         (
             Patch(
-                "coord.node.identity.rejoin",
+                "coord.node.joining.rejoin",
                 "return frozenset(gone | {self.member_id} if self.is_rejoining else gone)",
                 "return frozenset(gone)",
             ),
@@ -75,7 +75,9 @@ MUTANTS: Final = (
         "S1",
         (
             Patch(
-                "coord.node.members.membership", "return has_rolled_back or row.incarnation", "return row.incarnation"
+                "coord.node.membership.membership",
+                "return has_rolled_back or row.incarnation",
+                "return row.incarnation",
             ),
         ),
         SEEDS_MAX,
@@ -93,7 +95,7 @@ MUTANTS: Final = (
         "S31",
         (
             Patch("coord.node.identity.hello_check", " or (evidence is not None and evidence.last[0] < term)", ""),
-            Patch("coord.node.peers.handler", "node.consensus.enqueue(node.raft.restarted, member)", "pass"),
+            Patch("coord.node.peer_handler", "node.consensus.enqueue(node.raft.restarted, member)", "pass"),
             Patch("coord.raft.follower", "        if state.log.last_term == state.term:\n", "        if True:\n"),
         ),
         SEEDS_MAX,
@@ -130,7 +132,7 @@ MUTANTS: Final = (
         "S33",
         (
             Patch(
-                "coord.node.identity.rejoin",
+                "coord.node.joining.rejoin",
                 "        self.raft.report_unreachable(member)\n",
                 "        self.raft.on_evidence(member, RollbackEvidence())\n"
                 "        self.raft.report_unreachable(member)\n",
@@ -144,7 +146,7 @@ MUTANTS: Final = (
         "S34",
         (
             Patch(
-                "coord.node.identity.rejoin",
+                "coord.node.joining.rejoin",
                 "await_peers(round(self.options.peer_timeouts.listen_s / self.options.tick_s))",
                 "await_peers()",
             ),
@@ -155,7 +157,7 @@ MUTANTS: Final = (
     Mutant(
         "never count a rolled-back member",
         "S35",
-        (Patch("coord.node.identity.rejoin", "            self._count_all(True)\n", "            pass\n"),),
+        (Patch("coord.node.joining.rejoin", "            self._count_all(True)\n", "            pass\n"),),
         SEEDS_MAX,
         setting="two_rollbacks_are_detected_by_different_members",
     ),
@@ -164,7 +166,7 @@ MUTANTS: Final = (
         "S35",
         (
             Patch(
-                "coord.node.identity.rejoin",
+                "coord.node.joining.rejoin",
                 "        if self.counts_rolled_back and self.is_rejoining:\n",
                 "        if False:\n",
             ),

@@ -9,7 +9,7 @@ from simulators.mutants import progress
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 8
-_HANDOVER: Final = "coord.node.storage.disk_handover"
+_HANDOVER: Final = "coord.node.handover.disk_handover"
 _ELECTION: Final = "coord.raft.election"
 
 

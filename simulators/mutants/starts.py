@@ -9,7 +9,7 @@ from simulators.mutants.hunt import Mutant, Patch, SeedResult
 SEEDS_MAX: Final = 6
 
 
-def _mutant(name: str, rule: str, story: str, finds: str, old: str, new: str = "", at: str = "members.start") -> Mutant:
+def _mutant(name: str, rule: str, story: str, finds: str, old: str, new: str = "", at: str = "startup.start") -> Mutant:
     return Mutant(name, rule, (Patch(f"coord.node.{at}", old, new),), SEEDS_MAX, 1, finds, story)
 
 
@@ -45,7 +45,7 @@ MUTANTS: Final = (
         "beside the backups",
         "if hello.bootstrap_id and not hello.cluster_id and (why := self.guard.why_not()):",
         "if False:",
-        at="members.auto_rejoin",
+        at="startup.auto_rejoin",
     ),
     _mutant(
         "found a cluster beside its own backups",
@@ -54,7 +54,7 @@ MUTANTS: Final = (
         "beside the backups",
         "elif why := why_not_found():",
         "elif False:",
-        at="members.bootstrap",
+        at="startup.bootstrap",
     ),
     _mutant(
         "remember the members from before a recovery",
@@ -92,7 +92,7 @@ MUTANTS: Final = (
         "beside another cluster",
         "RESTORED:    Row(Votes.OFF",
         "RESTORED: Row(Votes.YES",
-        at="members.states",
+        at="core.states",
     ),
     _mutant(
         "take clients before the log is applied",
@@ -129,7 +129,7 @@ MUTANTS: Final = (
         "a clone",
         "0.75 * self.dial_s",
         "0.5 * self.dial_s",
-        at="peers.timeouts",
+        at="core.timeouts",
     ),
     _mutant(
         "start as the clone of a single voter",

@@ -7,8 +7,8 @@ from typing import Final
 from simulators.mutants.hunt import Mutant, Patch, SeedResult
 
 SEEDS_MAX: Final = 30
-_ACTOR: Final = "coord.node.identity.succession"
-_RULE: Final = "coord.node.identity.succession_rule"
+_ACTOR: Final = "coord.node.successors.succession"
+_RULE: Final = "coord.node.successors.succession_rule"
 
 MUTANTS: Final = (
     Mutant(
@@ -55,7 +55,7 @@ MUTANTS: Final = (
     Mutant(
         "let a used successor yield",
         "S49",
-        (Patch("coord.node.identity.own_cluster", "if self._is_use(*read_entry(index, data)):", "if False:"),),
+        (Patch("coord.node.successors.own_cluster", "if self._is_use(*read_entry(index, data)):", "if False:"),),
         SEEDS_MAX,
         first_seed=14,
         setting="first_write_at_the_meeting",

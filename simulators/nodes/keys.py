@@ -16,7 +16,7 @@ import trio
 from attrs import define, evolve, field
 
 from coord.mvcc.machine import StateMachine
-from coord.node.identity.succession import ClusterStopped
+from coord.node.successors.succession import ClusterStopped
 from coord.protocol.features import NEWEST
 from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster, State

@@ -19,7 +19,7 @@ from attrs import define, evolve, field, frozen
 from coord.disk import RealDisk
 from coord.errors import ApiError, DamageError, DataDirError, NodeError
 from coord.mvcc.revisions.restore import JUMP
-from coord.node.identity.succession import ClusterStopped
+from coord.node.successors.succession import ClusterStopped
 from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method
 from coord.protocol.release import OWN

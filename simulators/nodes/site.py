@@ -20,8 +20,8 @@ from attrs import define, evolve, field
 from coord.disk import RealDisk
 from coord.errors import ApiError, Kind
 from coord.mvcc.revisions.revision_floor import SHORT
-from coord.node.identity.succession import ClusterStopped
 from coord.node.node import Node
+from coord.node.successors.succession import ClusterStopped
 from coord.protocol.ops import Method
 from coord.store.offline.policy import BY_HAND, Policy
 from coord.store.offline.reader import open_member

@@ -16,7 +16,7 @@ import trio
 
 import coord
 from coord.limits import KIB
-from coord.node.loop import Loop, Step, Turn
+from coord.node.core.loop import Loop, Step, Turn
 from coord.raft.options import RaftOptions
 
 _OTHERS = ("WATCH_REVISION_RECORDS_MAX", "WATCH_CATCH_UP_REVISIONS")

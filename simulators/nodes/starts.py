@@ -1,4 +1,4 @@
-"""The races that the start of a member must prevent. `coord.node.members.states` tells them.
+"""The races that the start of a member must prevent. `coord.node.core.states` tells them.
 
     python -m simulators.nodes.sim --seeds 0:70 --starts
 

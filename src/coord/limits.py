@@ -140,7 +140,7 @@ PEER_HELLO_BYTES_MAX: Final = 128 * KIB
 """The first message of a link. Anybody who reaches the port can send it."""
 PEER_DIAL_TIMEOUT_S: Final = 2.0
 PEER_HELLO_TIMEOUT_S: Final = 10.0
-"""These two and the ping's timeout grow with the election timeout: see `node/peers/timeouts.py`."""
+"""These two and the ping's timeout grow with the election timeout: see `node/core/timeouts.py`."""
 PEER_REDIAL_S_MIN: Final = 0.05
 PEER_REDIAL_S_MAX: Final = 1.0
 """The pause between dials. It ends no dial, and a member that returns ends it by its own hello."""

@@ -34,7 +34,7 @@ from coord.errors import (
     lease_not_found,
     no_space,
 )
-from coord.node.members.conf_change import transfer_failed, unhealthy
+from coord.node.membership.conf_change import transfer_failed, unhealthy
 from coord.tools.errors import CommandError, describe_error
 from tests.cli import runners
 from tests.cli.runners import clean_environ, run_here

@@ -9,7 +9,7 @@ import coord
 from coord.client.admin import locks as admin
 from coord.errors import ConnectionFailed, PermissionDenied, Unavailable
 from coord.testing.local_node import local_node
-from tests.node.inspect.test_locks import play, queue
+from tests.node.locks.test_lists import play, queue
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from coord.etcd.encoding.json import JsonEncoding
 from coord.etcd.json_paths import PATHS
 from coord.etcd.json_server import JsonServer
 from coord.limits import FRAME_BYTES_MAX
-from coord.node.clients.replies import reply_error, reply_value
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_error, reply_value
 from coord.observe.metrics import Metrics
 from coord.protocol.check import check_txn, check_write
 from coord.protocol.ops import Method, Op

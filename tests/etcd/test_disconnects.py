@@ -11,7 +11,7 @@ from attrs import astuple
 
 from coord.errors import FailedPrecondition, ResourceExhausted
 from coord.limits import BACKUP_DISCONNECTED_S, BACKUP_IDLE_S, BACKUPS_MAX, MIB
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost

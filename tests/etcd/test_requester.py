@@ -7,7 +7,7 @@ from typing import Any
 from coord.errors import ApiError
 from coord.etcd.requester import Requester
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.observe.metrics import Metrics
 from coord.protocol.ops import Method, Op
 from tests.server.fake_node import FakeNode

@@ -13,9 +13,9 @@ import coord
 from coord import errors
 from coord.errors import ApiError, OutcomeUnknown, PermissionDenied, Unavailable
 from coord.etcd.status import status_of
-from coord.node.clients.replies import reply_error
-from coord.node.members import conf_change
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_error
+from coord.node.membership import conf_change
 from coord.node.writes.waiters import LOST
 from coord.transport.http2.response_headers import DEBUG_INFO
 from tests.transport.http2.helpers import Client

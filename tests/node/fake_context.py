@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from coord.node.context import Context
-from coord.node.members.states import LifeCycle
-from coord.node.options import Options
+from coord.node.core.context import Context
+from coord.node.core.options import Options
+from coord.node.core.schedule import Schedule
+from coord.node.core.states import LifeCycle
 from coord.node.reads.shares import Shares
-from coord.node.schedule import Schedule
 
 
 def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.1, **given) -> Context:

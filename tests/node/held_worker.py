@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from coord.node.ports import Done, Job
+from coord.node.core.ports import Done, Job
 
 
 @define

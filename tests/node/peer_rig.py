@@ -11,11 +11,11 @@ import trio
 from attrs import define, field
 from trio.testing import MockClock
 
+from coord.node.core.timeouts import PeerTimeouts
 from coord.node.identity.hello_check import BootId, Introduction, LocalView
 from coord.node.identity.keyring import Keyring
 from coord.node.peers.links import Peers
 from coord.node.peers.probe import Answer, Dial, probe
-from coord.node.peers.timeouts import PeerTimeouts
 from coord.observe.log import RecordingLog
 from coord.protocol.entries import Member
 from coord.protocol.ops import PEER_SUBPROTOCOL

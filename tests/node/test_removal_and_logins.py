@@ -12,7 +12,7 @@ from attrs import evolve
 from coord.errors import Unauthenticated
 from coord.mvcc.auth.store import SYSTEM, Login
 from coord.node.clients import tokens
-from coord.node.members.abandoned_joins import SILENCE_S, AbandonedJoins
+from coord.node.membership.abandoned_joins import SILENCE_S, AbandonedJoins
 from coord.node.snapshots.receiver import SnapshotRejectedError
 from coord.protocol.invites import Token, claim_hash
 from coord.protocol.ops import Method, Op

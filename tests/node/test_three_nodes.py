@@ -9,7 +9,7 @@ from attrs import define
 from coord.codec import encode
 from coord.errors import ApiError, OutcomeUnknown
 from coord.limits import ENTRY_BYTES_SHARED_MAX
-from coord.node.ports import Done, Job
+from coord.node.core.ports import Done, Job
 from coord.node.writes.waiters import Load
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind, Method, Notification, Op

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from coord.codec import decode, encode
 from coord.errors import ApiError, Code, FenceLost
 from coord.limits import CBOR_DEPTH_MAX, FRAME_BYTES_MAX
-from coord.node.clients.replies import reply_error, reply_ok, reply_value
+from coord.node.core.replies import reply_error, reply_ok, reply_value
 from coord.protocol.server_protocol import (
     ClientHello,
     FrameHeads,

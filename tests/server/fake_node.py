@@ -10,8 +10,8 @@ import trio
 from coord.codec import encode
 from coord.errors import ApiError, Unimplemented
 from coord.node.clients.connected import ConnectedClients
-from coord.node.clients.replies import reply_error, reply_value
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_error, reply_value
 from coord.protocol.locks import LockWait
 from coord.protocol.ops import Method, Op
 from coord.protocol.write_batches import writes_of

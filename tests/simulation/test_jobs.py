@@ -207,7 +207,7 @@ def test_a_clock_that_is_behind_repeats_no_forgotten_period(monkeypatch):
 
 @on_a_node
 async def test_more_callers_than_a_node_gives_overviews_need_no_wait(session, monkeypatch):
-    monkeypatch.setattr("coord.node.inspect.fan_out.FAN_OUTS_OPEN_MAX", 1)
+    monkeypatch.setattr("coord.node.peers.fan_out.FAN_OUTS_OPEN_MAX", 1)
     async with trio.open_nursery() as callers:
         for name in "abcd":
             callers.start_soon(partial(session.once, name, succeed, every=60, wait=0))

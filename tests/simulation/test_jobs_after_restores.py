@@ -19,7 +19,7 @@ from coord.protocol.ops import Method
 from coord.store.offline.policy import ETCD_RUNBOOK
 from coord.testing.sim.node import SimClient
 from simulators.nodes.site import BREAK_S, Site
-from tests.node.identity.test_used_successors import play, recover_behind_a_cut
+from tests.node.successors.test_used_successors import play, recover_behind_a_cut
 from tests.simulation.test_jobs import succeed
 
 DAY_S = 86400

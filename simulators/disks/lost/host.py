@@ -1,6 +1,6 @@
 """One host of the model, and the product's own pure code, applied to it.
 
-`members.auto_rejoin` judges the answers of an empty node, `hello_check` its hellos, and `conf_change` what the leader
+`startup.auto_rejoin` judges the answers of an empty node, `hello_check` its hellos, and `conf_change` what the leader
 proposes. All values are immutable, so results are cached.
 """
 
@@ -14,9 +14,9 @@ from attrs import evolve
 
 from coord.mvcc.machine import StateMachine
 from coord.node.identity.hello_check import LocalView, check_hello
-from coord.node.members.auto_rejoin import answer_as_empty
-from coord.node.members.bootstrap import Flags, hello_of
-from coord.node.members.membership import configuration_of, is_member
+from coord.node.membership.membership import configuration_of, is_member
+from coord.node.startup.auto_rejoin import answer_as_empty
+from coord.node.startup.bootstrap import Flags, hello_of
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Hello, Refusal, Welcome
 from coord.protocol.peer.rollback_evidence import RollbackEvidence

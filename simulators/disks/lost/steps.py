@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from attrs import evolve, frozen
 
-from coord.node.members import conf_change
-from coord.node.members.auto_rejoin import is_empty, is_published
+from coord.node.membership import conf_change
+from coord.node.startup.auto_rejoin import is_empty, is_published
 from coord.protocol.entries import Member, Membership
 from coord.protocol.peer.hello import Welcome
 from simulators.disks.lost.host import (

@@ -15,7 +15,7 @@ from coord.etcd.json_paths import is_api
 from coord.etcd.link import ByteLink
 from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import ANONYMOUS, Login
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
 from coord.observe.metrics import Metrics
 from coord.transport.http import AnswerPlain, request_of_stream, respond_on
 from coord.transport.http2.events import Body, Cancelled, Event, Requested

@@ -10,8 +10,8 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError
 from coord.limits import FRAME_BYTES_MAX, KIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
-from coord.node.clients.sink import ClientSink
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
+from coord.node.core.sink import ClientSink
 from coord.node.reads.views import SlicedSink, View
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import REPLY_RUN_HEAD, IdRun, Ids, each_reply

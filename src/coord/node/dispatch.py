@@ -21,22 +21,22 @@ from coord.mvcc.auth.store import AuthStore
 from coord.mvcc.reads.ranges import encode_range, is_in_key_order
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.clients.logins import Logins
-from coord.node.clients.sink import ClientSink
-from coord.node.context import Part
-from coord.node.inspect.locks import holder_for
-from coord.node.leader_proxy import LeaderProxy
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
+from coord.node.core.request import Request, Serve, size_of
+from coord.node.core.sink import ClientSink
+from coord.node.core.slow_requests import LATE_S
 from coord.node.leases.lessor import Lessor
 from coord.node.leases.lookahead import Lookahead
+from coord.node.locks.lists import holder_for
 from coord.node.locks.waits import LockWaits
-from coord.node.members.change_requests import ChangeRequests
+from coord.node.membership.change_requests import ChangeRequests
 from coord.node.peers.calls import PeerCaller
-from coord.node.ports import Sink
+from coord.node.peers.leader_proxy import LeaderProxy
 from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View
-from coord.node.request import Request, Serve, size_of
-from coord.node.slow_requests import LATE_S
 from coord.node.snapshots.backups import Backups
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet

@@ -7,7 +7,7 @@ from attrs import evolve
 from coord import errors
 from coord.limits import FLUSH_BYTES
 from coord.mvcc.apply_result import ApplyResult
-from coord.node.members.membership import configuration_of, is_member
+from coord.node.membership.membership import configuration_of, is_member
 from coord.node.node import Node
 from coord.raft.types import Configuration
 

@@ -11,10 +11,10 @@ from typing import Final
 import trio
 from attrs import define, field, frozen
 
-from coord.node.context import Part
+from coord.node.core.context import Part
+from coord.node.core.loop import Turn
 from coord.node.leases.lease_reaper import LeaseReaper
 from coord.node.leases.lessor import Lessor
-from coord.node.loop import Turn
 from coord.node.snapshots.sender import Snapshotter
 from coord.protocol.entries import Member, decode_entry, encode_cluster
 from coord.protocol.ops import EntryKind

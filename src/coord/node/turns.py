@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from coord.node.loop import Step
+from coord.node.core.loop import Step
 from coord.node.node import Node
 from coord.types import Role
 

@@ -9,7 +9,7 @@ import trio
 from coord.errors import ApiError
 from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import SYSTEM
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
 from coord.observe.metrics import Metrics
 
 _Reply = tuple[int, Any, ApiError | None]

@@ -11,7 +11,7 @@ from attrs import define
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import DiskError
-from coord.node.members.founding import why_not_beside
+from coord.node.startup.founding import why_not_beside
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.server.tls.self_signed import SelfSignedCertificate

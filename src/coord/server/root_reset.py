@@ -14,7 +14,7 @@ import trio
 from coord.errors import ApiError
 from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import ROOT, SYSTEM
-from coord.node.ports import NodePort, Worker
+from coord.node.core.ports import NodePort, Worker
 from coord.node.storage.worker import run_on_worker
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics

@@ -8,7 +8,7 @@ from functools import partial
 import trio
 
 from coord.config import ServeConfig
-from coord.node.identity.living_quorum import LivingQuorum, living_quorum
+from coord.node.successors.living_quorum import LivingQuorum, living_quorum
 from coord.protocol.entries import Member
 from coord.runtime.shared_tasks import supervise
 from coord.server.peers.peer_addresses import PeerAddresses

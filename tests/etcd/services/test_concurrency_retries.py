@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from coord.etcd.services.concurrency import Campaign, Lock
-from coord.node.clients.replies import reply_value
+from coord.node.core.replies import reply_value
 from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import Method, Op
 from simulators.model.store import Model

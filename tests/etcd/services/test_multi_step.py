@@ -13,9 +13,9 @@ from coord.errors import NotFound, Unavailable
 from coord.etcd.encoding.protobuf import ProtobufEncoding, read, write
 from coord.etcd.services.concurrency import Lock, Observe
 from coord.mvcc.auth.store import ANONYMOUS
-from coord.node.clients.activity import Activity
-from coord.node.clients.replies import reply_error, reply_value
-from coord.node.ports import Sink
+from coord.node.core.activity import Activity
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_error, reply_value
 from coord.observe.metrics import Metrics
 from coord.protocol.locks import LockKind, LockState
 from coord.protocol.ops import Method, Op

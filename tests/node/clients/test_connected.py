@@ -6,8 +6,8 @@ from attrs import define, field
 
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.mvcc.auth.store import Login
-from coord.node.clients.activity import Activity
 from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, Load
+from coord.node.core.activity import Activity
 from tests.server.fake_node import connected_clients
 
 ANN, NOBODY = Login("ann", 3, "10.0.0.7"), Login(address="10.0.0.8")

@@ -9,7 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from coord.node.identity.key_monitor import applied_keys
+from coord.node.peers.key_monitor import applied_keys
 from coord.node.peers.links import Peers
 from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import PEER_SUBPROTOCOL, Method

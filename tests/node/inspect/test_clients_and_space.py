@@ -13,7 +13,7 @@ from coord.codec import decode
 from coord.errors import InvalidArgument
 from coord.mvcc import slicing
 from coord.mvcc.auth.store import ANONYMOUS
-from coord.node.inspect.fan_out import NO_LINK
+from coord.node.peers.fan_out import NO_LINK
 from coord.node.reads import reader
 from coord.protocol.ops import Method
 from coord.server.clients.connection import Connection

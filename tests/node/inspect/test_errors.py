@@ -12,14 +12,14 @@ from coord.errors import ApiError, Code, DamageError, DiskError
 from coord.protocol.ops import Method
 from coord.testing.cluster import Cluster
 from coord.testing.sim.node import SimClient
-from tests.node.inspect.test_fan_out import play
+from tests.node.peers.test_fan_out import play
 
 IN_HANDLERS = [(Method.CONNECTIONS, [], "coord.node.inspect.connections._parse")]
 IN_TURNS = [
     (Method.USER_LIST, [], "coord.node.dispatch._read_auth"),
     (Method.HISTORY, [b"k"], "coord.mvcc.revisions.past._positions"),
     (Method.DISK_USAGE, [], "coord.node.inspect.space.sum_usage"),
-    (Method.LOCKS, [], "coord.node.inspect.locks._Listed"),
+    (Method.LOCKS, [], "coord.node.locks.lists._Listed"),
     (Method.INCIDENTS, [], "coord.node.inspect.incidents.Explainer"),
     (Method.INCIDENTS, [], "coord.node.inspect.incidents._Events.add"),
     (Method.OVERVIEW, [], "coord.node.inspect.overview.judge"),

@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from coord.errors import PermissionDenied
-from coord.node.inspect.fan_out import NO_LINK
 from coord.node.inspect.incidents import Incidents
+from coord.node.peers.fan_out import NO_LINK
 from coord.testing.cluster import open_cluster
 
 

@@ -12,7 +12,7 @@ from coord.node.inspect.report import Follower, Report, read_report
 from coord.node.inspect.samples import STEPS, Reading, Sampler
 from coord.raft.types import Configuration
 from coord.testing.cluster import Cluster
-from tests.node.inspect.test_fan_out import play
+from tests.node.peers.test_fan_out import play
 
 
 @pytest.mark.slow

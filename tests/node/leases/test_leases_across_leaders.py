@@ -13,7 +13,7 @@ from coord.protocol.entries import decode_entry
 from coord.protocol.ops import EntryKind, Method, Op
 from coord.testing.cluster import Cluster
 from simulators.nodes.convergence import state_of
-from tests.node.members.test_clients_of_members import client, play, stable_roles
+from tests.node.membership.test_clients_of_members import client, play, stable_roles
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from coord.errors import Unavailable
 from coord.mvcc import slicing
 from coord.mvcc.apply_result import ApplyResult, Changes
 from coord.mvcc.auth.store import ANONYMOUS, Login
-from coord.node.clients.outbox import Outbox
+from coord.node.core.outbox import Outbox
 from coord.node.locks import queue, waits
 from coord.node.locks.waits import LockWaits
 from coord.protocol.entries import encode_version

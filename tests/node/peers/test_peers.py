@@ -9,8 +9,8 @@ from trio import fail_after, sleep
 
 from coord.errors import DiskError
 from coord.limits import PEER_FRAME_BYTES, PEER_SEND_BUFFER_HIGH_BYTES
+from coord.node.core.ports import Network
 from coord.node.peers.replicator import BREAK_CHECK_S
-from coord.node.ports import Network
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import decode_frame, encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, encode_hello

@@ -10,7 +10,7 @@ import trio
 
 from coord.limits import KIB, MIB
 from coord.mvcc.auth.store import ANONYMOUS
-from coord.node.inspect.fan_out import Answer
+from coord.node.peers.fan_out import Answer
 from coord.protocol.ops import Method
 from coord.testing.sim.network import Endpoint
 from coord.transport.link import Link

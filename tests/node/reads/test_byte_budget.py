@@ -22,7 +22,7 @@ COMPARES = [[0, 0, b"k", 0]] * 128
 
 @pytest.fixture(autouse=True)
 def small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.request.READS_PENDING_BYTES_MAX", BUDGET_BYTES)
+    monkeypatch.setattr("coord.node.core.request.READS_PENDING_BYTES_MAX", BUDGET_BYTES)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 
 from coord.codec import NULL
 from coord.mvcc.auth.store import ANONYMOUS
-from coord.node.request import CallbackSink, Request
+from coord.node.core.request import CallbackSink, Request
 from coord.protocol.ops import Method
 
 from .test_read_index import Rig

@@ -11,9 +11,9 @@ from coord.errors import Compacted, ResourceExhausted, Unavailable
 from coord.limits import COMPACTION_HELD_S_MAX, RANGE_SLICE_KEYS, RANGES_COLLECTED_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.slicing import Steps, run
+from coord.node.core.request import Request
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View, Views
-from coord.node.request import Request
 from coord.protocol.ranges import RangeRequest
 from tests.mvcc.rig import Rig as Machine
 from tests.node.fake_context import shares_of

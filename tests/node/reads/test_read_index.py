@@ -12,9 +12,9 @@ from coord.errors import ApiError, no_leader
 from coord.limits import READ_INDEX_ROUNDS_MAX
 from coord.mvcc.auth.store import ANONYMOUS
 from coord.mvcc.machine import StateMachine
-from coord.node.clients.outbox import Outbox
+from coord.node.core.outbox import Outbox
+from coord.node.core.request import Request, Responder
 from coord.node.reads.reader import INTERNAL, Reader
-from coord.node.request import Request, Responder
 from simulators.stores.memory_backend import MemoryBackend
 from tests.node.fake_context import fake_context
 

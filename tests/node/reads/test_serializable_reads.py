@@ -10,7 +10,7 @@ import trio
 from attrs import frozen
 
 from coord.node.node import Node
-from coord.node.peers.handler import NodePeerHandler
+from coord.node.peer_handler import NodePeerHandler
 from coord.protocol.ops import Method
 from coord.protocol.peer.frames import PeerMessage
 from coord.protocol.peer.messages import HeartbeatReply, ReadIndexRequest, SpaceReport

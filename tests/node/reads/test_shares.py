@@ -13,7 +13,7 @@ from coord.codec import NULL
 from coord.limits import LONG_READS_BURST_S, LONG_READS_SHARE
 from coord.mvcc.auth.store import SYSTEM, Login
 from coord.mvcc.slicing import Steps
-from coord.node.request import CallbackSink, Request
+from coord.node.core.request import CallbackSink, Request
 from tests.node.fake_context import shares_of
 
 from .test_read_index import Rig

@@ -13,7 +13,7 @@ from coord.codec import decode
 from coord.disk import File, RealDisk
 from coord.errors import DiskFullError, FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
 from coord.limits import BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX
-from coord.node.clients.outbox import Outbox
+from coord.node.core.outbox import Outbox
 from coord.node.snapshots.backups import WAIT_S, Backups
 from coord.store.engine import View
 from coord.store.lmdb.engine import LmdbEngine

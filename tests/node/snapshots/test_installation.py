@@ -10,7 +10,7 @@ import pytest
 
 from coord.errors import DiskError
 from coord.limits import TURN_BUDGET_S
-from coord.node.ports import Done, Job
+from coord.node.core.ports import Done, Job
 from coord.node.snapshots.installation import Installation
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.raft.types import Configuration

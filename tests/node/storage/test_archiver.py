@@ -13,8 +13,8 @@ import trio
 from coord.errors import DiskError
 from coord.limits import ARCHIVE_INTERVAL_S
 from coord.mvcc.machine import StateMachine
+from coord.node.core.ports import Done, Job
 from coord.node.node import Node
-from coord.node.ports import Done, Job
 from coord.raft.types import Entry
 from coord.testing.sim.node import SimClient, SimHost, SimSettings
 from coord.wal.archive.file import EntryChunk, fingerprint, fingerprints_match

@@ -9,7 +9,7 @@ from attrs import define, field
 
 from coord.codec import encode
 from coord.mvcc.machine import StateMachine
-from coord.node.slow_requests import SlowRequests
+from coord.node.core.slow_requests import SlowRequests
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 from coord.observe.log import RecordingLog

@@ -10,8 +10,8 @@ from attrs import define, field
 
 from coord import errors
 from coord.codec import decode
-from coord.node.clients.outbox import Outbox
-from coord.node.slow_requests import SlowRequests
+from coord.node.core.outbox import Outbox
+from coord.node.core.slow_requests import SlowRequests
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Load, Waiter, Waiters
 from coord.protocol.entries import NOTHING, Frame, decode_entry

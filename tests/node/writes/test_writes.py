@@ -8,8 +8,8 @@ from typing import Any
 import trio
 
 from coord.codec import decode, encode
+from coord.node.core.ports import Done, Job
 from coord.node.node import Node
-from coord.node.ports import Done, Job
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import Op
 from coord.protocol.write_batches import encode_body

@@ -17,7 +17,7 @@ from coord.etcd.encoding.protobuf import write
 from coord.etcd.link import ByteLink, JsonLink
 from coord.limits import CLIENT_BUFFERS_STALL_S, KIB, MIB, PING_TIMEOUT_S
 from coord.mvcc.slicing import Steps
-from coord.node.request import Request
+from coord.node.core.request import Request
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.server.clients.client_listener import ClientListener

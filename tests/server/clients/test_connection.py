@@ -12,8 +12,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from coord.codec import decode, encode
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION, SEND_BUFFER_HIGH_BYTES
-from coord.node.clients.replies import reply_ok
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_ok
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.protocol.client_protocol import writes_frame

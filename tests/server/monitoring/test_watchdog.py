@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coord.node.ticker import Ticker
+from coord.node.core.ticker import Ticker
 from coord.observe.log import RecordingLog
 from coord.observe.stalls import UNKNOWN
 from coord.server.monitoring.watchdog import Watchdog

@@ -14,7 +14,7 @@ from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import DataDirError
 from coord.mvcc.backend import Table
 from coord.mvcc.revisions.restore import JUMP
-from coord.node.members.bootstrap import forget_old_cluster
+from coord.node.startup.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.peer.choice import NO_CHOICE, OLD_YIELDS
 from coord.protocol.peer.cluster_status import Replacement

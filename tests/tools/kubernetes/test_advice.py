@@ -22,8 +22,8 @@ FOR_HOSTS = re.compile(
 )
 NOT_IN_A_POD = {
     "node/identity/keyring.py": "registered keys",
-    "node/members/own_key.py": "registered keys",
-    "node/members/founding.py": "Pod.why_not_found",
+    "node/trust/own_key.py": "registered keys",
+    "node/startup/founding.py": "Pod.why_not_found",
     "server/start/directories.py": "systemd",
     "server/start/etcd_runbooks.py": "coord etcd",
     "server/clients/join.py": "coord join",

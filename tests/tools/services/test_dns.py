@@ -443,7 +443,7 @@ async def test_a_name_exists_while_a_service_lies_below_it(coord_cluster):
 
 @pytest.mark.coord_cluster(size=1)
 async def test_no_name_is_denied_by_a_list_that_is_cut(coord_cluster, monkeypatch):
-    monkeypatch.setattr("coord.node.inspect.locks.LOCK_LIST_BYTES_MAX", 1)
+    monkeypatch.setattr("coord.node.locks.lists.LOCK_LIST_BYTES_MAX", 1)
     said = []
     async with coord_cluster.client() as client, serving(client, said.append) as answer:
         await register(client, "a")

@@ -23,7 +23,7 @@ from coord.etcd.encoding.request_limits import DEPTH_MAX, FIELDS_AT_ONCE, Todo, 
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, Field
 from coord.etcd.services.unary import key_value
 from coord.etcd.status import INVALID_ARGUMENT
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
 
 _TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _BITS: Final = {

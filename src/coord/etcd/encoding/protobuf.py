@@ -20,7 +20,7 @@ from coord.etcd.encoding.varint import varint
 from coord.etcd.status import INTERNAL
 
 if TYPE_CHECKING:
-    from coord.node.ports import NodePort
+    from coord.node.core.ports import NodePort
 
 Message = list[Any]
 _Convert = Callable[[Any], Any]

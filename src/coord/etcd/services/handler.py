@@ -10,8 +10,8 @@ from coord.errors import DecodeError
 from coord.etcd.encoding.base import Encoding
 from coord.etcd.requester import Requester
 from coord.mvcc.auth.store import Login
-from coord.node.clients.activity import Activity
-from coord.node.ports import NodePort
+from coord.node.core.activity import Activity
+from coord.node.core.ports import NodePort
 from coord.observe.metrics import Metrics
 
 

@@ -13,7 +13,7 @@ from coord.errors import ResourceExhausted, Unavailable
 from coord.etcd.services.multi_step import MultiStepCall, Request, Steps, Wait
 from coord.etcd.status import ETCD_RELEASE, OK
 from coord.limits import BACKUP_IDLE_S, KIB
-from coord.node.members.conf_change import NotLeader
+from coord.node.membership.conf_change import NotLeader
 from coord.protocol.ops import Method
 
 _BLOB_BYTES: Final = 32 * KIB

@@ -1,1 +1,1 @@
-"""A node's clients, whatever their protocol: their limits, logins and replies."""
+"""A node's clients, whatever their protocol: their limits and logins."""

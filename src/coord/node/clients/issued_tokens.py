@@ -18,7 +18,7 @@ from coord.codec import encode
 from coord.errors import ApiError
 from coord.limits import TOKENS_RECORDED_MAX, TOKENS_SHARED_PER_S
 from coord.node.clients import tokens
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.protocol.entries import encode_issued_tokens
 from coord.protocol.features import ISSUED_TOKENS
 

@@ -13,8 +13,8 @@ from typing import Final
 from attrs import define, field
 
 from coord.errors import ApiError
-from coord.node.context import Part
-from coord.node.ports import Sink
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
 from coord.node.reads.reader import Reader
 from coord.protocol.entries import Member
 from coord.protocol.server_protocol import leader_notice, members_notice

@@ -34,15 +34,15 @@ from coord.limits import (
     USER_WRITE_BYTES_BURST_S,
 )
 from coord.mvcc.index.key_index import CREATE
-from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
-from coord.node.clients.sink import ClientSink
 from coord.node.clients.token_bucket import TokenBucket
 from coord.node.clients.write_costs import deletes_of, puts_of, taken_operations_of, written_bytes
-from coord.node.context import Part
-from coord.node.ports import ConnectedClient, Sink
-from coord.node.request import size_of
-from coord.node.slow_requests import client_of
+from coord.node.core.activity import Activity
+from coord.node.core.context import Part
+from coord.node.core.ports import ConnectedClient, Sink
+from coord.node.core.request import size_of
+from coord.node.core.sink import ClientSink
+from coord.node.core.slow_requests import client_of
 from coord.protocol.check import check_write
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import Interval, interval

@@ -16,7 +16,7 @@ from attrs import define, field
 
 from coord import errors
 from coord.limits import LOGINS_PENDING_MAX
-from coord.node.ports import Sink, Worker
+from coord.node.core.ports import Sink, Worker
 
 WRONG_PER_S: Final = 2
 

@@ -32,12 +32,12 @@ from coord.node.clients import tokens
 from coord.node.clients.connected import ConnectedClients
 from coord.node.clients.issued_tokens import IssuedTokens
 from coord.node.clients.login_throttle import LoginThrottle
-from coord.node.clients.replies import reply_ok
-from coord.node.context import Part
-from coord.node.inspect.fan_out import FanOut
-from coord.node.ports import Sink
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_ok
+from coord.node.core.request import Request, Serve
+from coord.node.peers.fan_out import FanOut
 from coord.node.reads.reader import Reader
-from coord.node.request import Request, Serve
 from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved

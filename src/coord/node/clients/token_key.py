@@ -11,7 +11,7 @@ from collections.abc import Callable
 from attrs import define
 
 from coord.mvcc.auth.store import ROOT, SYSTEM
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.protocol.entries import Frame, WritesHeader, encode_token_key, encode_writes
 from coord.protocol.features import ISSUED_TOKENS
 from coord.protocol.ops import Op, Resolved

@@ -1,1 +1,1 @@
-"""The defence against wiped, cloned and rolled-back disks (S1). docs/internals/disk_rollback.md has the protocol."""
+"""Who may speak as which member: the checks of hellos, keys and certificates (S1, S2, S52). Pure."""

@@ -14,14 +14,14 @@ from coord.limits import LISTED_MAX
 from coord.mvcc import slicing
 from coord.mvcc.auth.store import Login
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.node.clients.activity import Activity
 from coord.node.clients.connected import ConnectedClients, users_of
-from coord.node.clients.sink import ClientSink
-from coord.node.context import Part
-from coord.node.inspect.fan_out import Answer, FanOut
+from coord.node.core.activity import Activity
+from coord.node.core.context import Part
+from coord.node.core.request import Request
+from coord.node.core.sink import ClientSink
+from coord.node.core.slow_requests import client_of
+from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
-from coord.node.request import Request
-from coord.node.slow_requests import client_of
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.protocol.connections import ORDERS, Connection, sort_connections
 from coord.protocol.ops import Method

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from coord.limits import RECENT_EVENTS_PAGE_BYTES
-from coord.node.clients.replies import reply_value
-from coord.node.context import Part
-from coord.node.request import Request
+from coord.node.core.context import Part
+from coord.node.core.replies import reply_value
+from coord.node.core.request import Request
 from coord.observe.event_spec import show_id
 from coord.observe.log import Log
 from coord.observe.recent import ProcessLines, page

@@ -23,9 +23,9 @@ from coord.limits import INCIDENT_EVENTS_BYTES_MAX, INCIDENT_REQUESTS_MAX, INCID
 from coord.mvcc.auth.store import SYSTEM
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.node.inspect.fan_out import Answer, FanOut
+from coord.node.core.request import Request, Serve
+from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
-from coord.node.request import Request, Serve
 from coord.observe.explain import own
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer

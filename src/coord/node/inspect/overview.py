@@ -14,14 +14,14 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.errors import ApiError, DecodeError
-from coord.node.inspect.fan_out import NO_ANSWER, NO_LINK, Answer
+from coord.node.core.ports import Sink
+from coord.node.core.request import Request
 from coord.node.inspect.health import LEADER, Health, Heard, MemberHealth, judge
 from coord.node.inspect.report import Follower, Report, read_report, round_trips_of
 from coord.node.inspect.samples import Reading, Sampler, Series
 from coord.node.node import Node
+from coord.node.peers.fan_out import NO_ANSWER, NO_LINK, Answer
 from coord.node.peers.round_trips import RoundTrips, to_quorum_s
-from coord.node.ports import Sink
-from coord.node.request import Request
 from coord.observe.explain.present import Present, problem_of
 from coord.observe.log import Log
 from coord.protocol.ops import Method

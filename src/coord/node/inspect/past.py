@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from coord.mvcc.revisions import past
 from coord.mvcc.slicing import Steps
+from coord.node.core.request import Request
 from coord.node.dispatch import Dispatcher
-from coord.node.request import Request
 from coord.protocol.ops import Method
 
 _READS: Final[dict[int, Callable[..., bytes | Steps[bytes | None]]]] = {

@@ -14,8 +14,8 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.reads.key_list import KeyPage
 from coord.mvcc.reads.usage import NAME_BYTES_MAX, Usages, sum_usage
 from coord.mvcc.slicing import SliceBudget, Steps
+from coord.node.core.request import Request
 from coord.node.reads.reader import Reader
-from coord.node.request import Request
 from coord.protocol.intervals import prefix_interval
 
 

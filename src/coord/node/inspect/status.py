@@ -6,7 +6,7 @@ from typing import Any
 
 from coord import __version__, errors
 from coord.errors import ApiError, Unavailable
-from coord.node.members.states import TABLE, Check, State
+from coord.node.core.states import TABLE, Check, State
 from coord.node.node import Node
 from coord.types import AlarmType, Role
 

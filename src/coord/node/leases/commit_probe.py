@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from attrs import define
 
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind
 

@@ -24,7 +24,7 @@ from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.sessions.locks import LockId, LockQueue, Locks
 from coord.mvcc.slicing import SliceBudget, run, slice_keys
-from coord.node.ports import Log
+from coord.node.core.ports import Log
 from coord.observe.event_spec import KEY_BYTES_SHOWN
 from coord.types import Holder, program_of
 

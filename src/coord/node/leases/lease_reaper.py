@@ -7,7 +7,7 @@ from functools import partial
 
 from attrs import Factory, define, field
 
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.node.leases.lessor import Lessor
 
 _STALL_S = 0.05

@@ -29,7 +29,7 @@ from coord.limits import (
     LEASES_PER_TICK,
 )
 from coord.mvcc.apply_result import ApplyResult
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.node.leases.commit_probe import CommitProbe
 from coord.node.leases.expiries import ExpiryLog, Silence
 from coord.node.leases.stalls import Stalls

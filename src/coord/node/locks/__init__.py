@@ -1,1 +1,1 @@
-"""Contenders that wait at this member until they own a lock."""
+"""Contenders that wait at this member until they own a lock, and the lists of locks and services."""

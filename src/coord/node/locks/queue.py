@@ -13,7 +13,7 @@ from attrs import define, field
 from coord.errors import ApiError
 from coord.mvcc.sessions.locks import Locks
 from coord.mvcc.sessions.rivals import Rivals
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.protocol.locks import LockWait
 
 SCAN_SLICE_KEYS: Final = 256

@@ -26,10 +26,10 @@ from coord.mvcc.index.key_index import CREATE, LEASE
 from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.sessions.rivals import Counted, Rivals, other_kinds, own_kind
 from coord.mvcc.slicing import Steps, slice_keys
-from coord.node.clients.replies import reply_error, reply_ok
-from coord.node.context import Part
+from coord.node.core.context import Part
+from coord.node.core.ports import Refused, Sink
+from coord.node.core.replies import reply_error, reply_ok
 from coord.node.locks.queue import LockWaiter, Queue
-from coord.node.ports import Refused, Sink
 from coord.protocol.locks import READ, WRITE, LockKind, LockState, LockWait, interval_of, is_named_after, prefix_of
 from coord.protocol.ops import Method
 from coord.types import prefix_end

@@ -8,8 +8,8 @@ from typing import Any
 from attrs import define
 
 from coord.mvcc.auth.store import Login
-from coord.node.ports import Sink
-from coord.node.request import CallbackSink
+from coord.node.core.ports import Sink
+from coord.node.core.request import CallbackSink
 from coord.protocol.peer.messages import Call
 
 Dispatch = Callable[[Sink, int, int, int, list[Any]], None]

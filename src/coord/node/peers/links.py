@@ -17,7 +17,9 @@ from attrs import define, evolve, field
 
 from coord.errors import DecodeError, DiskFullError, NodeError, ProtocolViolation
 from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX, PEER_URLS_MAX
-from coord.node.identity.clone_check import probe_member
+from coord.node.core.ports import Log, Network, PeerHandler, SnapshotLinkHandler
+from coord.node.core.timeouts import PeerTimeouts
+from coord.node.identity.certificates import check_certificate_names
 from coord.node.identity.hello_check import (
     ROLLBACK_CODES,
     BootId,
@@ -32,11 +34,9 @@ from coord.node.identity.hello_check import (
     refreshed,
 )
 from coord.node.identity.keyring import Keyring, unknown_key
-from coord.node.peers.certificates import check_certificate_names
+from coord.node.peers.clone_check import probe_member
 from coord.node.peers.probe import ask_each, asks_for_status, dial_known, is_address_probe, say_hello
 from coord.node.peers.replicator import HelloRefused, Replicator
-from coord.node.peers.timeouts import PeerTimeouts
-from coord.node.ports import Log, Network, PeerHandler, SnapshotLinkHandler
 from coord.protocol.entries import HashRequest, Member
 from coord.protocol.features import MEMBER_KEYS
 from coord.protocol.peer.frames import decode_frame

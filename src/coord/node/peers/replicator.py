@@ -23,9 +23,9 @@ from coord.limits import (
     PEER_REDIAL_S_MIN,
     PEER_SEND_BUFFER_HIGH_BYTES,
 )
+from coord.node.core.ports import ReplicatorOwner
 from coord.node.identity.hello_check import ROLLBACK_CODES
 from coord.node.peers.round_trips import Distance
-from coord.node.ports import ReplicatorOwner
 from coord.observe.metrics import ROUND_TRIP_BUCKETS_S, Histogram
 from coord.protocol.peer.frames import encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode

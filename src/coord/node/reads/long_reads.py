@@ -20,10 +20,10 @@ from attrs import define, field
 from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
+from coord.node.core.request import Request
 from coord.node.reads.shares import Shares
 from coord.node.reads.views import SlicedSink
-from coord.node.request import Request
 from coord.protocol.ops import Method
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION

@@ -14,8 +14,8 @@ from attrs import define, field
 
 from coord.disk import Disk, remedy_for
 from coord.errors import DiskFullError, NodeError
-from coord.node.context import Part
-from coord.node.ports import Worker
+from coord.node.core.context import Part
+from coord.node.core.ports import Worker
 from coord.protocol.features import BACKUP_TURNS
 from coord.protocol.peer.messages import BackupClaim
 from coord.store.snapshot.backup_files import Backup, BackupJob, Series, find_last

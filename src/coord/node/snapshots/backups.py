@@ -21,9 +21,9 @@ from coord.codec import encode
 from coord.disk import Disk, File
 from coord.errors import FailedPrecondition, InvalidArgument, NodeError, ResourceExhausted
 from coord.limits import BACKUP_DISCONNECTED_S, BACKUP_FRAGMENT_BYTES, BACKUP_IDLE_S, BACKUPS_MAX
-from coord.node.clients.replies import reply_error, reply_value
-from coord.node.context import Part
-from coord.node.ports import Sink, Worker
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink, Worker
+from coord.node.core.replies import reply_error, reply_value
 from coord.node.storage.worker import ignore
 from coord.store.engine import View
 from coord.store.large_files import free_gradually

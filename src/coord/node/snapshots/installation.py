@@ -14,7 +14,7 @@ from attrs import define
 
 from coord.limits import TURN_BUDGET_S
 from coord.mvcc.slicing import Steps
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 from coord.node.storage.worker import ignore

@@ -25,8 +25,8 @@ from coord.errors import (
     ProtocolViolation,
 )
 from coord.limits import PEER_PING_IDLE_S, SPACE_RESERVE_BYTES
-from coord.node.context import Part
-from coord.node.ports import ReceivingNode, Worker
+from coord.node.core.context import Part
+from coord.node.core.ports import ReceivingNode, Worker
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.messages import SnapshotReceived
 from coord.protocol.peer.snapshot import (

@@ -14,9 +14,9 @@ from attrs import define, field
 from coord.disk import Disk, File, remove_if_there
 from coord.errors import CoordError, DamageError, DiskFullError, ProtocolViolation
 from coord.limits import SNAPSHOT_BYTES_PER_S, SNAPSHOT_CHUNK_BYTES
-from coord.node.context import Part
+from coord.node.core.context import Part
+from coord.node.core.ports import SnapshotNode, Worker
 from coord.node.peers.links import Peers
-from coord.node.ports import SnapshotNode, Worker
 from coord.node.snapshots.receiver import SnapshotOutdatedError, SnapshotReceiver, SnapshotRejectedError, rejection_of
 from coord.node.storage.worker import ignore, run_on_worker
 from coord.protocol.peer.snapshot import (

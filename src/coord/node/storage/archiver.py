@@ -15,8 +15,8 @@ from attrs import define, evolve, field, frozen
 from coord.disk import remedy_for
 from coord.errors import NodeError
 from coord.limits import ARCHIVE_CHUNK_BYTES, ARCHIVE_INTERVAL_S, ARCHIVE_PENDING_BYTES_MAX
-from coord.node.context import Part
-from coord.node.ports import Worker
+from coord.node.core.context import Part
+from coord.node.core.ports import Worker
 from coord.raft.types import Entry
 from coord.wal.archive.file import EntryChunk, Fingerprint, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter, find_end

@@ -21,7 +21,7 @@ from coord.limits import (
 )
 from coord.mvcc.auth.store import SYSTEM
 from coord.mvcc.backend import Position
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.protocol.entries import NOTHING, Frame
 from coord.protocol.ops import Op
 

@@ -9,7 +9,7 @@ import trio
 from attrs import define, field
 
 from coord.errors import DiskFullError
-from coord.node.context import Part
+from coord.node.core.context import Part
 
 
 @define(eq=False, repr=False)

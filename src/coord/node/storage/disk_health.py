@@ -8,8 +8,8 @@ from math import inf
 from attrs import define
 
 from coord.limits import DISK_STUCK_S
-from coord.node.context import Part
-from coord.node.ports import Done, Job, Worker
+from coord.node.core.context import Part
+from coord.node.core.ports import Done, Job, Worker
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.log_writer import LogWriter
 

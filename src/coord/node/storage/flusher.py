@@ -20,8 +20,8 @@ from coord.limits import (
     SLOW_DISK_REMEMBERED_S,
     WAL_BYTES_BEFORE_SYNC,
 )
-from coord.node.context import Part
-from coord.node.ports import Job, Worker
+from coord.node.core.context import Part
+from coord.node.core.ports import Job, Worker
 from coord.node.storage.recent_max import RecentMax
 from coord.raft.log import RaftLog
 from coord.store.port import FlushJobPort

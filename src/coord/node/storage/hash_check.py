@@ -23,7 +23,7 @@ from coord.limits import (
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
 from coord.mvcc.state_hash import PARTS, StateCopy, digest_steps, hash_users
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.node.peers.links import Peers
 from coord.protocol.entries import HashRequest, encode_entry, encode_hash_request
 from coord.protocol.features import USERS

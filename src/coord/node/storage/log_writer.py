@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from attrs import Factory, define, field
 
 from coord.errors import DiskFullError
-from coord.node.context import Part
-from coord.node.ports import Worker
-from coord.node.slow_requests import NOTED_S, SlowRequests
+from coord.node.core.context import Part
+from coord.node.core.ports import Worker
+from coord.node.core.slow_requests import NOTED_S, SlowRequests
 from coord.node.storage.recent_max import RecentMax
 from coord.protocol.peer.messages import RaftMessage
 from coord.raft.types import Entry, HardState

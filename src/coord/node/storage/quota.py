@@ -21,7 +21,7 @@ from coord.limits import (
     QUOTA_NEAR_RATIO,
     SPACE_REPORT_INTERVAL_S,
 )
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import AlarmAction, EntryKind
 from coord.protocol.peer.messages import SpaceReport

@@ -12,7 +12,7 @@ from attrs import define
 
 from coord.limits import QUOTA_CLEAR_RATIO, QUOTA_NEAR_RATIO
 from coord.mvcc.slicing import Steps
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.node.storage.compactor import Compactor
 from coord.node.storage.heavy_writers import newest_keys, team_of
 from coord.node.storage.quota import QuotaMonitor

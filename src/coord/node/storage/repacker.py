@@ -18,8 +18,8 @@ from coord.limits import (
     REPACK_RETRY_S,
     REPACK_SHARE,
 )
-from coord.node.context import Part
-from coord.node.ports import Defragmentation
+from coord.node.core.context import Part
+from coord.node.core.ports import Defragmentation
 from coord.node.storage.compactor import Compactor
 from coord.node.storage.flusher import Flusher
 from coord.node.storage.quota import QuotaMonitor

@@ -18,7 +18,7 @@ from typing import TypeVar
 
 import trio
 
-from coord.node.ports import Done, Job, Worker
+from coord.node.core.ports import Done, Job, Worker
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0

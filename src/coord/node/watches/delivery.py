@@ -11,8 +11,8 @@ from coord.codec import NULL, array_head, encode, uint
 from coord.limits import WATCH_FRAGMENT_BYTES, WATCH_MATCHES_MAX, WATCH_REVISION_RECORDS_MAX
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.machine import StateMachine
-from coord.node.clients.outbox import Outbox
-from coord.node.ports import Sink
+from coord.node.core.outbox import Outbox
+from coord.node.core.ports import Sink
 from coord.node.watches.watcher import Watch, WatcherGroup
 from coord.protocol.ops import Notification
 from coord.types import EventType

@@ -12,7 +12,7 @@ from typing import Final
 from attrs import define, field
 
 from coord.limits import MIB, REPLY_BYTES_MAX, WATCH_HOLD_IDLE_S, WATCH_HOLD_S_MAX, WATCH_SLICE_RECORDS
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.fragments import Fragment, FragmentCache, Query
 from coord.node.watches.revision_scan import Span

@@ -10,7 +10,7 @@ from itertools import islice
 
 from attrs import define, field, frozen
 
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.unsynced import UnsyncedWatchers
 from coord.node.watches.watcher import WatchSet

@@ -14,7 +14,7 @@ from attrs import define, field
 
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.index.watch_index import WatchIndex
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.node.watches.delivery import receivers_of
 from coord.node.watches.watcher import Watch, WatcherGroup
 

@@ -20,7 +20,7 @@ from coord.limits import (
 from coord.mvcc.index.watch_index import WatchIndex
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.node.watches.delivery import Delivery, receivers_of
 from coord.node.watches.large_revisions import Transfers
 from coord.node.watches.revision_scan import WHOLE, find_spans

@@ -31,10 +31,10 @@ from coord.limits import (
 )
 from coord.mvcc.apply_result import RawEvent
 from coord.mvcc.slicing import SliceBudget, Steps
-from coord.node.clients.sink import ClientSink
-from coord.node.context import Part
-from coord.node.ports import Sink
-from coord.node.slow_requests import client_of
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
+from coord.node.core.sink import ClientSink
+from coord.node.core.slow_requests import client_of
 from coord.node.watches.delivery import Delivery
 from coord.node.watches.progress import Progress, ProgressRequest
 from coord.node.watches.revision_scan import WHOLE, Span, find_spans

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from attrs import define, field
 
 from coord.mvcc.apply_result import RawEvent
-from coord.node.ports import Sink
+from coord.node.core.ports import Sink
 from coord.types import EventType
 
 

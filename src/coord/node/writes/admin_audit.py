@@ -11,8 +11,8 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.codec import decode_trusted, uint
-from coord.node.clients.outbox import Outbox
-from coord.node.ports import Log, Sink
+from coord.node.core.outbox import Outbox
+from coord.node.core.ports import Log, Sink
 from coord.protocol.ops import Method
 from coord.protocol.requests import SHAPES
 

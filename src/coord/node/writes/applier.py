@@ -21,11 +21,11 @@ from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import Answer, ApplyResult, PutRun
 from coord.mvcc.machine import read_entry
 from coord.mvcc.slicing import Steps
-from coord.node.clients.replies import reply_answer
-from coord.node.context import Part
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_answer
+from coord.node.core.slow_requests import LATE_S
 from coord.node.locks.waits import LockWaits
-from coord.node.ports import Sink
-from coord.node.slow_requests import LATE_S
 from coord.node.storage.archiver import Archiver
 from coord.node.storage.compactor import Compactor
 from coord.node.storage.flusher import Flusher

@@ -16,9 +16,9 @@ from coord.mvcc.auth.store import SYSTEM, Login, is_auth_error
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.mvcc.writes.exactly_once import GONE_TEXT
 from coord.mvcc.writes.notable import LARGE_DELETE, LIMIT_REFUSED
-from coord.node.context import Part
-from coord.node.ports import Sink
-from coord.node.slow_requests import client_of
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
+from coord.node.core.slow_requests import client_of
 from coord.node.writes.admin_audit import DONE, Orders
 from coord.node.writes.waiters import Waiter
 from coord.protocol.entries import Frame, decode_entry, read_writes

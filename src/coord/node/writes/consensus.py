@@ -28,10 +28,10 @@ from coord.limits import (
     WRITE_BYTES_SAFE_FOR_0_2,
 )
 from coord.mvcc.writes.admission import REQUIRED_FEATURE, grows, has_allowance
-from coord.node.clients.replies import reply_error
-from coord.node.clients.sink import ClientSink
-from coord.node.context import Part
-from coord.node.ports import Sink
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_error
+from coord.node.core.sink import ClientSink
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting

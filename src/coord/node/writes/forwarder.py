@@ -29,8 +29,8 @@ from coord.limits import (
     FORWARD_BYTES_MAX,
     MIB,
 )
-from coord.node.context import Part
-from coord.node.ports import Sink
+from coord.node.core.context import Part
+from coord.node.core.ports import Sink
 from coord.node.writes.waiters import Proposal, Waiter, Waiters
 from coord.protocol.entries import WritesHeader, encode_writes
 from coord.protocol.peer.messages import PeerMessage, Propose, Proposed

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import define
 
-from coord.node.context import Part
+from coord.node.core.context import Part
 from coord.protocol.entries import encode_count_step
 
 _RETRY_S: Final = 1.0

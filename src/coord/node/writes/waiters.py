@@ -14,10 +14,10 @@ from attrs import define, field
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError, OutcomeUnknown
-from coord.node.clients.outbox import Outbox
-from coord.node.clients.replies import reply_error
-from coord.node.ports import Sink
-from coord.node.slow_requests import LATE_S, SlowRequests
+from coord.node.core.outbox import Outbox
+from coord.node.core.ports import Sink
+from coord.node.core.replies import reply_error
+from coord.node.core.slow_requests import LATE_S, SlowRequests
 from coord.protocol.entries import Frame, WritesHeader
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import EntryKind

@@ -11,8 +11,8 @@ from attrs import define, field
 from coord.limits import RECENT_CLIENTS_KEPT
 from coord.mvcc.auth.store import unregistered_key
 from coord.node.clients.connected import RECENT_S
+from coord.node.core.request import Request
 from coord.node.node import Node
-from coord.node.request import Request
 from coord.reasons import Reason, ReasonCode
 from coord.server.clients.admission import address_of
 from coord.server.clients.client_listener import ClientListener

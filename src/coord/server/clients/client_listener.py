@@ -32,7 +32,7 @@ from coord.limits import (
 )
 from coord.mvcc.auth.store import Login
 from coord.node.clients.connected import ConnectedClients
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.client_protocol import frame_bytes_max

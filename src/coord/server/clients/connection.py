@@ -14,8 +14,8 @@ from coord.codec import decode_trusted
 from coord.errors import ApiError, FailedPrecondition
 from coord.limits import MIB, PROGRAM_NAME_CHARACTERS_MAX, SEND_BUFFER_HIGH_BYTES, SHORT_MESSAGE_BYTES
 from coord.mvcc.auth.store import ANONYMOUS, Login
-from coord.node.clients.sink import ClientSink
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
+from coord.node.core.sink import ClientSink
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.protocol.id_run import REPLY_RUN_HEAD

@@ -11,7 +11,7 @@ from attrs import define
 from coord import __version__
 from coord.errors import ApiError
 from coord.etcd.status import ETCD_RELEASE
-from coord.node.ports import NodePort
+from coord.node.core.ports import NodePort
 from coord.observe.log import Log
 from coord.observe.metrics import CONTENT_TYPE, Metrics, render
 from coord.observe.process import render_process

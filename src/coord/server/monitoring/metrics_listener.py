@@ -12,7 +12,7 @@ from attrs import define, field
 
 from coord.config import Url
 from coord.limits import METRICS_CONNECTIONS_MAX
-from coord.node.members.states import State
+from coord.node.core.states import State
 from coord.observe.log import Log
 from coord.protocol.ops import SUBPROTOCOL
 from coord.server.listen_sockets import ListenSockets

@@ -10,7 +10,7 @@ from typing import Final
 from attrs import define
 
 from coord.node.clients.connected import Load
-from coord.node.ports import Log
+from coord.node.core.ports import Log
 
 PERIOD_S: Final = 2.0
 """Long enough that one burst is no overload."""

@@ -15,7 +15,7 @@ from attrs import define, field
 
 from coord.atomic_file import write_atomically
 from coord.limits import MIB
-from coord.node.ports import Log
+from coord.node.core.ports import Log
 from coord.store.data_directory import ADDRESSES_NAME
 from coord.transport.resolver import Addresses, Lookup, address_of, look_up, numeric
 from coord.transport.tcp import result_of

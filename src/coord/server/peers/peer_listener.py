@@ -16,7 +16,7 @@ from coord.limits import (
     PEER_FRAME_BYTES_MAX,
     PEER_LINKS_MAX,
 )
-from coord.node.peers.timeouts import PeerTimeouts
+from coord.node.core.timeouts import PeerTimeouts
 from coord.observe.log import Log
 from coord.protocol.features import OLDEST
 from coord.protocol.ops import PEER_SUBPROTOCOL

@@ -15,10 +15,10 @@ import trio
 from attrs import define
 
 from coord.config import ServeConfig
-from coord.node.identity.stopped_member import StoppedMember
-from coord.node.members.founding import FoundingGuard
-from coord.node.members.start import Start, Waiting
-from coord.node.peers.timeouts import PeerTimeouts
+from coord.node.core.timeouts import PeerTimeouts
+from coord.node.startup.founding import FoundingGuard
+from coord.node.startup.start import Start, Waiting
+from coord.node.startup.stopped_member import StoppedMember
 from coord.observe.log import Log
 from coord.server.monitoring.metrics_listener import MetricsListener, answer_while_starting
 from coord.server.peers.peer_listener import PeerListener

@@ -15,7 +15,7 @@ from attrs import frozen
 
 from coord.disk import disk_error, remedy_for
 from coord.errors import DataDirError
-from coord.node.ports import Worker
+from coord.node.core.ports import Worker
 from coord.node.storage.worker import run_on_worker
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics

@@ -11,7 +11,7 @@ import trio
 
 from coord.config import ServeConfig
 from coord.config.advertised import unserved_urls
-from coord.node.peers.certificates import shared_wildcards
+from coord.node.identity.certificates import shared_wildcards
 from coord.observe.log import Log
 from coord.protocol.entries import Member
 from coord.server.off_loop import off_loop

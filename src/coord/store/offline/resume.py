@@ -1,4 +1,4 @@
-"""The steps of `coord recover --resume`. The stopped node decides (`node/identity/stopped_member.py`)."""
+"""The steps of `coord recover --resume`. The stopped node decides (`node/startup/stopped_member.py`)."""
 
 from __future__ import annotations
 

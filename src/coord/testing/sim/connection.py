@@ -16,8 +16,8 @@ from attrs import define, field
 from coord.codec import decode
 from coord.errors import ApiError, CoordError
 from coord.mvcc.auth.store import ANONYMOUS, Login
+from coord.node.core.ports import NodePort
 from coord.node.node import Node
-from coord.node.ports import NodePort
 from coord.protocol.ops import Method, Notification, Op
 from coord.protocol.write_batches import encode_body
 from coord.testing.checks.history import WatchEnd, WatchEvents, WatchProgress, WatchRecord

@@ -21,16 +21,16 @@ from coord.errors import ApiError
 from coord.limits import GIB
 from coord.mvcc.auth.store import ANONYMOUS, Login
 from coord.mvcc.machine import StateMachine
-from coord.node.members.bootstrap import (
+from coord.node.core.options import Environment
+from coord.node.core.ports import Network
+from coord.node.node import Node
+from coord.node.startup.bootstrap import (
     Flags,
     options_of,
     try_decide_alone,
 )
-from coord.node.members.founding import FoundingGuard, why_not_beside
-from coord.node.members.start import Start, Waiting
-from coord.node.node import Node
-from coord.node.options import Environment
-from coord.node.ports import Network
+from coord.node.startup.founding import FoundingGuard, why_not_beside
+from coord.node.startup.start import Start, Waiting
 from coord.observe.log import RecordingLog
 from coord.observe.metrics import Metrics
 from coord.observe.stalls import UNKNOWN
@@ -91,7 +91,7 @@ class SimSettings:
     """The settings of a simulated member. `names` are the members of the initial cluster, including this one.
 
     `location` is where its process runs in the network. It differs from `name` for a clone of a machine. `options`
-    are those of `coord.node.options.Options`. `on_node` gets each node of the machine before it runs.
+    are those of `coord.node.core.options.Options`. `on_node` gets each node of the machine before it runs.
     """
 
     name: str = "sim"

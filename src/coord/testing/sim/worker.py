@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from coord.node.ports import Done, Job
+from coord.node.core.ports import Done, Job
 
 DELAY_S_MAX: Final = 0.002
 

@@ -1,4 +1,4 @@
-"""The steps of `coord renumber`. The nodes do the rest by themselves: see `node/members/moves.py`."""
+"""The steps of `coord renumber`. The nodes do the rest by themselves: see `node/membership/moves.py`."""
 
 from __future__ import annotations
 

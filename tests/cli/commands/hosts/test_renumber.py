@@ -18,7 +18,7 @@ from coord.cli.commands.hosts import setup
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
 from coord.config import load, read_file
-from coord.node.identity.clone_check import unheard_warning
+from coord.node.peers.clone_check import unheard_warning
 from coord.protocol.entries import Member
 from coord.server.tls.self_signed import SelfSignedCertificate
 from coord.tools.errors import CommandError, NotYetError

@@ -1,0 +1,1 @@
+"""What all parts of a node share: its loop, options and states, their interfaces, and requests with their replies."""

@@ -1,0 +1,65 @@
+"""What nearly all parts of a node need, so that each names only its own collaborators."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from operator import attrgetter
+from typing import Any
+
+from attrs import Factory, define, field, frozen
+
+from coord.mvcc.machine import StateMachine
+from coord.node.core.loop import Loop
+from coord.node.core.options import Environment, Options
+from coord.node.core.outbox import Outbox
+from coord.node.core.ports import Log, Sink
+from coord.node.core.schedule import Schedule
+from coord.node.core.states import LifeCycle
+from coord.raft.core import Raft
+from coord.store.port import StorePort
+
+
+@frozen(eq=False, repr=False)
+class Context:
+    """Exists before any part. `options` are those of the start."""
+
+    options: Options
+    env: Environment
+    machine: StateMachine
+    store: StorePort
+    raft: Raft
+    loop: Loop
+    schedule: Schedule
+    outbox: Outbox
+    new_number: Callable[[], int]
+    """Makes the id of a ReadIndex round or a call. It is never used again, not even after a restart."""
+    life_cycle: LifeCycle
+    on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
+    """Each is called when a client has gone. A part that keeps something for clients adds its `forget` here."""
+
+
+def _copied(path: str) -> Any:
+    return Factory(attrgetter(f"context.{path}"), takes_self=True)
+
+
+@define(eq=False, repr=False)
+class Part:
+    """A part of a node. It copies the context into attributes, which saves each request some lookups.
+
+    Parts refer to each other in cycles. So each needs `repr=False`, or its repr would take gigabytes.
+    """
+
+    context: Context = field(repr=False)
+    options: Options = field(init=False, default=_copied("options"))
+    member_id: int = field(init=False, default=_copied("options.member_id"))
+    env: Environment = field(init=False, default=_copied("env"))
+    clock: Callable[[], float] = field(init=False, default=_copied("env.clock"))
+    log: Log = field(init=False, default=_copied("env.log"))
+    machine: StateMachine = field(init=False, default=_copied("machine"))
+    store: StorePort = field(init=False, default=_copied("store"))
+    raft: Raft = field(init=False, default=_copied("raft"))
+    loop: Loop = field(init=False, default=_copied("loop"))
+    wake: Callable[[], None] = field(init=False, default=_copied("loop.wake"))
+    schedule: Schedule = field(init=False, default=_copied("schedule"))
+    outbox: Outbox = field(init=False, default=_copied("outbox"))
+    life_cycle: LifeCycle = field(init=False, default=_copied("life_cycle"))

@@ -1,0 +1,192 @@
+"""Logs slow requests, with where their time went.
+
+The parts read the clock for each frame, entry or ReadIndex round. Only a request that is late already gets a record
+here. It is logged once its answer has left, or its client has not read for long.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from attrs import define, field, frozen
+
+from coord.codec import decode_trusted
+from coord.errors import ApiError
+from coord.limits import KIB, SLOW_REQUEST_S, SLOW_REQUESTS_PER_S_MAX
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.core.ports import Log, Sink
+from coord.protocol.entries import Frame
+from coord.protocol.ops import Method, Op
+from coord.protocol.requests import SHAPES, accessed
+from coord.protocol.write_batches import writes_of
+
+LATE_S: Final = SLOW_REQUEST_S / 2
+"""A request that has taken this long may become slow while its answer is sent."""
+NOTED_S: Final = 0.01
+"""A shorter wait is not timed by itself. It counts for the next stage."""
+READ_NOTED_S: Final = SLOW_REQUEST_S / 6
+"""The same for reads. These are timed one by one, and under full load most of them wait longer than `NOTED_S`."""
+_STAGES: Final = ("queue", "sync", "quorum", "apply", "send")
+_SEND_S_MAX: Final = 5.0
+_PREFIX_BYTES: Final = 64
+_DECODED_BYTES_MAX: Final = 64 * KIB
+_TIMES_KEPT: Final = 1024
+
+
+def client_of(sink: object) -> dict[str, str | None]:
+    """Return the fields of an event that name a client. The sinks of other members have no name and no address."""
+    name, peer, login = (getattr(sink, one, None) for one in ("program", "peer", "login"))
+    return {"client": name or None, "user": (login and login.name) or None, "peer": peer or None}
+
+
+@frozen
+class _Answered:
+    sink: Sink | None
+    fields: Mapping[str, object]
+    spent_s: Mapping[str, float]
+    answered_at: float
+
+
+@frozen
+class _Sync:
+    began_at: float
+    ended_at: float
+    after_index: int
+    earlier_s: float
+    """How long all noted writes before it took."""
+
+
+@define
+class SlowRequests:
+    """Owns the late requests whose answers are being sent, and the times of recent syncs and commits."""
+
+    log: Log
+    clock: Callable[[], float]
+    syncing: Callable[[], tuple[float, int] | None]
+    """Returns when the write of the log began that is under way, and the index before its entries."""
+    sending: list[_Answered] = field(factory=list)
+    commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
+    """Up to which index entries were committed, and when."""
+    _syncs: deque[_Sync] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
+    """In the order of time and of the log. So an overloaded node, whose requests are all late, scans nothing."""
+    _total_s: float = 0.0
+    _second: int = 0
+    _count: int = 0
+
+    def synced(self, began_at: float, took_s: float, after_index: int) -> None:
+        """Note a write of the log that took `NOTED_S` or more. Its entries follow `after_index`."""
+        while self._syncs and self._syncs[-1].after_index > after_index:
+            self._total_s = self._syncs.pop().earlier_s  # a new leader has replaced its entries
+        self._syncs.append(_Sync(began_at, began_at + took_s, after_index, self._total_s))
+        self._total_s += took_s
+
+    def write_answered(
+        self,
+        sink: Sink | None,
+        frame: Frame,
+        address: str,
+        *,
+        requests: int,
+        times: tuple[float, float],
+        index: int,
+        error: ApiError | None = None,
+    ) -> None:
+        """Note a late frame of writes. `times` say when it came and was proposed, or 0. `index` is 0 if unknown."""
+        now = self.clock()
+        if not self._admits(now):
+            return
+        received_at, proposed_at = times[0], times[1] or now
+        committed_at = self._committed_at(index, proposed_at) or now
+        # Other members sync meanwhile. `quorum` is the wait for them that is left after this member's own sync.
+        sync_s = self._synced_s(index, committed_at) - self._synced_s(index, proposed_at)
+        spent_s = {
+            "queue": proposed_at - received_at,
+            "sync": sync_s,
+            "quorum": committed_at - proposed_at - sync_s,
+            "apply": now - committed_at,
+        }
+        who = client_of(sink) if sink else {"client": None, "user": frame.principal or None, "peer": address or None}
+        fields = {**who, **_describe(*_first_write(frame), error), "requests": requests, "bytes": len(frame.body)}
+        self.sending.append(_Answered(sink, fields, spent_s, now))
+
+    def read_answered(
+        self,
+        sink: Sink,
+        method: int,
+        arguments: Sequence[Any],
+        spent_s: Mapping[str, float],
+        *,
+        size_bytes: int | None = None,
+        error: ApiError | None = None,
+    ) -> None:
+        """Note a request that is no write, and that is late or has a large answer."""
+        now = self.clock()
+        is_late = sum(spent_s.values()) >= LATE_S
+        # Large answers that are on time must not use up the records of a second.
+        has_room = self._admits(now) if is_late else len(self.sending) < SLOW_REQUESTS_PER_S_MAX
+        if has_room and sink.login is not SYSTEM:
+            fields = {**client_of(sink), **_describe(method, arguments, error), "requests": 1, "bytes": size_bytes}
+            self.sending.append(_Answered(sink, fields, spent_s, now))
+
+    def turn(self) -> bool:
+        """Log the slow ones of those whose answers have left. This follows the turn of the outbox."""
+        now = self.clock()
+        answered, self.sending[:] = list(self.sending), []
+        for one in answered:
+            send_s = now - one.answered_at
+            if send_s < _SEND_S_MAX and one.sink is not None and one.sink.is_slow():
+                self.sending.append(one)
+            elif (total_s := sum(one.spent_s.values()) + send_s) >= SLOW_REQUEST_S:
+                spent_s = {**one.spent_s, "send": one.spent_s.get("send", 0.0) + send_s}
+                stages = {f"{stage}_ms": round(spent_s.get(stage, 0.0) * 1000, 1) for stage in _STAGES}
+                self.log("client.request.slow", **one.fields, ms=round(total_s * 1000, 1), **stages)
+        return False
+
+    def _committed_at(self, index: int, proposed_at: float) -> float | None:
+        place = bisect_left(self.commits, True, key=lambda commit: commit[0] >= index > 0 and commit[1] >= proposed_at)
+        return self.commits[place][1] if place < len(self.commits) else None
+
+    def _synced_s(self, index: int, until: float) -> float:
+        """Return how long the noted writes of the log up to `index` had taken in all, at the time `until`."""
+        syncing = self.syncing()
+        if syncing is not None and syncing[0] < until and syncing[1] < index:
+            return self._total_s + until - syncing[0]
+        place = bisect_left(self._syncs, True, key=lambda sync: sync.ended_at > until or sync.after_index >= index)
+        if place == len(self._syncs):
+            return self._total_s
+        sync = self._syncs[place]
+        return sync.earlier_s + (max(0.0, until - sync.began_at) if sync.after_index < index else 0.0)
+
+    def _admits(self, now: float) -> bool:
+        """Bound the work. Under overload every request is late, and to time them all would add to the load."""
+        if int(now) != self._second:
+            self._second, self._count = int(now), 0
+        self._count += 1
+        return self._count <= SLOW_REQUESTS_PER_S_MAX
+
+
+def _first_write(frame: Frame) -> tuple[Any, Any]:
+    if frame.decoded is None and len(frame.body) > _DECODED_BYTES_MAX:
+        return 0, ()
+    _, op, _, arguments = next(iter(writes_of(frame.decoded or decode_trusted(frame.body))))
+    return op, arguments
+
+
+def _describe(code: Any, arguments: Any, error: ApiError | None) -> dict[str, object]:
+    """Return what a request did. Of its arguments only a key is shown, because others hold values and passwords."""
+    shape = SHAPES.get(code) if isinstance(code, int) else None
+    key = None
+    # A frame can hold writes that the check has refused.
+    with suppress(LookupError, TypeError, ValueError):
+        if shape is not None and (shape.access is not None or code in (Op.TXN, Method.TXN, Method.LOCK_WAIT)):
+            key = next((keys[0] for _, keys in accessed(code, list(arguments))), None)
+    start = key[:_PREFIX_BYTES] if type(key) is bytes else b""
+    return {
+        "operation": shape.name if shape else None,
+        "prefix": start[: start.rfind(b"/") + 1] or start or None,
+        "outcome": "done" if error is None else error.to_wire()[0],
+    }

@@ -1,0 +1,124 @@
+"""A leader that is far from its quorum hands over to a voter that is much nearer to one (S48)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from math import inf
+from statistics import median
+from typing import Final
+
+from attrs import define, field
+
+from coord.errors import ApiError, DecodeError
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.core.context import Part
+from coord.node.election import Election
+from coord.node.inspect.report import Report, read_report, round_trips_of
+from coord.node.peers.fan_out import Answer, FanOut
+from coord.node.peers.links import Peers
+from coord.node.peers.round_trips import to_quorum_s
+from coord.protocol.ops import Method
+from coord.transport.link import ROUND_TRIP_INTERVAL_S
+
+_MARGIN_S: Final = 0.005
+"""A move must save this much. Round trips on a LAN, or between the zones of a region, are shorter."""
+_COMPARISONS: Final = 4
+"""A voter must be nearer in so many comparisons in a row. Each has a new sample of every link."""
+_COMPARISONS_MAX: Final = 256
+_BACKOFF_S: Final = 3_600.0
+_STALLS_KEPT: Final = 20
+
+
+@define(eq=False, repr=False)
+class LeaderPlacement(Part):
+    """Compares this leader's place with those of the other voters. On a LAN it sends nothing."""
+
+    peers: Peers
+    fan_out: FanOut
+    election: Election
+    _stalls_s: deque[float] = field(factory=lambda: deque([0.0], maxlen=_STALLS_KEPT))
+    """The longest stall of this member in each of the last seconds."""
+    _next_comparison: float = 0.0
+    _term: int = 0
+    _committed: int = 0
+    """The term and the commit index when the members were last asked."""
+    _wins: dict[int, int] = field(factory=dict)
+    """In how many comparisons in a row each voter was nearer."""
+    _wins_needed: int = _COMPARISONS
+    _moved_at: float = -inf
+    _boots: dict[int, int] = field(factory=dict)
+    """Those of the other members at the last move."""
+
+    def note_stall(self) -> None:
+        """Note how late the current tick is."""
+        if self.schedule.late_s > self._stalls_s[-1]:
+            self._stalls_s[-1] = self.schedule.late_s
+
+    def check(self) -> None:
+        """Ask the voters for their round trips, if one of them could be much nearer. Call it each second."""
+        self._stalls_s.append(0.0)
+        if self.clock() < self._next_comparison:
+            return
+        self._next_comparison = self.clock() + ROUND_TRIP_INTERVAL_S
+        raft = self.raft
+        own_s = to_quorum_s(self.member_id, {self.member_id: self.peers.round_trips_s()}, raft.configuration)
+        if not self._may_move or own_s < _MARGIN_S:
+            self._wins.clear()
+            return
+        if self._term != raft.term:
+            self._wins.clear()
+        self._term = raft.term
+        self._committed = raft.log.committed
+        with suppress(ApiError):
+            self.fan_out.ask(SYSTEM, Method.MEMBER_REPORT, [], self._compare, timeout_s=self.options.election_s)
+
+    @property
+    def _may_move(self) -> bool:
+        return self.election.is_leading and not self.raft.is_pinned and not self.raft.configuration.outgoing
+
+    def _compare(self, answers: list[Answer]) -> None:
+        reports: dict[int, Report] = {}
+        for answer in answers:
+            with suppress(DecodeError):
+                reports[answer.member] = read_report(answer.result)
+        measured = round_trips_of(reports)
+        seconds = {member: to_quorum_s(member, measured, self.raft.configuration) for member in reports}
+        nearer = self._find_nearer(reports, seconds) if self._may_move and self._term == self.raft.term else []
+        self._wins = {member: self._wins.get(member, 0) + 1 for member in nearer}
+        # The leadership may come back, as over a network that keeps changing. So each move doubles the next wait. A
+        # restart ends that, because it is the usual reason for a leader in the wrong place.
+        boots = {member: replicator.boot for member, replicator in self.peers.replicators.items()}
+        if boots != self._boots or self.clock() >= self._moved_at + _BACKOFF_S:
+            self._wins_needed = _COMPARISONS
+        proven = [member for member in nearer if self._wins[member] >= self._wins_needed]
+        if proven and self.election.hand_over(to := min(proven, key=seconds.__getitem__)):
+            own_ms = round(1000 * seconds[self.member_id], 1)
+            self.log("raft.leader.far", to=to, ms=own_ms, to_ms=round(1000 * seconds[to], 1))
+            self._wins.clear()
+            self._wins_needed = min(2 * self._wins_needed, _COMPARISONS_MAX)
+            self._moved_at = self.clock()
+            self._boots = boots
+            self.wake()
+
+    def _find_nearer(self, reports: Mapping[int, Report], seconds: Mapping[int, float]) -> list[int]:
+        """Return the able voters whose round trip to a quorum is at most half this member's, and 5 ms less."""
+        # A busy leader seems far from everybody, and so would its successor. A ping can wait here on both its ways.
+        own_s = seconds.get(self.member_id, inf) - 2 * median(self._stalls_s)
+        if own_s == inf:
+            return []
+        configuration = self.raft.configuration
+        return [
+            member
+            for member in sorted(reports.keys() & configuration.voters - configuration.blank)
+            if seconds[member] <= min(own_s / 2, own_s - _MARGIN_S) and self._is_able(member, reports)
+        ]
+
+    def _is_able(self, member: int, reports: Mapping[int, Report]) -> bool:
+        """A member that lags would hold up writes. One with a bad disk would hand the leadership back."""
+        report = reports[member]
+        slower_s = (report.sync_us - reports[self.member_id].sync_us) / 1e6
+        has_alarm = any(owner == member for one in reports.values() for owner, _ in one.alarms)
+        is_current = not report.problem and self.raft.match_of(member) >= self._committed
+        return is_current and not has_alarm and slower_s < self.options.heartbeat_s

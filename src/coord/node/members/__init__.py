@@ -1,1 +1,0 @@
-"""The members of the cluster: bootstrap, membership changes, readiness, and the cluster version."""

@@ -1,0 +1,129 @@
+"""Finds members at new addresses without a quorum, and has the leader put these addresses into the log.
+
+Hellos, welcomes and `coord renumber --member` only say where to ask. A member counts as moved once its registered key
+has answered this node's own dial at the new address (S52), and the member has not answered at the known one (S1).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord.limits import PEER_URLS_MAX
+from coord.node.core.context import Part
+from coord.node.membership.known_members import KnownMembers
+from coord.node.membership.membership import MembershipManager
+from coord.node.peers.probe import ask_each, probe
+from coord.protocol.peer.hello import Hello, Purpose, Welcome
+from coord.types import Role
+
+_PAUSE_S: Final = 0.5
+"""Between two rounds of questions."""
+
+
+@define(eq=False, repr=False)
+class Moves(Part):
+    """Asks where members are said to be, while it has no link to them. Only a node with a host's key runs it."""
+
+    members: KnownMembers
+    membership: MembershipManager
+    _seed_urls: tuple[str, ...] = field(init=False)
+    _announced: dict[int, tuple[str, ...]] = field(factory=dict)
+    """By member: the URLs in its last hello."""
+    _listed: dict[int, tuple[str, ...]] = field(factory=dict)
+    """By member: where the answers of the last round have it."""
+    _is_settled: bool = False
+    """The log has had the URLs of the settings. If it gets others now, an operator is about to move this member."""
+
+    def __attrs_post_init__(self) -> None:
+        self._seed_urls = self.options.seed_urls
+
+    def own_urls(self) -> tuple[str, ...]:
+        """Return the peer URLs for this node's hellos."""
+        row = self.machine.members.get(self.member_id) or self.members.by_id().get(self.member_id)
+        urls = self.options.peer_urls
+        if row is None:
+            return urls
+        is_announcing = row.key and row.key == self.options.key and not self._is_settled
+        return tuple(dict.fromkeys((*urls, *row.peer_urls))) if is_announcing else row.peer_urls
+
+    def on_hello(self, hello: Hello, key: bytes) -> None:
+        """Note where a dialer says it is, even if its hello is refused: a rolled-back member may have moved too."""
+        if self._is_key_of(hello.member, hello.cluster_id, key):
+            self._announced[hello.member] = hello.peer_urls[:PEER_URLS_MAX]
+
+    async def run(self) -> None:
+        """Ask as often as needed, until cancelled."""
+        while True:
+            urls, self._listed = self._urls_to_ask(), {}
+            if urls:
+                await ask_each(urls, self._look_at)
+            self._publish()
+            await trio.sleep(_PAUSE_S)
+
+    def _urls_to_ask(self) -> list[str]:
+        rows, missing = self.members.by_id(), self.members.peers.missing()
+        if (own := self.machine.members.get(self.member_id)) is None:
+            return []
+        is_moving = set(self.own_urls()) != set(own.peer_urls)
+        # Without a leader's entry, the row may be of an earlier time at this address.
+        self._is_settled |= not is_moving and self.machine.applied_term == self.raft.term and self.raft.leader_id != 0
+        if self._is_settled and not missing:
+            self._seed_urls = ()
+        self._announced = {member: urls for member, urls in self._announced.items() if member in rows}
+        urls = [*self._seed_urls] if missing else []
+        for member in filter(rows.__contains__, missing):
+            said = *self._announced.get(member, ()), *self._listed.get(member, ())
+            urls += (url for url in said if url not in rows[member].peer_urls)
+        if is_moving and self.raft.role is Role.LEADER:
+            urls += (url for row in rows.values() if row.id != self.member_id for url in row.peer_urls)
+        return list(dict.fromkeys(urls))
+
+    async def _look_at(self, url: str) -> None:
+        if (welcome := await self._ask(url)) is None:
+            return
+        peers, member = self.members.peers, welcome.member
+        for row in welcome.members:
+            if row.id == self.member_id:
+                self._on_own_row(member, row.peer_urls)
+            elif row.id in self.machine.members:
+                listed = dict.fromkeys((*row.peer_urls, *self._listed.get(row.id, ())))
+                self._listed[row.id] = tuple(listed)[:PEER_URLS_MAX]
+        if not self._is_new(member, url):
+            return
+        # S1: while the member answers where it is known, the process at the new address is a copy of it.
+        if await peers.find_responder(member) is None and self._is_new(member, url):
+            self.log("peer.member.moved", member=member, name=self.machine.members[member].name, url=url)
+            self.members.move(member, (url,))
+
+    def _is_new(self, member: int, url: str) -> bool:
+        row = self.members.by_id().get(member)
+        return row is not None and url not in row.peer_urls and not self.members.peers.is_linked(member)
+
+    def _on_own_row(self, member: int, urls: tuple[str, ...]) -> None:
+        """Learn from another member that this one has moved. Behind NAT, a node may not reach its own address."""
+        own = self.options.peer_urls
+        # Without its link, the other member may only be behind, and have an address that this one has left.
+        if not self._is_settled and not set(urls).isdisjoint(own) and self.members.peers.is_dialed_by(member):
+            self.members.move(self.member_id, own)
+
+    async def _ask(self, url: str) -> Welcome | None:
+        """Return the welcome at a URL, if another member has sent it with its registered key."""
+        peers = self.members.peers
+        reply = await probe(self.env.network.dial, url, peers.handler.hello(0, Purpose.PROBE), peers.timeouts.dial_s)
+        answer = reply.answer
+        if isinstance(answer, Welcome) and self._is_key_of(answer.member, answer.cluster_id, reply.key):
+            return answer
+        return None
+
+    def _is_key_of(self, member: int, cluster_id: int, key: bytes) -> bool:
+        row = self.machine.members.get(member)
+        is_other = member != self.member_id and cluster_id == self.machine.cluster_id
+        return is_other and row is not None and row.key == key != b""
+
+    def _publish(self) -> None:
+        if self.members.moved and self.raft.role is Role.LEADER:
+            reached = {self.member_id, *filter(self.members.peers.is_linked, self.members.moved)}
+            self.membership.on_moved({member: one for member, one in self.members.moved.items() if member in reached})

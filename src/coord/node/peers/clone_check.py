@@ -1,0 +1,54 @@
+"""Distinguishes a member from a clone: a process that runs elsewhere on a copy of its data directory (S1).
+
+A clone has the member's id and incarnation, and a boot number that is as new or newer. But it does not answer at the
+address that the cluster knows. So the process there is the member. The others probe that address before they accept
+another boot of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coord.errors import DataDirError
+from coord.node.core.ports import Prober
+from coord.node.identity.hello_check import LocalView, Responder, clone_error
+from coord.node.peers.probe import Dial, ask_each, probe
+from coord.protocol.entries import Member
+from coord.protocol.peer.hello import Hello, Welcome
+from coord.reasons import Reason, ReasonCode
+
+
+def unheard_warning(member: Member) -> str:
+    """Return the warning for a member that nobody dials. It may not be where the cluster expects it."""
+    return (
+        f"the others do not reach {member.name or 'this member'} at {', '.join(member.peer_urls)}, where the cluster "
+        f"knows it: if it has moved, use 'coord member update {member.id:x} --peer-urls=…' with its new URL, or "
+        "'coord renumber' on a host from 'coord init'; if it has done that, check the address and the firewall; "
+        "if this is a copy of its machine, stop it"
+    )
+
+
+async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s: float) -> Responder | None:
+    """Say `hello` at all `urls` at once. Return the first process that answers as `hello.to`, or None."""
+
+    async def responder_at(url: str) -> Responder | None:
+        answer = (await probe(dial, url, hello, timeout_s)).answer
+        if isinstance(answer, Welcome) and answer.member == hello.to:
+            return Responder(url, (answer.incarnation, answer.boot, answer.nonce), answer.evidence)
+        return None
+
+    found = await ask_each(urls, responder_at, until=bool)
+    return next(filter(None, found.values()), None)
+
+
+async def check_not_a_clone(peers: Prober, local: LocalView, *, is_single_voter: bool) -> None:
+    """Raise `DataDirError` if this is a clone of the single voter of a cluster, and that member runs.
+
+    In a larger cluster, the others refuse a clone. That of a single voter would serve, and clients would write to both.
+    """
+    if not is_single_voter:
+        return
+    own_boot_id = local.incarnation, local.boot, local.nonce
+    responder = await peers.find_responder(local.member_id)
+    if responder is not None and responder.boot_id != own_boot_id and responder.boot_id[0] == local.incarnation:
+        raise DataDirError(Reason(clone_error(local.member_id, responder), ReasonCode.SECOND_PROCESS))

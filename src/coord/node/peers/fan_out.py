@@ -1,0 +1,193 @@
+"""Sends a request to every member, and collects what each answers for itself.
+
+This needs no leader and no quorum. The request travels as a `Call`, which all releases can read. One that does not know
+the method says so, and does nothing else.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
+
+from attrs import define, field, frozen
+
+from coord import errors
+from coord.codec import decode
+from coord.errors import ApiError, DecodeError, Unimplemented
+from coord.limits import FAN_OUTS_OPEN_MAX, MEMBER_ANSWER_BYTES_MAX
+from coord.mvcc.auth.store import Login
+from coord.node.core.context import Part
+from coord.node.peers.calls import Dispatch, serve_call
+from coord.node.peers.links import Peers
+from coord.protocol.entries import Member
+from coord.protocol.peer.frames import check_call
+from coord.protocol.peer.messages import Call, CallReply
+from coord.protocol.requests import Trait, methods_with
+
+TIMEOUT_S: Final = 0.5
+"""A view that is drawn each second must not wait longer for a paused member."""
+NO_LINK: Final = "it cannot be reached"
+NO_ANSWER: Final = "it has not answered in time"
+OLDER_RELEASE: Final = "it runs an older release"
+
+_SMALL_BYTES: Final = 4096
+"""Such an answer is sent on a busy link too. It delays nothing, and an overload is when people ask."""
+_BUSY: Final = errors.Unavailable("its link is busy")
+_TOO_LARGE: Final = errors.Unavailable("its answer is too large")
+
+
+@frozen
+class Answer:
+    """What one member has answered. If `problem` says why there is no `result`, that is None."""
+
+    member: int
+    name: str
+    result: Any = None
+    problem: str = ""
+
+
+@define(eq=False)
+class _Round:
+    """One request to several members. `done` is called when `awaited` is empty."""
+
+    deadline: float
+    done: Callable[[list[Answer]], None]
+    awaited: dict[int, str]
+    """The names of the members that have not answered."""
+    answers: list[Answer] = field(factory=list)
+
+    def note(self, member: int, result: Any = None, problem: str = "") -> None:
+        if member in self.awaited:
+            self.answers.append(Answer(member, self.awaited.pop(member), result, problem))
+
+
+@define(eq=False, repr=False)
+class FanOut(Part):
+    """Owns the requests that this member has sent to all, and those that it got.
+
+    `turn` checks the deadlines. It runs at each heartbeat, so a deadline needs no timer.
+    """
+
+    members: Callable[[], Mapping[int, Member]]
+    peers: Peers
+    serve: Dispatch
+    methods: frozenset[int] = methods_with(Trait.FAN_OUT)
+    _rounds: dict[int, _Round] = field(factory=dict)
+    _calls: deque[Call] = field(factory=lambda: deque(maxlen=4 * FAN_OUTS_OPEN_MAX))
+    """After a pause, the oldest calls are dropped. Nobody waits for them any more."""
+    _replies: deque[CallReply] = field(factory=deque)
+    _posted_bytes: Counter[int] = field(factory=Counter)
+    """The answers since the last turn, which may not be on their links yet."""
+
+    def ask(
+        self,
+        login: Login,
+        method: int,
+        arguments: list[Any],
+        done: Callable[[list[Answer]], None],
+        *,
+        timeout_s: float = TIMEOUT_S,
+        members: Collection[int] | None = None,
+    ) -> None:
+        """Send a request of this user to all members, this one too, or only to `members`.
+
+        A later turn calls `done` with one answer for each, in the order of their names. Raises `ApiError` if too many
+        requests are open. An error in `done` would end the node: see `Responder.answer_with`.
+        """
+        assert method in self.methods, method
+        check_call(arguments)
+        if len(self._rounds) >= FAN_OUTS_OPEN_MAX:
+            raise errors.too_many_requests()
+        names = {member: row.name or f"{member:x}" for member, row in self.members().items()}
+        names[self.member_id] = self.options.name
+        awaited = {member: name for member, name in names.items() if members is None or member in members}
+        call_id = self.context.new_number()
+        deadline = self.clock() + timeout_s + self.options.peer_timeouts.slack_s  # S45: the network may be slow
+        asked = self._rounds[call_id] = _Round(deadline, done, awaited)
+        for member in tuple(awaited):
+            call = Call(self.member_id, member, call_id, int(method), round(timeout_s * 1000), arguments, login.name)
+            if member == self.member_id:
+                self._calls.append(call)
+            elif self.peers.is_linked(member):
+                self.peers.send((call,))
+            else:
+                asked.note(member, problem=NO_LINK)
+        self.wake()
+
+    def receive(self, message: Call | CallReply) -> bool:
+        """Queue a message. Return False if it does not belong here."""
+        if isinstance(message, Call):
+            if message.method not in self.methods:
+                return False
+            if message.sender not in self.machine.removed:  # S52: its link stays for a moment
+                self._calls.append(message)
+        elif message.id in self._rounds:
+            self._replies.append(message)
+        else:
+            return False
+        self.wake()
+        return True
+
+    def _answer(self, call: Call, reply: bytes) -> None:
+        """Send a handler's reply to the member that asked. A large one never queues up before Raft's messages."""
+        to, size_bytes, error = call.sender, len(reply), None
+        if size_bytes > MEMBER_ANSWER_BYTES_MAX:
+            error = _TOO_LARGE
+        elif to != self.member_id and size_bytes > _SMALL_BYTES:
+            if self.peers.buffered_bytes(to) + self._posted_bytes[to] >= MEMBER_ANSWER_BYTES_MAX:
+                error = _BUSY
+            else:
+                self._posted_bytes[to] += size_bytes
+        result, failure = (reply, None) if error is None else (None, error.to_wire())
+        message = CallReply(self.member_id, to, call.id, result, failure)
+        if to == self.member_id:
+            self.receive(message)
+        else:
+            self.peers.send((message,))
+            self.wake()
+
+    def link_broken(self, member: int) -> None:
+        """Stop waiting for `member`."""
+        for asked in self._rounds.values():
+            asked.note(member, problem=NO_LINK)
+            self.wake()
+
+    def turn(self) -> bool:
+        """Serve one call and read one answer, so that Raft has a turn between any two. Then end the rounds that can."""
+        self._posted_bytes.clear()
+        if self._calls:
+            serve_call(self._calls.popleft(), self.serve, self._answer)
+        if self._replies:
+            reply = self._replies.popleft()
+            if (asked := self._rounds.get(reply.id)) is not None:
+                asked.note(reply.sender, *_read(reply))
+        is_busy = bool(self._calls or self._replies)
+        if self._rounds:
+            self._end_rounds()
+        return is_busy
+
+    def _end_rounds(self) -> None:
+        now = self.clock()
+        unread = {reply.id for reply in self._replies}
+        for call_id, asked in tuple(self._rounds.items()):
+            if not asked.awaited or (asked.deadline <= now and call_id not in unread):
+                del self._rounds[call_id]
+                for member in tuple(asked.awaited):
+                    asked.note(member, problem=NO_ANSWER)
+                asked.done(sorted(asked.answers, key=lambda answer: (answer.name, answer.member)))
+
+
+def _read(reply: CallReply) -> tuple[Any, str]:
+    """Return the result and the problem. A follower of an older release says that it does not lead."""
+    if reply.is_unhandled:
+        return None, OLDER_RELEASE
+    try:
+        items: Any = [0, 0, None, reply.error] if reply.result is None else decode(reply.result)
+        _, _, result, *failed = items
+        if not failed:
+            return result, ""
+        error = ApiError.from_wire(list(failed[0]))
+    except (DecodeError, TypeError, ValueError):
+        return None, "its answer cannot be read"
+    return None, OLDER_RELEASE if isinstance(error, Unimplemented) else error.text

@@ -1,0 +1,75 @@
+"""Keeps a node's keyring current, and warns of links that are refused for their keys (S52)."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from attrs import define
+
+from coord.mvcc.machine import StateMachine
+from coord.node.core.context import Part
+from coord.node.core.options import Options
+from coord.node.peers.links import Peers
+from coord.protocol.peer.hello import Hello, Purpose, RefusalCode
+from coord.protocol.peer.member_keys import MemberKeys
+
+_WARNING: Final = "member keys"
+_WARN_S: Final = 5.0
+"""A refused process dials again each second."""
+
+
+def applied_keys(machine: StateMachine, options: Options) -> MemberKeys:
+    """Return the keys of the applied state. A backup may be restored for nodes that have no keys, as in a drill."""
+    keys = {member: row.key for member, row in machine.members.items() if row.key}
+    is_required = machine.requires_keys and (options.key or options.member_id in keys)
+    return MemberKeys(machine.cluster_id, machine.applied_index, keys if is_required else None)
+
+
+def is_registered(machine: StateMachine, member: int, key: bytes) -> bool:
+    """Return whether this is the applied key of a member that stays."""
+    row = machine.members.get(member)
+    return row is not None and row.key == key != b"" and member not in machine.removed
+
+
+@define(eq=False, repr=False)
+class KeyMonitor(Part):
+    """Asks the known members about unknown keys, once a second at most."""
+
+    peers: Peers
+    warnings: dict[str, str]
+    _asked_at: float = -inf
+    _caller: str = ""
+    _called_at: float = -inf
+
+    def __attrs_post_init__(self) -> None:
+        self.schedule.second.add(self._check)
+
+    def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
+        """Note that a link was refused for its key. `hello` is None if this node has dialed."""
+        now = self.clock()
+        if now - self._asked_at >= 1 and not self.peers.keyring.is_current():
+            self._asked_at = now
+            self.peers.broadcast_hello()
+        if hello is None:
+            return
+        self._caller, self._called_at = peer.rpartition(":")[0] or peer, now
+        known, log = hello.evidence, self.raft.log
+        is_ahead = known is not None and known.committed > (log.last_term, log.last_index)
+        if is_ahead and hello.purpose is Purpose.MESSAGES and hello.cluster_id == self.machine.cluster_id:
+            # S34: a single voter may have been rolled back to before the others joined, and then knows none of them.
+            # Nothing of this is saved, because the caller may as well be a removed host.
+            self.raft.listen_longer(round(self.options.peer_timeouts.listen_s / self.options.tick_s))
+
+    def _check(self) -> None:
+        self.peers.keyring.forget_if_current()
+        self.peers.check_keys()
+        dialed = self.peers.replicators.values()
+        names = [one.name or f"{one.member:x}" for one in dialed if one.refused_with is RefusalCode.UNKNOWN_KEY]
+        if self.clock() - self._called_at < _WARN_S:
+            names.append(f"a caller at {self._caller}")
+        if names:
+            listed = ", ".join(sorted(names))
+            self.warnings[_WARNING] = f"links with {listed} are refused for an unregistered key: see 'coord explain'"
+        else:
+            self.warnings.pop(_WARNING, None)

@@ -1,0 +1,232 @@
+"""Readiness: the one answer to whether this member can serve, and why not (S41, S43).
+
+A member is current if it has applied what a recent ReadIndex round confirmed, and its log takes writes. One that is not
+is not ready. If that lasts, it is suspended: it sends its clients to other members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from math import inf
+
+from attrs import define, field
+
+from coord import errors
+from coord.errors import ApiError, Unavailable
+from coord.node.core.context import Part
+from coord.node.reads.apply_lag import ApplyLag, Progress
+from coord.node.storage.disk_health import DiskHealth
+from coord.reasons import Reason, ReasonCode
+from coord.types import Role
+
+_REPEAT_S = 1.0
+"""The log counts a missing leader this often."""
+_ROUND_INTERVAL_S_MIN = 1.0
+"""With a short election timeout, a busy machine would otherwise not be ready now and then."""
+
+
+@define(eq=False, repr=False)
+class Readiness(Part):
+    """Checks at every tick who leads.
+
+    `others` are the names of the other voters by id. Before there is a cluster, they come from the flags.
+    """
+
+    name: str
+    leader_id: Callable[[], int]
+    others: Callable[[], Mapping[int, str]]
+    is_linked: Callable[[int], bool]
+    election_s: float
+    progress: Callable[[], Progress]
+    disk: DiskHealth
+    on_leaderless: Callable[[], None]
+    """Called at every tick while this member is suspended, or has had no leader for an election timeout (S30)."""
+    rolled_back: Callable[[], Collection[int]]
+    """Returns the members that count in no quorum, because their disks were rolled back (S1)."""
+    is_outdated: Callable[[], bool]
+    """Returns whether this member's log lacks an entry that others know to be committed."""
+    why_unheard: Callable[[], str]
+    """Returns why no other member dials this one, though they may answer it. Empty if one does."""
+    start_read_index: Callable[[], None]
+    """Starts a ReadIndex round unless one is under way. `confirmed` reports its success."""
+    has_caught_up: bool = False
+    """A leader has confirmed, since this start, that everything applied here was current (S29)."""
+    _leaderless_since: float | None = None
+    _logged_at: float | None = None
+    _confirmed_at: float = 0.0
+    """When the last round began that was confirmed."""
+    _unconfirmed_s: float = 0.0
+    """For how long since then this member has run and known a leader."""
+    _ticked_at: float = 0.0
+    _term: int = 0
+    _election_ends_at: float = -inf
+    """When the election of `_term` has found a leader, or its candidate has given up at the latest."""
+    _lag: ApplyLag = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._lag = ApplyLag(self._round_interval_s, self._round_interval_s + self.election_s)
+        self.schedule.start.add(self.start)
+        self.schedule.tick.add(lambda: None if self.raft.is_awaiting_peers else self.tick())  # S33: no leader is missed
+
+    def start(self) -> None:
+        """Start to count the time."""
+        self._confirmed_at = self._ticked_at = self.clock()
+        self._term = self.raft.term
+
+    @property
+    def _round_interval_s(self) -> float:
+        """A member without reads asks for a round this often. The round then has as long again to be confirmed."""
+        return max(self.election_s, _ROUND_INTERVAL_S_MIN)
+
+    @property
+    def tick_gap_s_max(self) -> float:
+        """A longer time between two ticks is a stall, and counts only up to this."""
+        return self.election_s / 4
+
+    @property
+    def is_cut_off(self) -> bool:
+        """True if this member knows a leader, but has not been ready for an election timeout (S41)."""
+        return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
+
+    @property
+    def is_behind(self) -> bool:
+        """True if a confirmed index has waited too long for its apply."""
+        return self._lag.lag_s > self._round_interval_s
+
+    @property
+    def is_suspended(self) -> bool:
+        """True if clients should leave, though this member may know a leader."""
+        return self.is_cut_off or self._lag.lag_s > self._lag.lag_s_max or self._is_log_stuck
+
+    @property
+    def _is_log_stuck(self) -> bool:
+        """A leader hands over instead. While it cannot, or all logs hang, no member would serve clients better."""
+        disk = self.disk
+        return not self._lag.progress.is_leader and (disk.is_log_full or (disk.is_log_hung and disk.is_log_outrun))
+
+    @property
+    def is_leaderless(self) -> bool:
+        """True from the first call of `on_leaderless` until a tick finds a leader again."""
+        return self._logged_at is not None
+
+    def confirmed(self, began_at: float, index: int) -> None:
+        """Note that a ReadIndex round of this member was confirmed. Its entries need not be applied yet."""
+        self._confirmed_at, self._unconfirmed_s = max(began_at, self._confirmed_at), 0.0
+        self._lag.confirmed_index = index
+
+    def since_confirmed_s(self) -> float:
+        """Return how long ago the last confirmed round began. It is infinite before the first one."""
+        return self.clock() - self._confirmed_at if self.has_caught_up else float("inf")
+
+    def caught_up(self) -> None:
+        """Note that a ReadIndex round was confirmed and applied here."""
+        self.has_caught_up = True
+
+    def missing(self) -> list[str]:
+        """Return the names of the other voters that this member has no link to."""
+        return sorted(name or f"{member:x}" for member, name in self.others().items() if not self.is_linked(member))
+
+    def no_leader(self) -> ApiError:
+        """Return etcd's error, and the reason why this member has no leader."""
+        return errors.no_leader(self._why_no_leader())
+
+    def refusal(self) -> ApiError:
+        """Return the error for a read that this member gives up."""
+        return self._why_not_current() or self.no_leader()
+
+    def _why_not_current(self) -> ApiError | None:
+        if not self.leader_id() or self.is_cut_off:
+            return None
+        if self._is_log_stuck or self.disk.is_log_hung:
+            return errors.not_current(f"{self.name} cannot write its log: {self.disk.problem()}")
+        if not self.is_behind:
+            return None
+        progress, confirmed = self._lag.progress, self._lag.confirmed_index
+        has_entries = progress.committed > progress.applied
+        cause = self.disk.problem() or ("it applies too slowly" if has_entries else "it waits for the leader's data")
+        return errors.not_current(f"{self.name} has applied {progress.applied} of {confirmed} entries: {cause}")
+
+    def _why_no_leader(self) -> str:
+        if self.leader_id() and self.is_cut_off:
+            return self._why_unconfirmed()
+        missing, others = self.missing(), self.others()
+        reached = {member for member in others if self.is_linked(member)}
+        if reached and (unheard := self.why_unheard()):
+            return unheard
+        if not missing:
+            return (
+                "an election is under way"
+                if self._is_electing
+                else f"{self.name} hears none, though it reaches all voters"
+            )
+        names = ", ".join(missing)
+        rolled_back = reached.intersection(self.rolled_back())
+        quorum = (len(others) + 1) // 2 + 1
+        if len(reached) + 1 < quorum:
+            return f"{self.name} waits for {names}"
+        if len(reached - rolled_back) + 1 < quorum:
+            without = ", ".join(sorted(others[member] or f"{member:x}" for member in rolled_back))
+            why = "because its disk was rolled back to an older copy"
+            return f"{self.name} waits for {names}: {without} counts in no quorum, {why}"
+        if self.is_outdated():
+            return f"{self.name} waits for {names}: committed entries are missing here"
+        if self._is_electing:
+            return f"an election is under way, {self.name} does not reach {names}"
+        return f"{self.name} hears none, and does not reach {names}"
+
+    @property
+    def _is_electing(self) -> bool:
+        """Only a new term shows an election. A member that asks for pre-votes may be the only one without a leader."""
+        is_new_term = self.raft.term != self._term or self.clock() < self._election_ends_at
+        return is_new_term or self.raft.role is Role.CANDIDATE
+
+    def _why_unconfirmed(self) -> str:
+        missing = self.missing()
+        why = f": it does not reach {', '.join(missing)}" if missing else ""
+        text = f"no quorum has confirmed a read of {self.name} for {self.clock() - self._confirmed_at:.0f} s{why}"
+        return Reason(text, ReasonCode.READ_UNCONFIRMED)
+
+    def why_not_ready(self) -> ApiError | None:
+        """Return why linearizable requests cannot be served here now, or None."""
+        if not self.leader_id():
+            return self.no_leader()
+        if (why := self._why_not_current()) is not None:
+            return why
+        if not self.has_caught_up:
+            return Unavailable(f"etcdserver: {self.name} has not caught up with the leader since it started")
+        # S41: a member that hears heartbeats may still be unable to call anybody.
+        if self.clock() - self._confirmed_at > 2 * self._round_interval_s:
+            return errors.no_leader(self._why_unconfirmed())
+        return None
+
+    def tick(self) -> None:
+        """Ask for a round if none was confirmed lately. Report it if this member cannot serve."""
+        now = self.clock()
+        # S11: a member that stalled has had no chance to ask.
+        passed_s, self._ticked_at = min(now - self._ticked_at, self.tick_gap_s_max), now
+        self._lag.tick(passed_s, self.progress())
+        if self.raft.term != self._term:
+            self._term, self._election_ends_at = self.raft.term, now + 2 * self.election_s
+        if self.leader_id():
+            self._leaderless_since, self._election_ends_at = None, -inf
+            self._unconfirmed_s += passed_s
+            if now - self._confirmed_at >= self._round_interval_s:
+                self.start_read_index()
+            if self.is_suspended:
+                self._report_leaderless(now, now - self._confirmed_at)
+            else:
+                self._logged_at = None
+        elif self._leaderless_since is None:
+            self._leaderless_since = now
+        elif now - self._leaderless_since >= self.election_s:
+            self._report_leaderless(now, now - self._leaderless_since)
+
+    def _report_leaderless(self, now: float, since_s: float) -> None:
+        self.on_leaderless()
+        if self._logged_at is None or now - self._logged_at >= _REPEAT_S:
+            self._logged_at = now
+            if (why := self._why_not_current()) is not None:
+                self.log("node.service.suspended", reason=why.text.removeprefix(errors.not_current("").text))
+                return
+            reason = self._why_no_leader()
+            self.log("cluster.leader.missing", ms=round(since_s * 1000, 1), missing=self.missing(), reason=reason)

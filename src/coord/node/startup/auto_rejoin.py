@@ -1,0 +1,235 @@
+"""How a node with `--auto-rejoin` and an empty data directory enters its cluster (S1).
+
+It cannot tell its first start from one after a lost disk. So it takes no id and promises nothing until it knows:
+
+- If there is a cluster, its leader dials this node's peer URL and finds it empty. The leader publishes this data
+  directory, under a new id if the member had another one (`conf_change.replace`). Then the node takes that id.
+- If every initial member answers as empty, and no other member of a cluster has called, the node founds the cluster.
+  A member with backups of its own prevents that (`founding.py`).
+
+docs/internals/auto_rejoin.md says why this is safe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
+
+import trio
+from attrs import define, evolve, field
+
+from coord.errors import DecodeError
+from coord.limits import PEER_HELLO_BYTES_MAX, PEER_LINKS_MAX
+from coord.node.core.ports import Log
+from coord.node.core.timeouts import PeerTimeouts
+from coord.node.identity.certificates import check_certificate_names
+from coord.node.identity.hello_check import check_flags
+from coord.node.peers.probe import Answer, Dial, probe_all
+from coord.node.startup.bootstrap import REMIND_S, RETRY_S, Flags, hello_of, join
+from coord.node.startup.founding import FoundingGuard
+from coord.protocol.entries import Member, initial_member_id
+from coord.protocol.peer.hello import Hello, Refusal, RefusalCode, Welcome, decode_hello, encode_answer
+from coord.protocol.release import OWN, Release
+from coord.store.data_directory import DataDirectory, JoinMode
+from coord.transport.link import Link, LinkClosed
+
+_FIRST_VERSION: Final = 3
+"""Releases that do not know this cluster version do not understand the answer of an empty node."""
+_OF_A_CLUSTER: Final = (RefusalCode.ALREADY_JOINED, RefusalCode.NOT_ADDED)
+_NO_LEADER: Final = (
+    "Without a leader, start the members that are down; if most have lost their data, run 'coord recover' on one that "
+    "is left"
+)
+
+
+def answer_as_empty(hello: Hello, own: Hello, flags: Flags, later_urls: Collection[str]) -> Welcome | Refusal:
+    """Return an empty node's answer to a hello. `own` is its own hello. `later_urls`: see `EmptyMember`."""
+    if hello.release.knows < _FIRST_VERSION:
+        why = f"{flags.name} has an empty data directory, and waits for a leader with coord 0.3 or later"
+        return Refusal(RefusalCode.NOT_READY, why)
+    if not hello.cluster_id:
+        if later_urls or flags.is_existing:
+            return Refusal(RefusalCode.NOT_READY, f"{flags.name} is empty, but knows that there is a cluster")
+        if refusal := check_flags(hello.bootstrap_id, flags.bootstrap_id, is_member=False):
+            return refusal
+    row = Member(initial_member_id(flags.token, flags.name, flags.peer_urls), flags.name, flags.peer_urls, ())
+    itself = evolve(row, client_urls=flags.client_urls, incarnation=own.incarnation)
+    return Welcome(0, 0, hello.member, (itself,), own.incarnation, own.boot, own.nonce, 0, release=own.release)
+
+
+def is_published(answer: Welcome, incarnation: int) -> bool:
+    """Return whether the id in a welcome belongs to this data directory for good.
+
+    Until the cluster has committed that, it may publish an earlier directory under the id. This one would be refused.
+    """
+    if not answer.cluster_id:
+        return False
+    if answer.member == answer.leader and answer.release.knows < _FIRST_VERSION:
+        # Such a leader publishes only a member that has taken its id.
+        return True
+    return any(row.id == answer.your_member and row.incarnation == incarnation for row in answer.members)
+
+
+def is_empty(answer: Answer, member: int) -> bool:
+    """Return whether this is the answer of an initial member that knows of no cluster."""
+    if not isinstance(answer, Welcome) or answer.cluster_id:
+        return False
+    if answer.empty is not None:
+        return answer.empty.id == member
+    # It has begun to found the cluster. After a restart, its log can hold a cluster that it has not applied yet.
+    known = answer.evidence
+    return answer.member == member and known is not None and known.last == known.committed == (0, 0)
+
+
+@define(eq=False)
+class EmptyMember:
+    """Decides how an empty data directory enters the cluster. The caller passes links at the peer port to `accept`."""
+
+    directory: DataDirectory
+    flags: Flags
+    dial: Dial
+    log: Log
+    timeouts: PeerTimeouts
+    release: Release = OWN
+    guard: FoundingGuard = field(factory=FoundingGuard)
+    why: str = "it asks the other members whether there is a cluster"
+    """What it waits for, and what the operator can do."""
+    _later_urls: dict[str, None] = field(factory=dict)
+    """The peer URLs of members of a cluster that have called, and that the flags do not name."""
+    _logged_at: float = float("-inf")
+
+    async def run(self, on_wait: Callable[[str], None] = lambda _: None) -> None:
+        """Ask until it is durable how this member enters the cluster. `on_wait` is called before each new try.
+
+        No refusal ends this. Nothing is promised yet, and a name may lead to another process for a while.
+        """
+        if self.directory.peers:
+            # This directory began to found a cluster, and got nowhere. Its peers may have lost theirs since.
+            self.directory.forget_others()
+        # S34: members that were added later cannot be asked, but they dial.
+        listens_until = trio.current_time() + self.timeouts.listen_s
+        while not await self._try(may_found=trio.current_time() >= listens_until):
+            on_wait(self.why)
+            left_s = listens_until - trio.current_time()
+            await trio.sleep(left_s if 0 < left_s < RETRY_S else RETRY_S)
+
+    async def accept(self, link: Link) -> None:
+        """Answer the hello on a link that another node has dialed."""
+        async with link:
+            with trio.move_on_after(self.timeouts.dial_s):
+                try:
+                    hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
+                    link.send(encode_answer(check_certificate_names(link.names, hello, {}) or self._answer(hello)))
+                    await link.recv_short(PEER_HELLO_BYTES_MAX)
+                except LinkClosed:
+                    return
+                except DecodeError as error:
+                    refused = {"member": None, "name": None, "code": "malformed", "reason": str(error)}
+                    self.log("peer.hello.refused", peer=link.peer, **refused)
+
+    def _answer(self, hello: Hello) -> Welcome | Refusal:
+        initial = {*self.flags.other_urls, *self.flags.peer_urls}
+        if hello.cluster_id and initial.isdisjoint(hello.peer_urls):
+            self._later_urls |= dict.fromkeys(hello.peer_urls[: PEER_LINKS_MAX - len(self._later_urls)])
+        # Only a node that wants to found sends the hash of its flags without a cluster. It needs every answer.
+        if hello.bootstrap_id and not hello.cluster_id and (why := self.guard.why_not()):
+            return Refusal(RefusalCode.NOT_READY, f"{self.flags.name} is empty, but {why}")
+        return answer_as_empty(hello, self._hello(self.flags), self.flags, self._later_urls)
+
+    def _hello(self, flags: Flags) -> Hello:
+        return hello_of(flags, self.directory.identity, self.release)
+
+    async def _try(self, *, may_found: bool) -> bool:
+        """Ask once. Return whether it is decided."""
+        flags, incarnation = self.flags, self.directory.identity.incarnation
+        # The flags may be older than the cluster's members, so only the peer URL says which member this is.
+        joining = self._hello(evolve(flags, is_existing=True))
+        answers = await probe_all(self.dial, [*flags.other_urls, *self._later_urls], joining, self.timeouts.dial_s)
+        for answer in answers.values():
+            if isinstance(answer, Welcome) and is_published(answer, incarnation):
+                join(self.directory, answer, self.log)
+                return True
+        if flags.is_existing or self._later_urls or any(map(_is_of_a_cluster, answers.values())):
+            self._wait(_why_not_joined(answers.values(), self._later_urls), answers)
+        elif may_found and (why := self.guard.why_not()):
+            await self._wait_beside_backups(why, answers)
+        elif may_found:
+            answers = await probe_all(self.dial, flags.other_urls, self._hello(flags), self.timeouts.dial_s)
+            missing = [
+                member.name
+                for member in flags.members
+                if member.id != flags.member_id
+                and not any(is_empty(answers[url], member.id) for url in member.peer_urls)
+            ]
+            if not missing and not self._later_urls:
+                self.directory.decide(JoinMode.BOOTSTRAPPED)
+                self.log("node.arrival.founding", members=[member.name for member in flags.members])
+                return True
+            if missing:
+                self._wait(_why_not_founded(missing, answers.values()), answers)
+        return False
+
+    async def _wait_beside_backups(self, why: str, answers: Mapping[str, Answer]) -> None:
+        # Somebody who restores while a member with data is only down would lose all writes since the backup.
+        empty = {one.empty.id for one in answers.values() if isinstance(one, Welcome) and one.empty is not None}
+        silent = [member.name for member in self.flags.members if member.id not in (*empty, self.flags.member_id)]
+        if silent:
+            self._wait(f"{', '.join(sorted(silent))} may still have the cluster: start all members", answers)
+        else:
+            self._wait(f"all members are empty, and {why}", answers)
+            await self.guard.on_all_empty()
+
+    def _wait(self, why: str, answers: Mapping[str, Answer]) -> None:
+        now = trio.current_time()
+        if why != self.why or now - self._logged_at >= REMIND_S:
+            self.why, self._logged_at = why, now
+            reasons = [why, *(f"{url}: {_describe(answer)}" for url, answer in answers.items())]
+            self.log("node.arrival.waiting", urls=list(answers), reasons=reasons)
+
+
+def _is_of_a_cluster(answer: Answer) -> bool:
+    if isinstance(answer, Refusal):
+        return answer.code in _OF_A_CLUSTER
+    return isinstance(answer, Welcome) and bool(answer.cluster_id)
+
+
+def _why_not_joined(answers: Collection[Answer], later_urls: Collection[str]) -> str:
+    refusals = {answer.code: answer.text for answer in answers if isinstance(answer, Refusal)}
+    if RefusalCode.ALREADY_JOINED in refusals:
+        return (
+            "the cluster knows this member with another data directory. Its leader replaces the member if it runs with "
+            f"--auto-rejoin, and reaches this node at its peer URL. {_NO_LEADER}"
+        )
+    if any(isinstance(answer, Welcome) and answer.cluster_id for answer in answers):
+        return f"the cluster's leader accepts this member when it reaches this node at its peer URL. {_NO_LEADER}"
+    if RefusalCode.NOT_ADDED in refusals:
+        return refusals[RefusalCode.NOT_ADDED]
+    if later_urls:
+        return (
+            f"a cluster has called from {', '.join(later_urls)}: start it, or restart this node if it is gone for good"
+        )
+    return "no member of a cluster answers: start one"
+
+
+def _why_not_founded(missing: Collection[str], answers: Collection[Answer]) -> str:
+    for answer in answers:
+        if isinstance(answer, Refusal) and answer.code is RefusalCode.NOT_READY:
+            return answer.text
+    return (
+        f"a new cluster begins when every initial member answers as empty, and {', '.join(sorted(missing))} did not: "
+        "start all members, with the same --initial-cluster"
+    )
+
+
+def _describe(answer: Answer) -> str:
+    if isinstance(answer, str):
+        return f"no answer: {answer}"
+    if isinstance(answer, Refusal):
+        return "has the cluster" if answer.code in _OF_A_CLUSTER else answer.text
+    if answer.cluster_id:
+        return "has the cluster"
+    if answer.empty is not None:
+        return f"{answer.empty.name} is empty"
+    if is_empty(answer, answer.member):
+        return "is empty"
+    return "has begun to found a cluster; if it never gets one, empty its --data-dir"

@@ -1,0 +1,336 @@
+"""Bootstrap: a new member founds a cluster by its flags, or joins an existing one (S1).
+
+This concerns only empty data directories. The node asks all peers that it can reach. If one of them has a cluster, it
+joins that as a blank member, whatever its flags say. Otherwise a wiped member would found the cluster again, and vote
+against what it had helped to decide. With `--auto-rejoin`, `auto_rejoin.py` takes the place of `found_or_join`.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import trio
+from attrs import evolve, frozen
+
+from coord.codec import decode_trusted
+from coord.errors import DataDirError, DataDirSettingError
+from coord.mvcc.machine import StateMachine
+from coord.node.core.options import Options
+from coord.node.core.ports import Log, Network
+from coord.node.core.timeouts import PeerTimeouts
+from coord.node.identity.hello_check import RESTORED_BOOTSTRAP_ID, Introduction, LocalView, bootstrap_id
+from coord.node.identity.keyring import Keyring
+from coord.node.membership.membership import initial_members
+from coord.node.peers.links import Peers
+from coord.node.peers.probe import probe_all
+from coord.protocol.entries import Member, decode_entry, initial_member_id
+from coord.protocol.ops import EntryKind
+from coord.protocol.peer.hello import Hello, Purpose, Refusal, RefusalCode, Welcome
+from coord.protocol.peer.member_keys import MemberKeys
+from coord.protocol.peer.messages import PeerMessage
+from coord.protocol.peer.rollback_evidence import RollbackEvidence
+from coord.protocol.release import OWN, Release
+from coord.store.data_directory import DataDirectory, Identity, JoinMode
+from coord.wal.recovery import Recovery
+
+RETRY_S = 1.0
+"""How long a joining member waits before it asks again."""
+REMIND_S = 30.0
+"""A node that waits says so this often. Otherwise the log would report that the wait has ended."""
+_OTHER_ID_CODES = (RefusalCode.REMOVED, RefusalCode.UNKNOWN_MEMBER, RefusalCode.OTHER_FLAGS)
+"""The refusals of a cluster that may know this node by another id than its flags give it."""
+
+
+@frozen
+class Flags:
+    """What the flags say about the cluster. URLs are texts."""
+
+    name: str
+    peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...]
+    token: str
+    initial_cluster: tuple[tuple[str, tuple[str, ...]], ...]
+    is_existing: bool = False
+    auto_rejoin: bool = False
+
+    @property
+    def bootstrap_id(self) -> int:
+        """Equal if two members were given the same flags."""
+        return bootstrap_id(self.token, self.initial_cluster)
+
+    @property
+    def member_id(self) -> int:
+        """The id that the flags give this member, or 0 if its cluster assigns it."""
+        return 0 if self.is_existing else initial_member_id(self.token, self.name, self.peer_urls)
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The members that the flags name. For an existing cluster, the flags only say where to ask."""
+        return () if self.is_existing else initial_members(self.token, self.initial_cluster)
+
+    def is_of(self, identity: Identity) -> bool:
+        """Return whether these flags fit the id in the data directory. Flags that give no id fit any."""
+        return self.member_id in (0, identity.member) or identity.is_id_assigned
+
+    @property
+    def other_urls(self) -> list[str]:
+        """The peer URLs of the other members."""
+        return [url for _, urls in self.initial_cluster for url in urls if url not in self.peer_urls]
+
+
+def founders(path: Path, flags: Flags, identity: Identity, machine: StateMachine, log: Recovery) -> tuple[Member, ...]:
+    """Return the members that this member's cluster began with.
+
+    The flags name them, until a founding member moves: its id follows from its first URLs. After that, the data
+    directory says who it is, and its name must be the same. Raises `DataDirError` if the data are another member's.
+    """
+    if identity.is_restored_founder:
+        return tuple(machine.members.values())
+    if flags.is_of(identity):
+        # A replaced member would dial its own former id.
+        return flags.members if flags.member_id == identity.member else ()
+    known = tuple(machine.members.values()) or _first_members(log)
+    if any(member.id == identity.member and member.name == flags.name for member in known):
+        return known
+    raise DataDirSettingError(
+        f"{path} belongs to member {identity.member:x}, not to {flags.member_id:x}: set --name and the peer URLs as "
+        "they were, or choose another --data-dir"
+    )
+
+
+def forget_old_cluster(directory: DataDirectory, machine: StateMachine, log: Recovery) -> None:
+    """Forget the members of the cluster from which `coord recover` has saved this member, at its first start after it.
+
+    S1: they would keep out the new ones, which have the same ids and empty data directories.
+    """
+    members = machine.members.values()
+    voters = [member.id for member in members if not member.is_learner]
+    is_first_start = log.snapshot is not None and not log.entries and not any(member.incarnation for member in members)
+    if is_first_start and voters == [directory.identity.member] and not machine.outgoing:
+        directory.forget_others()
+
+
+def _first_members(log: Recovery) -> tuple[Member, ...]:
+    """Return the members in the entry that founded the cluster, if the store does not have it yet."""
+    for _, _, data in log.entries:
+        kind, _, body = decode_entry(data)
+        if kind == EntryKind.CLUSTER:
+            return tuple(Member.from_wire(member) for member in decode_trusted(body)[2])
+    return ()
+
+
+def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **settings: Any) -> Options:
+    """Return the options of a bootstrapped member. `settings` are those that `flags` do not have."""
+    is_joining = identity.join_mode is JoinMode.JOINED
+    of_flags = flags.bootstrap_id if flags.is_of(identity) and not is_joining else 0
+    return Options(
+        name=flags.name,
+        member_id=identity.member,
+        peer_urls=flags.peer_urls,
+        client_urls=flags.client_urls,
+        members=members,
+        incarnation=identity.incarnation,
+        boot=identity.boot,
+        nonce=identity.nonce,
+        bootstrap_id=RESTORED_BOOTSTRAP_ID if identity.is_restored_founder else of_flags,
+        is_joining=is_joining,
+        auto_rejoin=flags.auto_rejoin,
+        needs=identity.needs,
+        **settings,
+    )
+
+
+def hello_of(flags: Flags, identity: Identity, release: Release) -> Hello:
+    """Return the probe of a node without a cluster."""
+    return Hello(
+        bootstrap_id=0 if flags.is_existing else flags.bootstrap_id,
+        cluster_id=0,
+        member=flags.member_id,
+        peer_urls=flags.peer_urls,
+        incarnation=identity.incarnation,
+        boot=identity.boot,
+        nonce=identity.nonce,
+        to=0,
+        name=flags.name,
+        client_urls=flags.client_urls,
+        last_index=0,
+        purpose=Purpose.PROBE,
+        release=release,
+    )
+
+
+@frozen
+class _ProbeHandler:
+    """The `PeerHandler` of a node without a cluster. It only probes, so no link is kept or accepted."""
+
+    flags: Flags
+    directory: DataDirectory
+    release: Release
+
+    def local_view(self) -> LocalView:
+        identity = self.directory.identity
+        return LocalView(
+            cluster_id=0,
+            bootstrap_id=0 if self.flags.is_existing else self.flags.bootstrap_id,
+            member_id=identity.member,
+            incarnation=identity.incarnation,
+            boot=identity.boot,
+            nonce=identity.nonce,
+            members={member.id: member for member in self.flags.members},
+            outgoing=frozenset(),
+            removed=frozenset(),
+            peers=self.directory.peers,
+            leader_id=0,
+            acknowledged={},
+            evidence=None,
+            rolled_back={},
+            went_on_without=lambda term, index: False,
+            cluster_version=1,
+            release=self.release,
+            has_majority_without=lambda member: True,
+            counts_rolled_back=False,
+            applied_index=0,
+        )
+
+    def hello(self, to: int, purpose: Purpose) -> Hello:
+        return evolve(hello_of(self.flags, self.directory.identity, self.release), to=to, purpose=purpose)
+
+    def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
+        self.directory.note_peer(member, incarnation, boot, nonce)
+
+    async def wait_remembered(self, member: int) -> None:
+        self.directory.save()  # nobody is served yet, so the loop may wait
+
+    def received(self, sender: int, messages: list[PeerMessage]) -> None:
+        """Not called."""
+
+    def introduced(self, peer: Introduction) -> None:
+        """Not called."""
+
+    def receiving(self, member: int) -> None:
+        """Not called."""
+
+    def link_up(self, member: int) -> None:
+        """Not called."""
+
+    def link_broken(self, member: int, is_refused: bool) -> None:
+        """Not called."""
+
+    def on_welcome(self, welcome: Welcome) -> None:
+        """Not needed: `found_or_join` checks the answers."""
+
+    def refused(self, member: int, refusal: Refusal) -> None:
+        """Not needed: `found_or_join` checks the answers."""
+
+    def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
+        """Not needed: there is no history yet."""
+
+    def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
+        """Not called."""
+
+    def cluster_status(self, hello: Hello) -> None:
+        """Not called."""
+
+    def on_hello(self, hello: Hello, key: bytes) -> None:
+        """Not called."""
+
+    def on_other_cluster(self, urls: Sequence[str]) -> None:
+        """Not called."""
+
+    def on_keyless(self, known: Member, key: bytes) -> None:
+        """Not called."""
+
+    def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
+        """Not needed: `found_or_join` reports the refusal."""
+
+    def on_empty(self, known: Member, empty: Member) -> None:
+        """Not called."""
+
+    def report_unreachable(self, member: int) -> None:
+        """Not called."""
+
+
+def try_decide_alone(directory: DataDirectory, flags: Flags, why_not_found: Callable[[], str] = str) -> bool:
+    """Found the cluster at once if the flags name no other member. Return False if the member must ask or wait."""
+    is_alone = not (flags.is_existing or flags.auto_rejoin or flags.other_urls)
+    if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone and not why_not_found():
+        directory.decide(JoinMode.BOOTSTRAPPED)
+    return directory.identity.join_mode is not JoinMode.UNDECIDED
+
+
+async def found_or_join(
+    directory: DataDirectory,
+    flags: Flags,
+    network: Network,
+    log: Log,
+    randomness: random.Random,
+    clock: Callable[[], float],
+    timeouts: PeerTimeouts,
+    on_wait: Callable[[str], None] = lambda _: None,
+    release: Release = OWN,
+    keys: MemberKeys | None = None,
+    why_not_found: Callable[[], str] = str,
+) -> None:
+    """Ask the peers, and make durable how this member enters the cluster and who it is.
+
+    The others have the time of a probe to answer. A member that joins an existing cluster asks until one does, and
+    calls `on_wait` before each new try. So does one that must not found a cluster (`founding.py`). Raises
+    `DataDirError` with the remedy if this data directory is refused.
+    """
+    if try_decide_alone(directory, flags, why_not_found):
+        return
+    handler = _ProbeHandler(flags, directory, release)
+    peers = Peers(network, handler, log, clock, randomness, timeouts, Keyring.without_state(keys))
+    logged_for = None
+    remind_at = 0.0
+    while True:
+        answers = await peers.probe(flags.other_urls, timeouts.probe_s)
+        welcomes = [answer for answer in answers if isinstance(answer, Welcome) and answer.cluster_id]
+        refusals = [answer for answer in answers if isinstance(answer, Refusal)]
+        if not flags.is_existing and any(refusal.code in _OTHER_ID_CODES for refusal in refusals):
+            await _check_not_added(directory, flags, peers, release)
+        if final := [refusal for refusal in refusals if refusal.code.is_final]:
+            raise DataDirError(final[0].text)
+        if welcomes:
+            join(directory, welcomes[0], log)
+            return
+        would_found = not flags.is_existing and all(one.code is not RefusalCode.UNKNOWN_KEY for one in refusals)
+        if not would_found:
+            reasons = sorted({refusal.text for refusal in refusals}) or ["nobody answers"]
+            why = f"asks {', '.join(flags.other_urls) or 'its peers'}: {'; '.join(reasons)}"
+        elif why := why_not_found():
+            reasons = [why]
+        else:
+            directory.decide(JoinMode.BOOTSTRAPPED)
+            return
+        if would_found is not logged_for or trio.current_time() >= remind_at:
+            log("node.arrival.waiting", urls=flags.other_urls, reasons=reasons)
+            logged_for = would_found
+            remind_at = trio.current_time() + REMIND_S
+        on_wait(f"it has no data, and {why}")
+        await trio.sleep(RETRY_S)
+
+
+async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers, release: Release) -> None:
+    """Raise `DataDirError` if the cluster waits for this node under another id than the flags give it.
+
+    The refusal of that id would tell the operator to add the member, which is done already.
+    """
+    hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
+    for answer in (await probe_all(peers.dial_known, flags.other_urls, hello, peers.timeouts.dial_s)).values():
+        if isinstance(answer, Welcome) and answer.cluster_id and answer.your_member != flags.member_id:
+            raise DataDirSettingError(
+                f"{flags.name} was added to cluster {answer.cluster_id:x} as member {answer.your_member:x}: start it "
+                "with --initial-cluster-state existing"
+            )
+
+
+def join(directory: DataDirectory, welcome: Welcome, log: Log) -> None:
+    """Make durable that this member joins the cluster of a welcome, with the id that it was given there."""
+    # The order matters: a directory with an id but without a decision asks again.
+    directory.adopt(welcome.your_member)
+    directory.decide(JoinMode.JOINED)
+    log("node.arrival.joined", member=welcome.your_member, cluster_id=welcome.cluster_id, answered=welcome.member)

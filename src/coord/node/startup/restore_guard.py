@@ -1,0 +1,87 @@
+"""Keeps a restored cluster from starting beside another one at the addresses of its members (S1).
+
+Empty nodes that start before the restored one find nobody, and so found a cluster of their own. Then clients would
+write to both. Therefore the restored node waits until the operator has decided, and serves nobody meanwhile. It answers
+other members, so that emptied nodes join it, in whatever order they start. Members of the cluster that it was made from
+settle the matter by themselves (`successors/succession.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import trio
+
+from coord.node.node import Node
+from coord.node.peers.probe import Reply, address_probe, ask_each, probe
+from coord.protocol.cluster_ids import is_successor
+from coord.protocol.entries import Member
+from coord.protocol.peer.hello import Purpose, Welcome
+
+RETRY_S = 1.0
+"""The pause between tries. The node waits for an operator."""
+
+
+async def wait_for_free_addresses(node: Node, on_wait: Callable[[str], None]) -> None:
+    """Wait until no other cluster has the addresses of this one's members. This concerns its first start only.
+
+    `on_wait` gets the reason before each new try.
+    """
+    raft_log = node.raft.log
+    others = {member.id: member for member in node.members.by_id().values() if member.id != node.member_id}
+    # The first start of a restored node writes the first entry of its log.
+    is_restored = node.cluster_id and node.election.is_single_voter and raft_log.last_index == raft_log.base_index
+    if not is_restored or any(member.incarnation for member in others.values()):
+        return
+    logged = ""
+    while found := await _find_clusters(node, others):
+        why = why_waiting(node.cluster_id, {others[member].name: welcome for member, welcome in found.items()})
+        if why != logged:
+            node.env.log("node.addresses.taken", reason=why)
+            logged = why
+        on_wait(why)
+        await trio.sleep(RETRY_S)
+
+
+async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, Welcome]:
+    """Return the answer of another cluster for each member whose address it has."""
+    member_at = {url: member.id for member in others.values() for url in member.peer_urls}
+
+    async def ask(url: str) -> Reply:
+        hello = address_probe(node.peers.handler.hello(member_at[url], Purpose.PROBE))
+        return await probe(node.env.network.dial, url, hello, node.peers.timeouts.probe_s)
+
+    return {
+        member_at[url]: reply.answer
+        for url, reply in (await ask_each(member_at, ask)).items()
+        if isinstance(reply.answer, Welcome) and reply.answer.cluster_id not in (0, node.cluster_id)
+    }
+
+
+def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
+    """Return what the operator has to do. `found` has the answers from other clusters, by the name of the member."""
+    names = " and ".join(sorted(found))
+    if any(_is_sibling(own, welcome) for welcome in found.values()):
+        return (
+            f"one restored node is enough, but there is also {names}: keep one of them, stop the others, empty their "
+            "--data-dir, and start them again"
+        )
+    if any(is_successor(welcome.cluster_id, own) for welcome in found.values()):
+        return (
+            f"{names} still run the cluster that this one was made from: from coord 0.5 on, one of the two stops by "
+            "itself. If none does, stop all its nodes to go on with this one; to replace one member instead, stop this "
+            "node and use 'coord member remove' and 'coord member add'"
+        )
+    return (
+        f"{names} started before this restored node, and founded another cluster: stop them, empty their --data-dir, "
+        "and start them again; this node waits for that"
+    )
+
+
+def _is_sibling(own: int, welcome: Welcome) -> bool:
+    """Return whether a cluster was restored from the same one as this, and nobody has joined it yet.
+
+    With etcd, each member is restored from the same file.
+    """
+    is_related = is_successor(welcome.cluster_id, own) or is_successor(own, welcome.cluster_id)
+    return is_related and not any(row.incarnation for row in welcome.members if row.id != welcome.member)

@@ -1,0 +1,162 @@
+"""A member whose cluster has stopped for another one (S49). It opens neither its log nor its store.
+
+Its process stays, so that no supervisor restarts it. It tells the other members, and follows a later choice.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+import trio
+from attrs import define, evolve, field
+
+from coord.errors import DecodeError
+from coord.limits import PEER_HELLO_BYTES_MAX
+from coord.node.core.ports import Log
+from coord.node.core.timeouts import PeerTimeouts
+from coord.node.identity.keyring import Keyring
+from coord.node.peers.probe import Dial
+from coord.node.startup.bootstrap import RETRY_S, Flags, hello_of
+from coord.node.successors.succession import Succession
+from coord.protocol.features import REVISION_FLOORS
+from coord.protocol.peer.choice import Cause
+from coord.protocol.peer.cluster_status import Replacement
+from coord.protocol.peer.hello import Refusal, RefusalCode, decode_hello, encode_answer
+from coord.protocol.peer.member_keys import MemberKeys
+from coord.protocol.release import OWN
+from coord.store.data_directory import DataDirectory
+from coord.store.resume_request import ResumeRequest, read_request, write_answer
+from coord.transport.link import Link, LinkClosed
+
+_REMIND_S: Final = 60.0
+"""How often the log repeats why the member has stopped."""
+_CAUSES: Final = {
+    Cause.UNUSED: "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored",
+    Cause.UNBROKEN: (
+        "its cluster {stopped:x} was made to replace cluster {chosen:x}, which served without a break or was chosen"
+    ),
+    Cause.USED: (
+        "its cluster {stopped:x} was replaced by cluster {chosen:x}, which was recovered or restored, and has been used"
+    ),
+    Cause.OPERATOR: ("cluster {chosen:x} goes on in place of its cluster {stopped:x}, after 'coord recover --resume'"),
+}
+_OLD_VERSION: Final = (
+    "this cluster has not finished its upgrade to coord 0.6, so its fencing tokens cannot rise above the other's: "
+    "'coord recover' makes a cluster of this member with higher ones, and --force accepts lower ones"
+)
+
+
+@define(eq=False, repr=False)
+class StoppedMember:
+    """Waits for another choice. The caller passes links at the peer port to `accept`."""
+
+    directory: DataDirectory
+    flags: Flags
+    dial: Dial
+    log: Log
+    wall_clock: Callable[[], float]
+    timeouts: PeerTimeouts
+    keys: MemberKeys | None = None
+    cause: Replacement = field(init=False)
+    _succession: Succession = field(init=False)
+    _answered: ResumeRequest | None = field(default=None, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        lineage = self.directory.lineage
+        hello = evolve(hello_of(self.flags, self.directory.identity, OWN), cluster_id=lineage.stopped)
+        keys = self.keys if self.keys and self.keys.cluster_id == lineage.stopped else None
+        self._succession = Succession(
+            self.directory,
+            self.dial,
+            self.log,
+            self.wall_clock,
+            self.timeouts,
+            hello=lambda: hello,
+            cluster_id=lambda: lineage.stopped,
+            member_urls=lambda: lineage.member_urls,
+            unconfirmed_s=lambda: inf,
+            keyring=Keyring.without_state(keys),
+        )
+        self.cause = next(one for one in lineage.replacements if one.stopped == lineage.stopped)
+
+    @property
+    def why(self) -> str:
+        """Why this member serves nobody."""
+        cause = self.cause
+        text = _CAUSES[cause.choice.cause].format(stopped=cause.stopped, chosen=cause.chosen)
+        return (
+            f"{self.flags.name} has stopped serving: {text}. {_own_revisions(cause, self.directory.lineage.revision)}"
+        )
+
+    @property
+    def remedy(self) -> str:
+        """What the operator can do."""
+        # A successor keeps the places of the old members. The old cluster knows this one with another directory.
+        replace = "replace the member with 'coord member remove' and 'coord member add', "
+        first = "" if self.cause.stopped == self.cause.old else replace
+        return (
+            f"Its data are kept. To rejoin, stop this node, {first}move the content of its --data-dir away, and start "
+            "it; on a host from 'coord init' or 'coord join', move the data away, and use a token of 'coord invite'. "
+            f"To go on with this cluster instead, stop the other one, and run 'coord recover --resume --data-dir "
+            f"{shlex.quote(str(self.directory.path))}'"
+        )
+
+    async def run(self, on_wait: Callable[[str], None] = lambda _: None) -> None:
+        """Return when this member's cluster was chosen. `on_wait` is called before each new try."""
+        logged_at = float("-inf")
+        while why := self._succession.cluster_status().stopped_by:
+            if why.choice != self.cause.choice or trio.current_time() - logged_at >= _REMIND_S:
+                self.cause, logged_at = why, trio.current_time()
+                ids = {"stopped": why.stopped, "chosen": why.chosen}
+                self.log("node.cluster.stopped", **ids, reason=self.why, remedy=self.remedy)
+            on_wait(f"{self.why}. {self.remedy}")
+            await trio.sleep(RETRY_S)
+            await self._succession.ask()
+            await self._resume_on_request()
+        self.log("node.cluster.resumed", stopped=self.cause.chosen, chosen=self.cause.stopped)
+
+    async def _resume_on_request(self) -> None:
+        request = read_request(self.directory)
+        if request is None or request == self._answered:
+            return
+        refusal = _OLD_VERSION
+        if request.is_forced or REVISION_FLOORS.is_on(self.directory.identity.needs):
+            refusal = await self._succession.why_not_resume()
+        if read_request(self.directory) != request:
+            return  # the command was interrupted
+        self._answered = request
+        if refusal:
+            write_answer(self.directory, request, refusal)
+        else:
+            self._succession.resume()
+
+    async def accept(self, link: Link) -> None:
+        """Refuse the hello on a link that another node has dialed."""
+        async with link:
+            with trio.move_on_after(self.timeouts.dial_s):
+                try:
+                    decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
+                    refusal = Refusal(RefusalCode.STOPPED, self.why, status=self._succession.cluster_status())
+                    link.send(encode_answer(refusal))
+                    await link.recv_short(PEER_HELLO_BYTES_MAX)
+                except (LinkClosed, DecodeError):
+                    return
+
+
+def _own_revisions(cause: Replacement, last: int) -> str:
+    """Return which revisions only the stopped cluster has. `last` is this member's, or 0 if release 0.5 stopped it."""
+    committed, copied = cause.source
+    # After a crash, acknowledged writes wait in the log until a leader commits them again. So `last` may be too low.
+    applied = f", at least up to {last}" if last else ""
+    if cause.stopped == cause.new:
+        return f"Only this cluster has the revisions that it has made itself{applied}"
+    if not copied:
+        return f"Only this cluster has the revisions since the two parted{applied}"
+    text = f"The other cluster began from revision {copied}, and only this cluster's logs can have later ones"
+    if last > copied:
+        text = f"Only this cluster has revisions {copied + 1} to {last}, and any later ones in its members' logs"
+    # The recovered member kept entries that it did not know to be committed. Another leader may have replaced them.
+    return text if committed == copied else f"{text}. The two may also differ from revision {committed + 1} on"

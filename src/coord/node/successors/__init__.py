@@ -1,0 +1,1 @@
+"""The choice between a cluster and one that was recovered or restored from it (S49)."""

@@ -1,0 +1,1 @@
+"""Keeps this host's registered key and the cluster's CA current (S52)."""

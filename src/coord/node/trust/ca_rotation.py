@@ -1,0 +1,197 @@
+"""Replaces the CA of a cluster from `coord init`. Members fetch the latest state from each other, never by the log."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import trio
+from attrs import define, field
+
+from coord.codec import encode
+from coord.errors import ApiError, ConfigError, FailedPrecondition, PermissionDenied, Unavailable
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.core.ports import CaFiles
+from coord.node.core.request import Request
+from coord.node.node import Node
+from coord.node.peers.calls import PeerCaller
+from coord.node.peers.fan_out import Answer
+from coord.protocol.ca_state import CaState, Phase, parse_ca_state
+from coord.protocol.features import CA_ROTATION
+from coord.protocol.ops import Method
+
+_TIMEOUT_S: Final = 2.0
+"""An answer with the key waits for a ReadIndex round."""
+_RETRY_S: Final = 2.0
+_WARNING: Final = "CA"
+_UNFINISHED: Final = "the old CA is still trusted: 'coord ca rotate' says how to end it"
+_NEEDS_KEYS: Final = (
+    "coord: a removed host could still pose as a member, and get the new CA's key: "
+    "finish the upgrade, and run 'coord cert require' first"
+)
+
+
+@define(eq=False, repr=False)
+class CaRotation:
+    """`state` is on the disk and in use. Only such a state is told to others."""
+
+    node: Node
+    files: CaFiles
+    state: CaState | None = None
+    _wanted: CaState | None = None
+    _to_replace: CaState | None = None
+    _problem: str = "it has just started"
+    _agreeing: set[int] = field(factory=set)
+    """The members that are known to have `state`. The others are asked each second."""
+    _is_asking: bool = False
+    _has_work: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
+
+    def __attrs_post_init__(self) -> None:
+        node = self.node
+        node.dispatcher.add(Method.CA_STATUS, self._status)
+        node.dispatcher.add(Method.CA_STEP, self._step)
+        node.dispatcher.add(Method.MEMBER_CA, self._tell)
+        node.schedule.second.add(self._ask, self._warn)
+
+    async def run(self) -> None:
+        """Write each new state, until cancelled."""
+        while True:
+            try:
+                await self._work()
+            except ConfigError as error:
+                if self._problem != str(error):
+                    self.node.log("tls.files.refused", reason=str(error))
+                self._problem = self.node.warnings[_WARNING] = str(error)
+                await trio.sleep(_RETRY_S)
+
+    async def _work(self) -> None:
+        wanted = self._wanted
+        if wanted is None:
+            self._wanted = await self.files.read()
+        elif wanted is not self.state:
+            if wanted.step:  # also at a start, because a crash may have come between two files
+                await self.files.save(wanted)
+            if self.state is not None:
+                self.node.log("tls.ca.changed", step=wanted.step, phase=wanted.phase.name.lower())
+            self.state, self._problem = wanted, ""
+            self._agreeing.clear()
+            self._ask()
+        elif self._to_replace is wanted:
+            self._want(wanted.begun(*await self.files.new_successor(wanted)))
+        else:
+            await self._has_work.park()
+
+    def _want(self, state: CaState) -> None:
+        if self._wanted is not None and state.rank > self._wanted.rank:
+            self._wanted = state
+            self._has_work.unpark()
+
+    def _current(self) -> CaState:
+        if self.state is None or self._problem:
+            raise Unavailable(self._problem)
+        return self.state
+
+    def _warn(self) -> None:
+        node, state = self.node, self.state
+        if state is None or self._problem:
+            return
+        node.warnings.pop(_WARNING, None)
+        if state.step and not CA_ROTATION.is_on(node.machine.version) and self.files.hint:
+            node.warnings[_WARNING] = f"release 0.4 would use an old CA: {self.files.hint}"
+        elif state.phase is not Phase.DONE:
+            node.warnings[_WARNING] = _UNFINISHED
+
+    # ---- root's requests
+
+    def _status(self, request: Request) -> None:
+        def result(answers: list[Answer]) -> list[Any]:
+            rows = []
+            for one in answers:
+                step, ca, _, hint, *_ = one.result or (0, b"", (), "")
+                rows.append([one.name, one.problem, step, ca, hint])
+            return [self.node.options.name, self.state.for_clients if self.state else "", rows]
+
+        self._ask_all(partial(self.node.reader.responder.answer_with, request, result))
+
+    def _step(self, request: Request, *rank: Any) -> None:
+        def check() -> CaState:
+            if not self.node.machine.requires_keys:
+                raise FailedPrecondition(_NEEDS_KEYS)
+            if (state := self._current()).rank != rank[:2]:
+                raise Unavailable("coord: the CA has just changed")
+            return state
+
+        def advance(state: CaState, answers: list[Answer]) -> None:
+            asked = {one.member for one in answers}
+            for one in answers:
+                # A host gets its first state from a member that has applied its addition, so that member names it.
+                if one.problem or tuple(one.result[:2]) != state.rank or not asked.issuperset(one.result[2]):
+                    raise Unavailable(f"coord: {one.name} may not have the new CA: {one.problem or 'it lags'}")
+            self._want(state.advanced())
+
+        def serve() -> bytes | None:
+            state = check()
+            if state.phase is not Phase.DONE:
+                self._ask_all(partial(self.node.reader.responder.answer_with, request, advance, state))
+                return None
+            self._to_replace = state
+            self._has_work.unpark()
+            return encode(None)
+
+        self.node.reader.linearizable(request, serve)
+
+    def _ask_all(self, done: partial[None]) -> None:
+        self.node.fan_out.ask(SYSTEM, Method.MEMBER_CA, [], done, timeout_s=_TIMEOUT_S)
+
+    # ---- between members
+
+    def _is_member(self, member: int) -> bool:
+        """S52: ask this only after a ReadIndex round, or a removal may be missing. Its link has shown its key."""
+        machine = self.node.machine
+        row = machine.members.get(member)
+        return machine.requires_keys and row is not None and bool(row.key) and member not in machine.removed
+
+    def _tell(self, request: Request, step: int = 0, ca: bytes = b"", *_: Any) -> None:
+        if not isinstance(request.sink, PeerCaller):
+            raise PermissionDenied("coord: only members ask each other for the CA")
+        sender, state = request.sink.call.sender, self._current()
+
+        def result(*, has_key: bool) -> list[Any]:
+            return [*state.rank, list(self.node.machine.members), self.files.hint, state.text() * has_key]
+
+        if ca and state.step and state.rank > (step, ca):
+            self.node.reader.linearizable(request, lambda: encode(result(has_key=self._is_member(sender))))
+            return
+        self.node.reader.responder.answer(request, result(has_key=False))
+        if step and state.rank < (step, ca) and sender in self._agreeing:
+            self._agreeing.remove(sender)
+            self._ask()
+
+    def _ask(self) -> None:
+        """Ask the members whose state may differ. One that lags learns by the question that it has to ask back."""
+        node = self.node
+        if self._is_asking or self._wanted is None or not node.machine.requires_keys:
+            return
+        if others := set(filter(node.peers.is_linked, node.machine.members)) - self._agreeing:
+            try:
+                rank = list(self._wanted.rank)
+                node.fan_out.ask(SYSTEM, Method.MEMBER_CA, rank, self._answered, timeout_s=_TIMEOUT_S, members=others)
+            except ApiError:  # too many questions are open
+                return
+            self._is_asking = True
+
+    def _answered(self, answers: list[Answer]) -> None:
+        self._is_asking = False
+        for one in answers:
+            with suppress(TypeError, ValueError):  # no answer, or none that can be read
+                step, ca, _, _, text, *_ = one.result
+                if text:
+                    take = partial(self._take, one.member, parse_ca_state(text))
+                    self.node.reader.after_read_index(take, self.node.clock() + _TIMEOUT_S)
+                elif self.state is not None and (step, ca) == self.state.rank:
+                    self._agreeing.add(one.member)
+
+    def _take(self, sender: int, state: CaState) -> None:
+        if self._is_member(sender):
+            self._want(state)

@@ -1,0 +1,43 @@
+"""Registers this host's key in a cluster that does not have it yet, as after an upgrade (S52)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define
+
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.core.context import Part
+from coord.node.core.request import CallbackSink
+from coord.node.peers.calls import Dispatch
+from coord.protocol.features import REGISTERED_KEYS
+from coord.protocol.ops import Method
+
+_RETRY_S: Final = 1.0
+_WARNING: Final = "host key"
+
+
+@define(eq=False, repr=False)
+class OwnKey(Part):
+    """Asks the leader until the key is applied. Only the member knows whether the key of its certificate lasts."""
+
+    dispatch: Dispatch
+    is_current: Callable[[], bool]
+    warnings: dict[str, str]
+    _due_at: float = 0.0
+
+    def tick(self) -> None:
+        """Ask if the key is missing, and warn if the cluster has another."""
+        row, key = self.machine.members.get(self.member_id), self.options.key
+        if row is None or row.key == key:
+            self.warnings.pop(_WARNING, None)
+        elif not self.is_current():
+            return
+        elif row.key:
+            remedy = f"restore its key, or replace it with 'coord invite --replace {row.name}'"
+            self.warnings[_WARNING] = f"the cluster has registered another key for this host: {remedy}"
+        elif REGISTERED_KEYS.is_on(self.machine.version) and self.clock() >= self._due_at:
+            self._due_at = self.clock() + _RETRY_S
+            sink = CallbackSink(SYSTEM, lambda _: None)
+            self.dispatch(sink, 0, Method.MEMBER_KEY, round(_RETRY_S * 1000), [self.member_id, key])
