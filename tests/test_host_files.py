@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from coord.client.connection.profile import Profile, read_profile, render_profile
-from coord.host_files import HostFiles
+from coord.helpers.host_files import HostFiles
 from coord.tools.certs.cluster_ca import new_ca, new_host_key, sign_node, sign_root
 from coord.tools.certs.issue import make_ca, make_client, new_key
 from coord.transport.tls.der import key_in

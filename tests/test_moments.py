@@ -8,7 +8,7 @@ from datetime import datetime
 
 import pytest
 
-from coord.moments import local_time, parse_time_ms, rfc3339, short_time, understood
+from coord.helpers.moments import local_time, parse_time_ms, rfc3339, short_time, understood
 
 NOW_MS = 1_801_389_300_000
 

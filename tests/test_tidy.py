@@ -33,8 +33,7 @@ LAYERS = (
     {"protocol", "observe"},
     {"transport"},
     {"runtime"},
-    {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"sizes", "reasons", "redaction", "atomic_file", "members_file", "host_files", "text_file", "windows"},
+    {"_version", "types", "errors", "limits", "reasons", "codec", "config", "disk", "moved", "helpers"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
 
@@ -67,19 +66,10 @@ OF_CLIENTS = {
     "types",
     "errors",
     "limits",
-    "printable",
     "reasons",
-    "redaction",
-    "durations",
-    "sizes",
-    "moments",
     "codec",
     "moved",
-    "atomic_file",
-    "members_file",
-    "host_files",
-    "text_file",
-    "windows",
+    "helpers",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {

@@ -14,9 +14,9 @@ import pytest
 import coord
 from coord.client.recipes.workers.once.periods import schedule_of
 from coord.client.recipes.workers.once.zones import Zone
+from coord.helpers.windows import ONLY_THE_CLIENT
 from coord.runtime.on_threads import files
 from coord.testing.local_node import local_node
-from coord.windows import ONLY_THE_CLIENT
 from tests.client import windows_program
 
 AS_ON_WINDOWS = """

@@ -8,8 +8,8 @@ from coord.cli.flags import days_value, duration_value
 from coord.cli.signals import TTL
 from coord.config import load
 from coord.config.quantities import duration_ms
-from coord.moments import parse_time_ms
-from coord.sizes import size_bytes
+from coord.helpers.moments import parse_time_ms
+from coord.helpers.sizes import size_bytes
 from coord.store.offline.replay import time_text
 
 

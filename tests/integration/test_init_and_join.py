@@ -28,12 +28,12 @@ from attrs import evolve
 
 import coord
 from bench.launcher import free_port, until
-from coord.atomic_file import write_atomically
 from coord.cli.main import main
 from coord.client.connection.profile import read_profile
 from coord.client.sync.client import BlockingClient
 from coord.config import Url
 from coord.errors import ApiError, PermissionDenied
+from coord.helpers.atomic_file import write_atomically
 from coord.limits import JOIN_FAILURES_FREE
 from coord.protocol.invites import Token, parse_token
 from coord.tools.certs.files import local_files

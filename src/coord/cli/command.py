@@ -14,7 +14,7 @@ from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, refuse_secret
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.cli.stdio import report_ignored
 from coord.cli.suggestions import suggest
-from coord.redaction import hide_login
+from coord.helpers.redaction import hide_login
 from coord.tools.errors import CommandError
 from coord.tools.quoting import quote
 

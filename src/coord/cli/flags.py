@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from attrs import field, frozen
 
-from coord.durations import UNITS_NS, duration_ns
-from coord.redaction import HIDDEN, hide_login, refuse_secret
+from coord.helpers.durations import UNITS_NS, duration_ns
+from coord.helpers.redaction import HIDDEN, hide_login, refuse_secret
 from coord.tools.errors import SHOWN_MAX, CommandError, bad_arguments
 from coord.tools.quoting import quote, quote_char
 

@@ -15,11 +15,11 @@ import click
 from coord.cli.command import COMPLETE_VARIABLE, Group
 from coord.cli.passwords import without_passwords
 from coord.cli.stdio import discard, prepare_stdio, show_message
-from coord.printable import Lines, printable
-from coord.redaction import redact
+from coord.helpers.printable import Lines, printable
+from coord.helpers.redaction import redact
+from coord.helpers.windows import IS_WINDOWS, ONLY_THE_CLIENT
 from coord.runtime.running_threads import await_all_threads
 from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
-from coord.windows import IS_WINDOWS, ONLY_THE_CLIENT
 
 _OUT_OF_MEMORY: Final = -1
 _START_OBJECTS: Final = 100_000

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from getpass import getpass
 
 from coord.cli.stdin import read_line
-from coord.printable import printable
-from coord.redaction import HIDDEN, hide_login
+from coord.helpers.printable import printable
+from coord.helpers.redaction import HIDDEN, hide_login
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 

@@ -12,7 +12,6 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.atomic_file import write_atomically
 from coord.cli.commands.users.quota import add_quota
 from coord.cli.current_profile import cas_of, changes, current_profile, settings_for
 from coord.cli.global_flags import Settings
@@ -22,6 +21,7 @@ from coord.cli.stdio import show, show_message
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
+from coord.helpers.atomic_file import write_atomically
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 from coord.tools.profile_file import update_profile
 from coord.tools.users.declaration import User

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.config.quantities import duration_ms, duration_text
+from coord.helpers.sizes import size_bytes, size_text
 from coord.limits import QUOTA_BACKEND_BYTES_DEFAULT
-from coord.sizes import size_bytes, size_text
 
 QUOTA_OFF: Final = -1
 """`quota_backend_bytes` of a node without a quota."""

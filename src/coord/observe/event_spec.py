@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from coord.printable import printable
-from coord.redaction import redact
+from coord.helpers.printable import printable
+from coord.helpers.redaction import redact
 
 LIMITED_PER_S: Final = 10
 """How many lines a second a limited event may write."""

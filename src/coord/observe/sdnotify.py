@@ -7,7 +7,7 @@ import socket
 from collections.abc import MutableMapping
 from typing import Final
 
-from coord.redaction import redact
+from coord.helpers.redaction import redact
 
 _TRY_S_MAX: Final = 300
 """One try of a waiting node takes a few election timeouts, which can be longer than `WatchdogSec`."""

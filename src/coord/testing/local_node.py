@@ -21,7 +21,7 @@ from typing import Final
 
 from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
-from coord.windows import refuse_windows
+from coord.helpers.windows import refuse_windows
 
 _URL: Final = "http://127.0.0.1:0"
 _POLL_S: Final = 0.01

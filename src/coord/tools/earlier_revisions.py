@@ -13,13 +13,13 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from coord.atomic_file import write_atomically
 from coord.config import ServeConfig
 from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import ReadOnlyDisk
 from coord.errors import NodeError
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView
+from coord.helpers.atomic_file import write_atomically
 from coord.mvcc.backend import Table
 from coord.mvcc.revisions.restore import read_meta
 from coord.store.data_directory import LEFT_NAME, LINEAGE_NAME, LOCK_NAME, STORE_NAME, read_lineage

@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from coord.atomic_file import write_atomically
 from coord.client.connection.profile import render_value
-from coord.text_file import decode_text
+from coord.helpers.atomic_file import write_atomically
+from coord.helpers.text_file import decode_text
 
 
 def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:

@@ -10,7 +10,7 @@ import os
 import re
 from typing import Final
 
-from coord.printable import printable
+from coord.helpers.printable import printable
 
 _UNESCAPES: Final = {letter: char.encode() for letter, char in zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True)}
 _PLAIN: Final = re.compile(r'[^"\\]+')

@@ -10,11 +10,11 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from coord.helpers.windows import IS_WINDOWS
 from coord.limits import HTTP_HEAD_BYTES_MAX
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event
 from coord.transport.resolver import DESCRIPTORS, Address, Addresses, Lookup, address_of, look_up
-from coord.windows import IS_WINDOWS
 
 Resolver = Callable[[str, int], Awaitable[Addresses]]
 """Takes the place of `resolve`."""

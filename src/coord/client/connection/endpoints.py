@@ -12,7 +12,7 @@ from attrs import define, evolve, field, frozen
 
 from coord.client.program.log import LOG
 from coord.errors import ConnectionCause, ConnectionFailed
-from coord.redaction import hide_login, refuse_secret
+from coord.helpers.redaction import hide_login, refuse_secret
 from coord.transport.resolver import address_of, is_resolving
 
 PORT_DEFAULT: Final = 7379

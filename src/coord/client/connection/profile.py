@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import evolve, field, frozen
 
 from coord.client.connection.endpoints import parse_endpoints
-from coord.redaction import hide_login, redact, redacted_repr, refuse_secret
+from coord.helpers.redaction import hide_login, redact, redacted_repr, refuse_secret
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -81,7 +81,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
     """Read a profile. Raises `ValueError`, which names the file and what is wrong, and repeats no secret."""
     from pathlib import Path  # only here: most commands start faster without these
 
-    from coord.text_file import decode_text, parse_toml
+    from coord.helpers.text_file import decode_text, parse_toml
 
     refuse_secret("the path of the profile", os.fsdecode(path))
     try:
@@ -101,7 +101,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         if texts[key] and _PEM_MARK not in texts[key]:
             texts[key] = str(file.parent / texts[key])
     if members_file := texts.pop("members-file"):
-        from coord.members_file import read_members
+        from coord.helpers.members_file import read_members
 
         # A copy of the profile works where that file cannot be read.
         with suppress(ValueError):
@@ -126,7 +126,7 @@ def check_namespace(namespace: str) -> str:
 
 def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, str]:
     """Return what has replaced a profile's own texts on a member's host, as far as it can be read."""
-    from coord.host_files import HostFiles
+    from coord.helpers.host_files import HostFiles
 
     host, found = HostFiles(members_file), {}
     with suppress(OSError, ValueError):

@@ -8,8 +8,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from coord.config.etcd.flags import DURATIONS, EXPERIMENTAL, NAMES
-from coord.redaction import HIDDEN
-from coord.text_file import typography_hint
+from coord.helpers.redaction import HIDDEN
+from coord.helpers.text_file import typography_hint
 
 _SECTIONS: Final = {
     "client-transport-security": "",

@@ -20,6 +20,7 @@ from attrs import define, evolve, field
 from coord import errors
 from coord.codec import encode
 from coord.errors import ApiError, FailedPrecondition, InvalidArgument, ResourceExhausted
+from coord.helpers.redaction import HIDDEN
 from coord.limits import (
     LOGIN_FAILURES_KEPT,
     LOGIN_PASSWORD_LENGTH_MAX,
@@ -42,7 +43,6 @@ from coord.node.watches.watcher import Watch
 from coord.protocol.id_run import Ids
 from coord.protocol.ops import Method, Op, Resolved
 from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
-from coord.redaction import HIDDEN
 
 FREE_FAILURES: Final = 5
 """So many wrong passwords in a row are answered at once."""

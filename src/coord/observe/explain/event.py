@@ -8,8 +8,8 @@ from typing import Final
 
 from attrs import define
 
+from coord.helpers.printable import printable
 from coord.observe.events import CATALOGUE
-from coord.printable import printable
 
 CONDITION_ENDED: Final = "log.condition.ended"
 HOST_ENDED: Final = "host.process.ended"

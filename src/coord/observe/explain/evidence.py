@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any, Final
 
+from coord.helpers.printable import printable
 from coord.observe.explain.event import HOST_ENDED, Event, show_time, span
 from coord.observe.explain.logs import Logs
-from coord.printable import printable
 
 EVIDENCE_MAX: Final = 120
 _SKEW_S: Final = 0.06

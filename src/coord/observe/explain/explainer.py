@@ -10,6 +10,7 @@ from typing import Final
 
 from attrs import evolve
 
+from coord.helpers.printable import printable
 from coord.observe.explain.clocks import find_offsets
 from coord.observe.explain.clusters import Cluster, split_clusters
 from coord.observe.explain.coverage import Coverage, Numbering, Run
@@ -42,7 +43,6 @@ from coord.observe.explain.rules import (
 from coord.observe.explain.shared_disks import with_disks_joined
 from coord.observe.explain.sites import round_trip_notes, with_sites_joined
 from coord.observe.explain.wording import incident_of
-from coord.printable import printable
 
 Rule = Callable[[Logs], Iterator[Finding]]
 RULES: Final[Sequence[Rule]] = (

@@ -8,9 +8,9 @@ from typing import Final
 
 import trio
 
-from coord.atomic_file import write_atomically
 from coord.config import ServeConfig
 from coord.errors import ConfigError
+from coord.helpers.atomic_file import write_atomically
 from coord.node.node import Node
 from coord.protocol.peer.member_keys import MemberKeys
 

@@ -7,11 +7,11 @@ from typing import Final
 
 import trio
 
-from coord.atomic_file import write_atomically
 from coord.config import ServeConfig
 from coord.config.addresses import parse_url
 from coord.errors import ConfigError
-from coord.members_file import MemberUrls, read_members, render_members
+from coord.helpers.atomic_file import write_atomically
+from coord.helpers.members_file import MemberUrls, read_members, render_members
 from coord.node.node import Node
 
 _RETRY_S: Final = 60.0

@@ -10,10 +10,10 @@ from typing import TypeVar
 import trio
 from attrs import define, field
 
-from coord.atomic_file import write_atomically
 from coord.config import ServeConfig
 from coord.errors import ConfigError
-from coord.host_files import HostFiles
+from coord.helpers.atomic_file import write_atomically
+from coord.helpers.host_files import HostFiles
 from coord.protocol.ca_state import CaState, parse_ca_state
 from coord.server.off_loop import Latest
 from coord.server.tls.self_signed import SelfSignedCertificate

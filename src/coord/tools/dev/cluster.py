@@ -19,7 +19,7 @@ from attrs import define, field
 import coord
 from coord.client.responses import StatusResponse
 from coord.errors import CoordError
-from coord.printable import printable
+from coord.helpers.printable import printable
 from coord.protocol.entries import initial_member_id
 from coord.tools.dev.board import Action, Board, Condition, KeyCommand, NodeState
 from coord.tools.dev.explanations import INTERVAL_S, Explanations

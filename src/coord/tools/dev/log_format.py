@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from string import Formatter
 from typing import Any, Final
 
-from coord.printable import printable
+from coord.helpers.printable import printable
 
 COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
 """One for each node, as terminals number them (SGR)."""

@@ -13,10 +13,10 @@ from typing import Any, Final
 import trio
 from attrs import define, field, frozen
 
-from coord.atomic_file import write_atomically
 from coord.config import ServeConfig
 from coord.disk import RealDisk
 from coord.errors import NodeError
+from coord.helpers.atomic_file import write_atomically
 from coord.observe.log import Log
 from coord.observe.metrics import Metrics
 from coord.server.off_loop import off_loop

@@ -11,10 +11,10 @@ from typing import Final
 
 from attrs import define
 
-from coord.atomic_file import write_atomically
 from coord.config import read_file
 from coord.disk import RealDisk
-from coord.host_files import HostFiles
+from coord.helpers.atomic_file import write_atomically
+from coord.helpers.host_files import HostFiles
 from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOST_AND_FOUND, NO_DATA, OWN_NAMES
 from coord.tools.errors import CommandError
 from coord.tools.setup import checks

@@ -8,11 +8,11 @@ from typing import Final
 
 from attrs import define, evolve
 
-from coord.atomic_file import write_atomically
 from coord.client.sync.client import BlockingClient
 from coord.config import ServeConfig, Url, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionFailed, DeadlineExceeded, FailedPrecondition, Unavailable
+from coord.helpers.atomic_file import write_atomically
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, NotYetError
 from coord.tools.profile_file import replace_text, update_profile

@@ -12,12 +12,12 @@ from typing import Final
 
 from attrs import define, evolve, field
 
-from coord.atomic_file import write_atomically
 from coord.client.connection.profile import render_profile
 from coord.config import ServeConfig, load, read_file
 from coord.config.addresses import parse_url
 from coord.errors import ConnectionCause, ConnectionFailed, DeadlineExceeded, Unavailable
-from coord.members_file import MemberUrls, read_members, render_members
+from coord.helpers.atomic_file import write_atomically
+from coord.helpers.members_file import MemberUrls, read_members, render_members
 from coord.protocol.ca_state import parse_ca_state
 from coord.protocol.invites import Token, ca_pin
 from coord.store.data_directory import IDENTITY_NAME

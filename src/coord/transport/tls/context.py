@@ -14,8 +14,8 @@ from typing import Any, Final, NoReturn
 
 from attrs import define, field, frozen
 
+from coord.helpers.redaction import redacted_repr, refuse_secret
 from coord.limits import MIB
-from coord.redaction import redacted_repr, refuse_secret
 from coord.transport.tls.pem import pem_flaw
 from coord.transport.tls.revocation import revoked_serials
 

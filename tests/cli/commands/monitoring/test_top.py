@@ -17,7 +17,7 @@ from coord.client.admin.incidents import Incident, IncidentsResponse
 from coord.client.admin.listings import ConnectionsResponse
 from coord.client.admin.locks import LocksResponse, LockStatus
 from coord.client.admin.overview import MemberOverview, OverviewResponse
-from coord.printable import width_of
+from coord.helpers.printable import width_of
 from coord.protocol.connections import Connection
 from tests.cli.runners import clean_environ, node, run_here
 

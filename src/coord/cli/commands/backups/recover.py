@@ -19,8 +19,8 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
 from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
+from coord.helpers.printable import join_lines
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
-from coord.printable import join_lines
 from coord.protocol.features import RESTORE_TIMES
 from coord.store.member_folder import data_path
 from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS, Policy

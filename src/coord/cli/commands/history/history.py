@@ -9,7 +9,7 @@ from coord.cli.commands.history.output import Output, lease_text, value_text
 from coord.cli.flags import Flag, Parsed, int_value
 from coord.cli.global_flags import Settings
 from coord.client.admin.history import KeyVersion
-from coord.moments import local_time, rfc3339
+from coord.helpers.moments import local_time, rfc3339
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 

@@ -19,8 +19,8 @@ from coord.client.recipes.workers.once.records import FAILED, SUCCEEDED, RunReco
 from coord.client.recipes.workers.once.status import JobStatus, status_of, status_of_all
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
-from coord.moments import local_time
-from coord.printable import printable
+from coord.helpers.moments import local_time
+from coord.helpers.printable import printable
 
 _HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
 

@@ -17,8 +17,8 @@ from coord.cli.flags import Flag, Parsed, bool_text, text_value
 from coord.cli.global_flags import Settings
 from coord.config import OPTIONS, ServeConfig, load, read_file
 from coord.errors import ConfigError
-from coord.host_files import HostFiles
-from coord.printable import join_lines
+from coord.helpers.host_files import HostFiles
+from coord.helpers.printable import join_lines
 from coord.protocol.ca_state import CaState
 from coord.tools.errors import CommandError, bad_arguments
 

@@ -15,8 +15,8 @@ from coord.cli.flags import Flag, Parsed, days_value, text_value
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings
 from coord.cli.output.printer import Report, text_lines
 from coord.cli.stdio import show
-from coord.printable import printable
-from coord.redaction import redact
+from coord.helpers.printable import printable
+from coord.helpers.redaction import redact
 from coord.tools.cert_subjects import CA_DAYS, CERTIFICATE_DAYS, read_client, read_cluster, read_days, read_hosts
 from coord.tools.errors import CommandError, bad_arguments
 

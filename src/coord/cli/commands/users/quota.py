@@ -16,8 +16,8 @@ from coord.cli.stdio import show
 from coord.client.admin.quotas import Quota
 from coord.client.sync.client import BlockingClient
 from coord.errors import Unimplemented
+from coord.helpers.sizes import size_bytes, size_text
 from coord.limits import QUOTA_LIMIT_MAX
-from coord.sizes import size_bytes, size_text
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
 from coord.tools.wait import Wait

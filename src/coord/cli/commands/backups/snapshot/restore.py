@@ -25,10 +25,10 @@ from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import RealDisk
 from coord.errors import NodeError
 from coord.etcd.files.from_etcd import EtcdSnapshot
-from coord.moments import TIME_EXAMPLES, parse_time_ms, understood
+from coord.helpers.moments import TIME_EXAMPLES, parse_time_ms, understood
+from coord.helpers.sizes import size_bytes
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
 from coord.protocol.features import RESTORE_TIMES
-from coord.sizes import size_bytes
 from coord.store.member_folder import make_member_folder
 from coord.store.offline.policy import BUMPED_REVISION_MAX, WAIT_FOR_HOLDERS, Policy, restore_policy
 from coord.store.offline.replay import RestorePoint, replay, time_text

@@ -46,7 +46,7 @@ from coord.errors import (
     OwnershipLost,
     Unimplemented,
 )
-from coord.printable import printable
+from coord.helpers.printable import printable
 from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, name_of, rivals_of
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 

@@ -12,7 +12,7 @@ from typing import Final
 from attrs import frozen
 
 from coord.client.recipes.workers.once.zones import Zone, offset_s
-from coord.durations import duration_ns
+from coord.helpers.durations import duration_ns
 
 _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S

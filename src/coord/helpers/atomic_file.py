@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from coord.windows import IS_WINDOWS
+from coord.helpers.windows import IS_WINDOWS
 
 
 def write_atomically(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1), writer: str = "") -> None:

@@ -7,7 +7,7 @@ import time
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Final
 
-from coord.durations import UNITS_NS, duration_ns
+from coord.helpers.durations import UNITS_NS, duration_ns
 
 TIME_EXAMPLES: Final = '"10m ago", 14:02 or 2027-01-31T09:55:00Z'
 

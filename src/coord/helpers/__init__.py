@@ -1,0 +1,1 @@
+"""Small helpers for all layers: texts that people read and write, and a host's small files."""
