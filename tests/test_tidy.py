@@ -33,10 +33,30 @@ LAYERS = (
     {"protocol", "observe"},
     {"transport"},
     {"runtime"},
-    {"_version", "types", "errors", "limits", "printable", "durations", "moments", "codec", "config", "disk", "moved"}
-    | {"sizes", "reasons", "redaction", "atomic_file", "members_file", "host_files", "text_file", "windows"},
+    {"_version", "types", "errors", "limits", "reasons", "codec", "config", "disk", "moved", "helpers"},
 )
 """A package imports only from the layers below its own. The lowest layer may import from itself."""
+
+NODE_LAYERS = (
+    {"startup"},
+    {"compose"},
+    {"service", "peer_handler", "handover"},
+    {"inspect", "trust", "effects", "conditions", "turns"},
+    {"node"},
+    {"joining", "successors"},
+    {"dispatch"},
+    {"membership"},
+    {"election"},
+    {"snapshots"},
+    {"writes"},
+    {"clients", "locks"},
+    {"reads"},
+    {"storage"},
+    {"peers", "watches", "leases"},
+    {"core"},
+    {"identity"},
+)
+"""The same for the folders and files of `node/`."""
 
 OF_CLIENTS = {
     "protocol",
@@ -46,19 +66,10 @@ OF_CLIENTS = {
     "types",
     "errors",
     "limits",
-    "printable",
     "reasons",
-    "redaction",
-    "durations",
-    "sizes",
-    "moments",
     "codec",
     "moved",
-    "atomic_file",
-    "members_file",
-    "host_files",
-    "text_file",
-    "windows",
+    "helpers",
 }
 """The only packages that the client may load, because it runs in other people's programs."""
 RUNNING_NODES = {
@@ -276,6 +287,20 @@ def test_a_package_imports_only_from_lower_layers() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_a_part_of_the_node_imports_only_from_lower_layers() -> None:
+    depths = {part: depth for depth, parts in enumerate(NODE_LAYERS) for part in parts}
+    parts = {module: module.name.split(".")[1] for module in MODULES if module.name.startswith("node.")}
+    assert set(parts.values()) == depths.keys()
+    wrong = [
+        f"{module.at(node)}: {part} imports {other}"
+        for module, part in parts.items()
+        for node, name in imports(module)
+        if name.startswith("coord.node.")
+        if (other := name.split(".")[2]) != part and depths[other] <= depths[part]
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
 def test_no_files_import_each_other() -> None:
     """Imports for types and imports inside functions count too: a `Protocol` ends such a cycle."""
     names = {f"coord.{module.name}".rstrip("."): module for module in MODULES}
@@ -342,6 +367,14 @@ def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
     assert not [name for name in loaded if name.startswith("coord.client.recipes.")]
 
 
+def test_a_node_starts_without_recipes_and_without_the_tools_that_repair_its_data() -> None:
+    """It would keep them in memory for good. The gauges of queues and jobs load their recipes with the first one."""
+    commands = [f"coord.cli.commands.nodes.{name}" for name in ("serve", "etcd", "kubernetes")]
+    loaded = loaded_by(f"import coord.server.main, {', '.join(commands)}")
+    unneeded = ("coord.client.recipes", "coord.client.sync", "coord.store.offline.restore", "coord.server.clients.join")
+    assert not [name for name in loaded if name.startswith(unneeded)]
+
+
 def test_the_engines_of_commands_print_nothing() -> None:
     """They report to a callback, so that the command decides on the format and the stream."""
     wrong = [
@@ -392,7 +425,7 @@ def test_all_interfaces_between_the_parts_of_a_node_are_in_ports() -> None:
     wrong = [
         module.at(node)
         for module in MODULES
-        if module.package == "node" and module.name != "node.ports"
+        if module.package == "node" and module.name != "node.core.ports"
         for node in module.nodes
         if isinstance(node, ast.ClassDef) and any(ast.unparse(base) == "Protocol" for base in node.bases)
     ]
