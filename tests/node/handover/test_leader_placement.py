@@ -68,14 +68,14 @@ class Rig:
         return self.moves
 
 
-@pytest.mark.parametrize(("own_ms", "others_ms", "moves"), [(80, 40, [15]), (80, 41, []), (7, 1, [15]), (8, 4, [])])
-def test_another_voter_must_need_half_the_time_and_5_ms_less(own_ms: int, others_ms: int, moves: list[int]) -> None:
+@pytest.mark.parametrize(("own_ms", "others_ms", "moves"), [(80, 40, [15]), (80, 41, []), (8, 1, [15]), (9, 4, [])])
+def test_another_voter_must_need_half_the_time_and_6_ms_less(own_ms: int, others_ms: int, moves: list[int]) -> None:
     assert Rig(own_ms, others_ms).run() == moves
 
 
 def test_a_leader_with_a_near_quorum_asks_nobody() -> None:
     rig = Rig()
-    rig.ms[1, 2] = 4
+    rig.ms[1, 2] = 5
     assert (rig.run(), rig.asked) == ([], 0)
 
 

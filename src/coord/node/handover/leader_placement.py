@@ -22,8 +22,8 @@ from coord.node.peers.round_trips import to_quorum_s
 from coord.protocol.ops import Method
 from coord.transport.link import ROUND_TRIP_INTERVAL_S
 
-_MARGIN_S: Final = 0.005
-"""A move must save this much. Round trips on a LAN, or between the zones of a region, are shorter."""
+_MARGIN_S: Final = 0.006
+"""What a move must save. Round trips are shorter on a LAN, between the zones of a region, and in `coord.testing`."""
 _COMPARISONS: Final = 4
 """A voter must be nearer in so many comparisons in a row. Each has a new sample of every link."""
 _COMPARISONS_MAX: Final = 256
@@ -103,7 +103,7 @@ class LeaderPlacement(Part):
             self.wake()
 
     def _find_nearer(self, reports: Mapping[int, Report], seconds: Mapping[int, float]) -> list[int]:
-        """Return the able voters whose round trip to a quorum is at most half this member's, and 5 ms less."""
+        """Return the able voters whose round trip to a quorum is at most half this member's, and 6 ms less."""
         # A busy leader seems far from everybody, and so would its successor. A ping can wait here on both its ways.
         own_s = seconds.get(self.member_id, inf) - 2 * median(self._stalls_s)
         if own_s == inf:
