@@ -283,9 +283,10 @@ def test_new_files_are_used_without_a_restart_and_wrong_ones_change_nothing(node
         files.issuer = trustme.CA()
         files.issuer.cert_pem.write_to_path(files.ca)
         files.issue("n1", "127.0.0.1")
+        # S54: while a thread reads the new files, connections still get the old certificate.
+        until(lambda: is_wrong(node) == "0", 15, "the metric shows that all is well")
         # Its old certificate would not pass for this client, which trusts only the new CA.
         coord.connect_sync(node.endpoint, tls=files.tls).put("k", b"3")
-        until(lambda: is_wrong(node) == "0", 15, "the metric shows that all is well")
         # The files for members are checked after those for clients.
         until(lambda: open_before.status().errors == [], 15, "the status shows it too")
         assert open_before.counters.connections_lost == 0
