@@ -11,7 +11,6 @@ import asyncio
 import random
 import re
 import ssl
-import subprocess
 import sys
 import tomllib
 from collections import deque
@@ -29,7 +28,6 @@ ROOT = Path(__file__).parent.parent
 PRIVATE = {"trio._core", "trio._core._run"}
 """All private names that the source imports from libraries."""
 OF_OBJECTS = {
-    "_register_atexit",
     "_sslobj",
     "_fixtureinfo",
     "_log_destroy_pending",
@@ -127,11 +125,6 @@ class Mine(Theirs):
         other._written = other._read, other.call()[0]._deep, self._inherited, getattr(other, "_by_name", None)
 """
     assert private_attributes([ast.parse(code)]) == {"_written", "_read", "_deep", "_inherited", "_by_name"}
-
-
-def test_threading_calls_its_exit_functions_before_it_waits_for_threads() -> None:
-    program = "import threading as t; e = t.Event(); t.Thread(target=e.wait).start(); t._register_atexit(e.set)"
-    assert subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 0
 
 
 def test_ssl_gives_the_chains_of_a_connection() -> None:
