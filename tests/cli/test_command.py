@@ -432,6 +432,21 @@ print(sum(hasattr(kind, "__attrs_attrs__") for kind in kinds), *sys.modules)
     assert int(classes) <= CLASSES_MAX[command]
 
 
+@pytest.mark.slow
+def test_a_node_keeps_neither_rich_nor_the_source_of_generated_methods(tmp_path: Path) -> None:
+    (tmp_path / "rich.py").write_text("raise SystemExit('rich was loaded')")
+    script = """
+import importlib.util, linecache, sys
+from coord.cli.main import main
+assert main(["serve", "--data-dir", "rich.py/data"]) != 0
+assert "structlog" in sys.modules
+assert importlib.util.find_spec("rich"), "others cannot load rich any more"
+assert not [name for name in linecache.cache if "coord.node" in name]
+"""
+    done = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 def test_a_command_that_runs_on_collects_garbage_as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
     at_exit, usual, callbacks = [], gc.get_threshold(), list(gc.callbacks)
     monkeypatch.setattr(atexit, "register", at_exit.append)

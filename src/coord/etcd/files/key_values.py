@@ -19,7 +19,6 @@ _DELETE: Final = b"t"
 
 _KEY, _CREATE, _MOD, _VERSION, _VALUE, _LEASE = 0x0A, 0x10, 0x18, 0x20, 0x2A, 0x30
 """The tags of a `KeyValue`."""
-_VARINTS: Final = tuple(varint(number) for number in range(1 << 14))
 
 
 def read_row_key(row: bytes) -> tuple[int, int, bool]:
@@ -58,20 +57,16 @@ def rows_of(keys: Iterable[bytes], records: Iterable[bytes]) -> Iterator[tuple[b
         # The same numbers as from `row_key`, but the second one has four bytes more.
         row = b"%b_\0\0\0\0%b" % (stored[:8], stored[8:])
         key, create, mod, version, lease, content = decode_trusted(record)
-        value = b"\x0a%b%b" % (_written(len(key)), key)
+        value = b"\x0a%b%b" % (varint(len(key)), key)
         if version:
-            modified = _written(mod)
-            created = modified if create == mod else _written(create)
-            value = b"%b\x10%b\x18%b\x20%b" % (value, created, modified, _written(version))
+            modified = varint(mod)
+            created = modified if create == mod else varint(create)
+            value = b"%b\x10%b\x18%b\x20%b" % (value, created, modified, varint(version))
             if content:
-                value += b"\x2a%b%b" % (_written(len(content)), content)
+                value += b"\x2a%b%b" % (varint(len(content)), content)
             yield row, value + b"\x30" + varint(lease) if lease else value
         else:
             yield row + _DELETE, value
-
-
-def _written(number: int) -> bytes:
-    return _VARINTS[number] if number < len(_VARINTS) else varint(number)
 
 
 def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:

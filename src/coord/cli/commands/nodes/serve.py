@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import linecache
 import os
 import signal
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -96,8 +98,9 @@ def run_node(
     """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
     # A reload must not end a node that starts, waits or stops. The import takes most of a second.
     signal.signal(signal.SIGHUP, lambda *_: None)
-    from coord.server.main import run
-    from coord.server.start.etcd_runbooks import why_refused
+    with _saving_memory():
+        from coord.server.main import run
+        from coord.server.start.etcd_runbooks import why_refused
 
     if lines := why_refused(config):
         raise CommandError(join_lines(lines))
@@ -107,6 +110,20 @@ def run_node(
     if status:
         # The log has the reason.
         raise CommandError("", status=status)
+
+
+@contextmanager
+def _saving_memory() -> Iterator[None]:
+    """Import without what a node would keep for good, and never use."""
+    # structlog loads rich wherever that is installed, for tracebacks that a node does not render.
+    rich = sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
+    try:
+        yield
+    finally:
+        if rich is None:
+            del sys.modules["rich"]
+    # attrs keeps the source of each method that it generates, for debuggers.
+    linecache.clearcache()
 
 
 def make_certificate(
