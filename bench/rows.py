@@ -38,7 +38,11 @@ class Row:
 
     @property
     def has_own_clusters(self) -> bool:
-        return self.is_secure or bool(self.sync_delay_ms)
+        """True if the row needs other clusters, or if what ran before it would change its result.
+
+        An overload lengthens coord's timeouts for a while, and leaves work behind on both sides.
+        """
+        return self.is_secure or bool(self.sync_delay_ms) or self.is_gap or self.mode == "idle-clients"
 
     @property
     def is_gap(self) -> bool:

@@ -58,7 +58,7 @@ SETTLE_S = 1.0
 HASH_CHECK_S_MAX = 600.0
 RENEWAL_S = 10.0
 """Each idle client renews its session once in this time."""
-CROWD_PAIRS_MAX = 3
+CROWD_PAIRS_MAX = 5
 """A pair with thousands of connections takes a minute."""
 
 
@@ -281,8 +281,6 @@ def measure(row: Row, every: Sequence[ClusterSide], options: argparse.Namespace)
     found: list[list[Sample]] = [[] for _ in every]
     run = fail_over if row.is_gap else {"idle": idle, "idle-clients": idle_clients}.get(row.mode, load)
     pairs = min(options.pairs, CROWD_PAIRS_MAX) if run is idle_clients else options.pairs
-    if options.long_pairs and run in (idle_clients, fail_over):
-        pairs = options.long_pairs
     for side in every if row.has_own_keys else ():
         load(side, row, options)
     for pair in range(pairs):
@@ -324,8 +322,7 @@ def measure_on_shared_clusters(
             started_at = time.monotonic()
             filled += [fill(side, options) for side in others]
             once = {"fill": filled, "hash-check": idle_in_hash_check(every, started_at, options.seconds)}
-            # Another hash check follows each restart, and would slow the rows after it.
-            for row in sorted(rows, key=lambda row: row.is_gap):
+            for row in rows:
                 if row.mode in once:
                     yield result_of(row, every, [[sample] for sample in once[row.mode]])
                 else:
@@ -333,7 +330,7 @@ def measure_on_shared_clusters(
 
 
 def measure_on_own_clusters(row: Row, directory: Path, options: argparse.Namespace) -> Result:
-    """Measure a row on new clusters, which have TLS and authentication or slow disks."""
+    """Measure a row on new clusters. These have TLS and authentication, or slow disks, if the row asks for that."""
     with ExitStack() as stack:
         if row.is_secure:
             stack.enter_context(secured.with_tls(directory / "certificates"))
@@ -448,7 +445,6 @@ def parse_arguments() -> argparse.Namespace:
     default = ",".join(row.name for row in ROWS)
     parser.add_argument("--rows", default=default, help=f"comma-separated, of {', '.join(names)}; default: {default}")
     parser.add_argument("--pairs", type=int, default=9)
-    parser.add_argument("--long-pairs", type=int, default=0, help="pairs of idle-clients, hung-leader and failover")
     parser.add_argument("--earlier", metavar="COMMIT", help="also load this commit of coord, by its own client")
     parser.add_argument("--round-trip-ms", type=float, default=0.0, help="a delay between the members of each side")
     parser.add_argument("--python", default=sys.executable, help="runs coord's nodes and its client")
@@ -465,8 +461,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"no such row: {', '.join(sorted(unknown))}")
     if min(options.pairs, options.seconds, options.keys, options.value_bytes) <= 0:
         parser.error("--pairs, --seconds, --keys and --value-bytes are above 0")
-    if min(options.long_pairs, options.round_trip_ms) < 0:
-        parser.error("--long-pairs and --round-trip-ms are not below 0")
+    if options.round_trip_ms < 0:
+        parser.error("--round-trip-ms is not below 0")
     if options.earlier:
         try:
             sides.output("git", "rev-parse", "--verify", f"{options.earlier}^{{commit}}")

@@ -162,10 +162,17 @@ def test_no_row_runs_beside_a_hash_check_by_chance(side_by_side: ModuleType, mon
     monkeypatch.setattr(side_by_side, "fill", lambda *_: None)
     monkeypatch.setattr(side_by_side, "idle_in_hash_check", lambda *_: order.append("check"))
     monkeypatch.setattr(side_by_side, "measure", lambda row, *_: order.append(row.name))
-    rows = [row for row in side_by_side.ROWS if row.name in ("idle", "failover", "k8s-create")]
+    rows = [row for row in side_by_side.ROWS if row.name in ("idle", "k8s-create")]
     every = [argparse.Namespace(start=bool, stop=bool)] * 2
     list(side_by_side.measure_on_shared_clusters(rows, every, argparse.Namespace(seconds=1)))
-    assert order == ["check", "idle", "k8s-create", "failover"]
+    assert order == ["check", "idle", "k8s-create"]
+
+
+def test_no_row_shares_its_clusters_with_one_that_restarts_or_overloads_them(side_by_side: ModuleType) -> None:
+    """A restart causes a hash check, and an overload lengthens the timeouts that the next row would measure."""
+    shared = {row.name for row in side_by_side.ROWS if not row.has_own_clusters}
+    assert not shared & {"hung-leader", "failover", "idle-clients"}
+    assert "lock" in shared
 
 
 def test_with_a_delay_members_know_only_the_relays(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
