@@ -108,6 +108,15 @@ def test_text_stays_text(records: list[dict[str, Any]], warning: str) -> None:
     assert warning in said if warning else not said
 
 
+@pytest.mark.parametrize(
+    ("value", "advice"), [("Yg==", "as text: jq -c '.[] | {key, value, lease}'"), ("AAEC", "use jq '.[].flags = 0'")]
+)
+def test_the_advice_for_a_list_with_quoted_flags_fits_a_list(value: str, advice: str) -> None:
+    said = read(json.dumps([{"key": "a", "flags": "0", "value": value}]))[2]
+    assert "flags is no number" in said
+    assert said.endswith(advice)
+
+
 def test_a_field_that_names_its_base64_is_never_in_doubt() -> None:
     records = [{"key": "YQ==", "flags": 0, "value_base64": "Yg=="}, {"key_base64": "YQ==", "flags": 0, "value": "Yg=="}]
     assert read(json.dumps(records)) == ({b"YQ==": b"b", b"a": b"Yg=="}, 0, "")

@@ -54,6 +54,7 @@ class _CutOut:
     has_base64: bool = False
     is_convincing: bool = False
     """A record is Base64 in a way in which text hardly is."""
+    is_in_list: bool = False
 
     def note(self, encoded: list[bytes], line: int, *, has_value: bool) -> None:
         """Take in what a record shows."""
@@ -116,6 +117,8 @@ class _Reader:
                 raise self.text.wrong("is in a list, and does not show whether its value is text or Base64", hint)
             else:
                 self._add_single(item, tool)
+                if tool:
+                    self._cut_out[tool].is_in_list = True
 
     def _read_answer(self) -> None:
         """Read an answer of etcd, which has all its records in one line."""
@@ -191,14 +194,19 @@ class _Reader:
 
     def _settle(self, tool: _Tool, records: _CutOut) -> None:
         """Decide whether the records are in Base64, and say so wherever the other answer is possible."""
-        about = f"{self.text.name} has single records of {tool.name}"
+        about, each = f"{self.text.name} has single records of {tool.name}", ".[] | " * records.is_in_list
+        remedy = "import the whole output"
+        if records.is_in_list and tool is _CONSUL:
+            about = f"{self.text.name} has edited records of {tool.name} (flags is no number)"
+            remedy = "use jq '.[].flags = 0'"
         if is_encoded := records.is_convincing and not records.text_line:
-            self.warn([f"{about}, and their Base64 is decoded. To take them as text: jq -c '{{key, value, lease}}'"])
+            as_text = f"jq -c '{each}{{key, value, lease}}'"
+            self.warn([f"{about}, and their Base64 is decoded. To take them as text: {as_text}"])
         elif records.valueless_line:
             raise self.text.wrong("has no value", EXAMPLE, records.valueless_line)
         elif records.has_base64:
             why = f", because line {records.text_line} is no Base64" if records.text_line else ""
-            self.warn([f"{about}, which are taken as text{why}. To have Base64 decoded, import the whole output"])
+            self.warn([f"{about}, which are taken as text{why}. To have Base64 decoded, {remedy}"])
         for key, value in records.pairs.items():
             name = b64decode(key) if is_encoded and "key" in tool.encoded else key
             if name in self.pairs:
