@@ -62,7 +62,7 @@ def test_work_fails_at_its_time_limit_and_the_next_item_goes_on(caplog):
             await trio.sleep(100)
         assert began == [(b"6", 1, 0), (b"6", 2, 5), (b"4", 1, 10), (b"4", 1, 14)]
         (item,) = await queue.list_set_aside()
-        assert item.error.endswith("TimeLimitExceeded: it has passed its time limit of 5 s")
+        assert item.error == "TimeLimitExceeded: it has passed its time limit of 5 s"
 
     run_scenario(scenario)
     failure = "the work on item ID of queue 'q' has failed: it has passed its time limit of 5 s"

@@ -40,7 +40,7 @@ from coord.client.recipes.workers.queue.layout import (
     put_with_record,
 )
 from coord.client.recipes.workers.queue.state import Ask, QueueState, Suspect, ask_once
-from coord.client.recipes.workers.work.steps import Work
+from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
 from coord.client.txn import Compare, Operation, create_revision, integer, lease_of, mod_revision
@@ -549,7 +549,7 @@ def _failure_text(error: BaseException) -> str:
         return next(filter(None, map(_failure_text, error.exceptions)), "")
     if _is_stop(error):
         return ""
-    text = "".join(format_exception_only(error))[:ERROR_BYTES_MAX]
+    text = "".join(format_exception_only(error)).removeprefix(f"{TimeLimitExceeded.__module__}.")[:ERROR_BYTES_MAX]
     text = "".join(one if one.isprintable() else " " for one in text)
     return _cut(text, ERROR_BYTES_MAX)
 
