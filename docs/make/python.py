@@ -41,8 +41,8 @@ OPENING: Final = """# Python API
 
 This page lists everything; [client.md](../client.md) explains the client by examples.
 
-`coord.connect` opens the async client, for Trio and asyncio; `coord.connect_sync` opens the blocking one. Both have
-the same methods, and each is shown once, as the async client has it. With the blocking client leave out `async` and
+`coord.connect` opens the async client, for Trio and asyncio; `coord.connect_sync` opens the blocking one. They share
+nearly all methods, and each is shown once, as the async client has it. With the blocking client leave out `async` and
 `await`. Its classes are called `Blocking…`: `BlockingLock` is its `Lock`. Where the two differ, the page says so.
 """
 
