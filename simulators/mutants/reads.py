@@ -51,7 +51,7 @@ MUTANTS: Final = (
         "S41",
         "a_member_receives_but_cannot_send",
         "reads.readiness",
-        "            if self.is_suspended:\n",
+        "            if self.life_cycle.sends_clients_away():\n",
         "            if False:\n",
     ),
     _mutant(

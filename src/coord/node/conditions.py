@@ -28,5 +28,6 @@ def conditions_of(node: Node) -> dict[State, Condition]:
         State.REPLAYING: lambda: node.replay.is_active,
         State.SUSPENDED: lambda: node.readiness.is_suspended,
         State.UNCONFIRMED: is_unconfirmed,
+        State.NO_CLUSTER: lambda: not node.cluster_id,
         State.BELOW_FLOOR: lambda: node.revision_floor.is_due and node.revision_floor.is_awaited(),
     }

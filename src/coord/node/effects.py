@@ -10,6 +10,7 @@ from coord.mvcc.apply_result import ApplyResult
 from coord.node.membership.membership import configuration_of, is_member
 from coord.node.node import Node
 from coord.raft.types import Configuration
+from coord.types import Role
 
 
 def on_applied(node: Node, applied: ApplyResult) -> None:
@@ -53,14 +54,22 @@ def _update_peers(node: Node) -> None:
     has_rolled_back = bool(node.env.directory.history.former)
     if not is_member(node.machine, node.member_id, node.options.incarnation, has_rolled_back=has_rolled_back):
         end_membership(node)
+    _stop_campaigning_if_no_voter(node)
 
 
 def end_membership(node: Node) -> None:
     """Handle this member's removal. Its node should end, and must not disturb the others."""
     if not node.removed.is_set():
         node.env.log("node.membership.ended", member=node.member_id, name=node.name)
-        node.raft.stop_campaigning()
         node.removed.set()
+        _stop_campaigning_if_no_voter(node)
+
+
+def _stop_campaigning_if_no_voter(node: Node) -> None:
+    """Raft may still take this member for a voter. To drop it from the configuration would shrink the quorum."""
+    # The stop is final, and a learner must campaign after its promotion. Until then, Raft does not let it.
+    if node.life_cycle.is_no_voter() and node.raft.role is not Role.LEARNER:
+        node.raft.stop_campaigning()
 
 
 def configuration(node: Node) -> Configuration:

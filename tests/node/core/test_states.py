@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from coord.errors import ApiError
+from coord.node import effects
 from coord.node.conditions import conditions_of
 from coord.node.core.states import TABLE, LifeCycle, Serves, State, Votes
 from coord.node.node import Node
@@ -43,6 +46,7 @@ def test_the_limits_of_a_running_member(state: State) -> None:
     assert life_cycle.state is state
     assert life_cycle.may_take_clients.is_set()
     assert life_cycle.is_blank() == (state in ("joining", "rejoining"))
+    assert life_cycle.is_no_voter() == (state in ("removed", "learner"))
     assert life_cycle.holds_requests() == (state == "replaying")
     assert life_cycle.sends_clients_away() == (state == "suspended")
     assert life_cycle.refuses_writes() == (state == "below-floor")
@@ -68,8 +72,8 @@ def test_a_read_asks_its_condition_directly() -> None:
     ("facts", "states"),
     [
         ("", ""),
-        ("new", "joining unconfirmed"),
-        ("new published", "unconfirmed"),
+        ("new", "joining unconfirmed no-cluster"),
+        ("new published", "unconfirmed no-cluster"),
         ("rolled-back blank", "rejoining unconfirmed"),
         ("rolled-back", "unconfirmed"),
         ("blank published", ""),
@@ -142,6 +146,79 @@ def test_a_healthy_node_fails_the_check_of_any_state_that_it_is_put_in() -> None
             failed = [check for check, error in node.service.health().items() if error]
             assert failed == [TABLE[state].fails]
         node.life_cycle.follow(conditions_of(node))
+
+    play_on_cluster(scenario)
+
+
+def test_only_the_table_fails_a_check() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes[await cluster.leader()]
+        await reaches(node, State.SERVING)
+        node.machine._cluster.cluster_id = 0
+        assert node.service.state == "unconfirmed"
+        assert [check for check, error in node.service.health().items() if error] == ["linearizable_read", "joined"]
+        node.life_cycle.follow({})
+        assert not any(node.service.health().values())
+
+    play_on_cluster(scenario)
+
+
+async def takes_the_lead(cluster: ClusterRig, name: str) -> bool:
+    node = cluster.nodes[name]
+    with suppress(ApiError):
+        await cluster.client(await cluster.leader()).request(Method.MOVE_LEADER, [node.member_id])
+    await trio.sleep(0.5)
+    return node.raft.role is Role.LEADER
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("state", list(State)[5:])
+def test_a_voter_leads_only_if_the_row_of_its_state_gives_it_a_vote(state: State) -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.joined()
+        name = cluster.followers()[0]
+        cluster.nodes[name].life_cycle.follow({state: lambda: True})
+        effects.on_members(cluster.nodes[name])
+        assert await takes_the_lead(cluster, name) == (TABLE[state].votes is Votes.YES)
+
+    play_on_cluster(scenario)
+
+
+def test_a_member_that_is_told_of_its_removal_does_not_lead_though_its_log_has_it_as_a_voter() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.joined()
+        name = cluster.followers()[0]
+        effects.end_membership(cluster.nodes[name])
+        assert not await takes_the_lead(cluster, name)
+
+    play_on_cluster(scenario)
+
+
+@pytest.mark.slow
+def test_a_learner_can_lead_after_its_promotion() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        await cluster.joined()
+        client = cluster.client(await cluster.leader())
+        await client.request(Method.MEMBER_ADD, [[peer_url("n4")], True])
+        cluster.add_host("n4", (*NAMES, "n4"), is_existing=True)
+        await cluster.start("n4")
+        await reaches(cluster.nodes["n4"], State.LEARNER)
+        await trio.sleep(2)
+        await client.request(Method.MEMBER_PROMOTE, [cluster.nodes["n4"].member_id])
+        await reaches(cluster.nodes["n4"], State.SERVING)
+        assert await takes_the_lead(cluster, "n4")
+
+    play_on_cluster(scenario)
+
+
+def test_the_table_ends_the_watches_of_a_member() -> None:
+    async def scenario(cluster: ClusterRig) -> None:
+        node = cluster.nodes[await cluster.leader()]
+        await reaches(node, State.SERVING)
+        ended = trio.Event()
+        node.readiness.on_leaderless = ended.set
+        node.life_cycle.follow({State.SUSPENDED: lambda: True})
+        await until(ended.is_set)
 
     play_on_cluster(scenario)
 

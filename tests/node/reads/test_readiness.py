@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from attrs import define, field
 
+from coord.node.core.states import State
 from coord.node.reads.apply_lag import Progress
 from coord.node.reads.readiness import Readiness
 from coord.observe.log import RecordingLog
@@ -44,6 +45,7 @@ class Rig:
             why_unheard=str,
             is_outdated=lambda: False,
         )
+        self.readiness.life_cycle.follow({State.SUSPENDED: lambda: self.readiness.is_suspended})
         self.readiness.start()
 
     def tick(self, seconds: float) -> None:

@@ -10,6 +10,8 @@ import trio
 
 from coord.errors import FailedPrecondition, InvalidArgument, Unavailable
 from coord.mvcc.auth.store import Login
+from coord.node.conditions import conditions_of
+from coord.node.core.states import State
 from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.ops import SUBPROTOCOL, Method, Op
 from coord.server.clients.client_keys import ClientKeys
@@ -105,6 +107,12 @@ def test_a_member_that_is_behind_never_refuses_a_registered_key_for_good() -> No
         await cluster.client(leader).write(Op.USER_KEY, ["ann", ANN, True])
         assert await status(cluster, behind, "ann", ANN) == 503
         assert await status(cluster, behind, "root", key_of(other)) == 200
+        life_cycle = cluster.nodes[behind].life_cycle
+        life_cycle.follow({State.REPLAYING: lambda: True})
+        cluster.nodes[behind].readiness.has_caught_up = False
+        assert await status(cluster, behind, "root", key_of(other)) == 503, "S44: a replay may show a removed key"
+        life_cycle.follow(conditions_of(cluster.nodes[behind]))
+        cluster.nodes[behind].readiness.has_caught_up = True
         cluster.network.heal()
         await until(lambda: cluster.nodes[behind].readiness.why_not_ready() is None)
         assert [await status(cluster, behind, user, ANN) for user in ("ann", "root")] == [200, 403]

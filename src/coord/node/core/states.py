@@ -72,7 +72,12 @@ below-floor (S55)
     2. A grants a lock before the entry that raises its revision, so the fencing token falls.
     So A refuses writes and waits for locks until it has applied that entry.
 
-The other states only report what Raft or the state machine decides.
+no-cluster (S1)
+    A founder votes before the first entry has made its cluster, or nobody could commit that entry. `/readyz` must not
+    say yet that it has joined. Such a member is also unconfirmed, which gives the name.
+
+The other states follow from what Raft or the state machine decides. A row can take a member's vote away, but only the
+log can give it one.
 """
 
 from __future__ import annotations
@@ -105,6 +110,7 @@ class State(StrEnum):
     REPLAYING = auto()
     SUSPENDED = auto()
     UNCONFIRMED = auto()
+    NO_CLUSTER = "no-cluster"
     BELOW_FLOOR = "below-floor"
     SERVING = auto()
 
@@ -172,6 +178,8 @@ TABLE: Final[Mapping[State, Row]] = {
                            fails=Check.LINEARIZABLE_READ),
     State.UNCONFIRMED: Row(Votes.YES,      Serves.NOT_READY,  "a quorum confirms that it is current",
                            fails=Check.LINEARIZABLE_READ),
+    State.NO_CLUSTER:  Row(Votes.YES,      Serves.NOT_READY,  "it has applied the first entry of its cluster",
+                           fails=Check.JOINED),
     State.BELOW_FLOOR: Row(Votes.YES,      Serves.ONLY_READS, "its revision is above those of the stopped cluster",
                            fails=Check.LINEARIZABLE_READ),
     State.SERVING:     Row(Votes.YES,      Serves.YES,        "another state begins"),
@@ -186,6 +194,7 @@ class LifeCycle:
     may_run_raft: trio.Event = field(factory=trio.Event)
     may_take_clients: trio.Event = field(factory=trio.Event)
     is_blank: Condition = bool
+    is_no_voter: Condition = bool
     holds_requests: Condition = bool
     sends_clients_away: Condition = bool
     refuses_writes: Condition = bool
@@ -228,6 +237,7 @@ class LifeCycle:
 
         self._conditions = conditions
         self.is_blank = any_state(lambda row: row.votes is Votes.BLANK)
+        self.is_no_voter = any_state(lambda row: row.votes is Votes.NO_VOTER)
         self.holds_requests = any_state(lambda row: row.serves is Serves.HOLDS)
         self.sends_clients_away = any_state(lambda row: row.serves is Serves.SENDS_AWAY)
         self.refuses_writes = any_state(lambda row: row.serves is Serves.ONLY_READS)

@@ -37,9 +37,6 @@ def status(node: Node) -> dict[str, Any]:
 def health(node: Node) -> dict[str, ApiError | None]:
     """Return for each check of `/readyz` why it fails, or None."""
     failed = {check: _why_failed(node, check, state) for check, state in node.life_cycle.failed_checks().items()}
-    if not node.cluster_id:
-        # A founder is unconfirmed, and so not ready anyway. The page must not say that it has joined a cluster.
-        failed[Check.JOINED] = errors.not_joined()
     return {check.value: failed.get(check) for check in Check}
 
 

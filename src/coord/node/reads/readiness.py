@@ -212,7 +212,7 @@ class Readiness(Part):
             self._unconfirmed_s += passed_s
             if now - self._confirmed_at >= self._round_interval_s:
                 self.start_read_index()
-            if self.is_suspended:
+            if self.life_cycle.sends_clients_away():
                 self._report_leaderless(now, now - self._confirmed_at)
             else:
                 self._logged_at = None

@@ -42,7 +42,7 @@ class ClientKeys:
         is_sure = node.readiness.has_caught_up and node.machine.accepts_key(name, key)
         is_current = is_sure or await self._catch_up()
         is_accepted = node.machine.accepts_key(name, key)
-        if not is_current and (not is_accepted or node.replay.is_active):
+        if not is_current and (not is_accepted or node.life_cycle.holds_requests()):
             raise RefusedError(503, f"{node.name} may not know the key of this certificate yet: try again")
         if not is_accepted:
             raise RefusedError(403, Reason(unregistered_key(name).text, ReasonCode.OWN_CERTIFICATE))
