@@ -368,11 +368,28 @@ def test_a_script_that_only_puts_and_gets_loads_no_recipes() -> None:
 
 
 def test_a_node_starts_without_recipes_and_without_the_tools_that_repair_its_data() -> None:
-    """It would keep them in memory for good. The gauges of queues and jobs load their recipes with the first one."""
+    """It would keep them in memory for good."""
     commands = [f"coord.cli.commands.nodes.{name}" for name in ("serve", "etcd", "kubernetes")]
     loaded = loaded_by(f"import coord.server.main, {', '.join(commands)}")
     unneeded = ("coord.client.recipes", "coord.client.sync", "coord.store.offline.restore", "coord.server.clients.join")
     assert not [name for name in loaded if name.startswith(unneeded)]
+
+
+def test_no_module_of_a_node_imports_a_recipe() -> None:
+    """Imports inside functions count too, and so do those of the client's modules that a node imports."""
+    by_name = {module.name: module for module in MODULES}
+    reached = [module for module in MODULES if module.package in {"server", "etcd", "node"}]
+    wrong = []
+    for module in reached:
+        for node, name in imports(module):
+            inner = name.removeprefix("coord.")
+            other = by_name.get(inner) or by_name.get(inner.rpartition(".")[0])
+            if inner.startswith("client.recipes"):
+                wrong.append(f"{module.at(node)}: imports {name}")
+            elif other and other.package == "client" and other not in reached:
+                reached.append(other)
+    assert by_name["client.layout.queue_counts"] in reached
+    assert not wrong, "\n".join(wrong)
 
 
 def test_the_engines_of_commands_print_nothing() -> None:

@@ -13,8 +13,8 @@ from coord.cli.commands.history.revert_plan import Plan
 from coord.client import op
 from coord.client.admin.history import KeyChange
 from coord.client.client import Client
-from coord.client.recipes import catalog
-from coord.client.recipes.catalog import Catalog
+from coord.client.layout import catalog
+from coord.client.layout.catalog import Catalog
 from coord.client.recipes.runner.aio import run
 from coord.client.txn import create_revision
 from coord.errors import CoordError

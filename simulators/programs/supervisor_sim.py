@@ -27,9 +27,10 @@ import trio
 from attrs import define, field
 
 import coord
-from coord.client.recipes.runner.steps import Steps
-from coord.client.recipes.workers.once import late, records
+from coord.client.layout import records
+from coord.client.recipes.workers.once import late
 from coord.client.recipes.workers.once.steps import Caller as JobCaller
+from coord.client.steps import Steps
 from coord.errors import CoordError
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from coord.client import op as op
     from coord.client.client import Client as Client
     from coord.client.client import connect as connect
+    from coord.client.layout.queue_counts import QueueCounts as QueueCounts
+    from coord.client.layout.records import RunRecord as RunRecord
     from coord.client.recipes.locks.barrier.aio import Barrier as Barrier
     from coord.client.recipes.locks.barrier.aio import DoubleBarrier as DoubleBarrier
     from coord.client.recipes.locks.barrier.sync import BlockingBarrier as BlockingBarrier
@@ -41,13 +43,11 @@ if TYPE_CHECKING:
     from coord.client.recipes.views.settings.aio import Settings as Settings
     from coord.client.recipes.views.settings.sync import BlockingSettings as BlockingSettings
     from coord.client.recipes.workers.once.aio import Run as Run
-    from coord.client.recipes.workers.once.records import RunRecord as RunRecord
     from coord.client.recipes.workers.once.sync import BlockingRun as BlockingRun
     from coord.client.recipes.workers.partitions.aio import Partition as Partition
     from coord.client.recipes.workers.partitions.sync import BlockingPartition as BlockingPartition
     from coord.client.recipes.workers.queue.aio import Item as Item
     from coord.client.recipes.workers.queue.aio import Queue as Queue
-    from coord.client.recipes.workers.queue.inspect import QueueCounts as QueueCounts
     from coord.client.recipes.workers.queue.inspect import SetAsideItem as SetAsideItem
     from coord.client.recipes.workers.queue.sync import BlockingItem as BlockingItem
     from coord.client.recipes.workers.queue.sync import BlockingQueue as BlockingQueue
@@ -93,6 +93,8 @@ sys.meta_path.append(Finder())
 _MODULES = {"errors": "coord.errors", "op": "coord.client.op"}
 _NAMES = {
     "coord.client.client": "Client connect",
+    "coord.client.layout.queue_counts": "QueueCounts",
+    "coord.client.layout.records": "RunRecord",
     "coord.client.recipes.locks.barrier.aio": "Barrier DoubleBarrier",
     "coord.client.recipes.locks.barrier.sync": "BlockingBarrier BlockingDoubleBarrier",
     "coord.client.recipes.views.discovery.aio": "Discovery",
@@ -108,12 +110,11 @@ _NAMES = {
     "coord.client.recipes.views.observer.state": "Owner",
     "coord.client.recipes.views.observer.sync": "BlockingObservation",
     "coord.client.recipes.workers.once.aio": "Run",
-    "coord.client.recipes.workers.once.records": "RunRecord",
     "coord.client.recipes.workers.once.sync": "BlockingRun",
     "coord.client.recipes.workers.partitions.aio": "Partition",
     "coord.client.recipes.workers.partitions.sync": "BlockingPartition",
     "coord.client.recipes.workers.queue.aio": "Item Queue",
-    "coord.client.recipes.workers.queue.inspect": "QueueCounts SetAsideItem",
+    "coord.client.recipes.workers.queue.inspect": "SetAsideItem",
     "coord.client.recipes.workers.queue.sync": "BlockingItem BlockingQueue",
     "coord.client.recipes.views.registration.aio": "Registration",
     "coord.client.recipes.views.registration.sync": "BlockingRegistration",

@@ -43,6 +43,7 @@ MOVED: Final[dict[str, str]] = {
     "client.recipes.instances": "coord.client.recipes.views.discovery.instances",
     "client.recipes.leadership": "coord.client.recipes.locks.election.aio",
     "client.recipes.observation": "coord.client.recipes.views.observer.aio",
+    "client.recipes.once.records": "coord.client.layout.records",
     "client.recipes.owners": "coord.client.recipes.views.observer.state",
     "client.recipes.ownership": "coord.client.recipes.locks.lock.aio",
     "client.recipes.picking": "coord.client.recipes.views.discovery.state",
@@ -108,7 +109,7 @@ def classes_of(package: str) -> Callable[[str], Any]:
 
 def _path_today(old: str) -> str:
     """Return an empty string for a path that has not moved."""
+    if old.startswith("coord.") and (today := MOVED.get(old.removeprefix("coord."))):
+        return today
     package, _, module = old.rpartition(".")
-    if package in REGROUPED:
-        return f"{REGROUPED[package]}.{module}"
-    return MOVED.get(old.removeprefix("coord."), "") if old.startswith("coord.") else ""
+    return f"{REGROUPED[package]}.{module}" if package in REGROUPED else ""

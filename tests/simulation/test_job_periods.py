@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coord.client.recipes.workers.once import forgotten, records, steps
+from coord.client.layout import records
+from coord.client.recipes.workers.once import forgotten, period_marks, steps
 from coord.client.recipes.workers.once.clock_skew import skew_of
 from coord.errors import LockTimeout, RunFailed
 from simulators.nodes.scenarios import play
@@ -77,7 +78,7 @@ async def strip_to_what_0_4_stores(client):
     await forget_the_schedules(client)
     await client.delete("job/once/forgotten/periods")
     for mark in (await client.range_response("job/once/period/", prefix=True)).kvs:
-        await client.put(mark.key, records.encode(records.decode([mark])))
+        await client.put(mark.key, period_marks.encode(records.decode([mark])))
 
 
 @with_dates

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from coord.cli.flags import Flag, Parsed
-from coord.client.recipes import catalog
-from coord.client.recipes.catalog import Catalog, Entry
+from coord.client.layout import catalog
+from coord.client.layout.catalog import Catalog, Entry
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.tools.quoting import quote

@@ -21,6 +21,7 @@ from coord.client.core.namespace import Namespace
 from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
+from coord.client.layout.records import RunRecord, last_runs
 from coord.client.methods import Methods
 from coord.client.pages import Cursor, Pages
 from coord.client.program.arguments import checked
@@ -40,7 +41,6 @@ from coord.client.recipes.views.discovery.aio import Discovery
 from coord.client.recipes.views.observer.aio import Observation
 from coord.client.recipes.views.settings.aio import Settings
 from coord.client.recipes.views.settings.state import Model
-from coord.client.recipes.workers.once.records import RunRecord, last_runs
 from coord.client.recipes.workers.queue.aio import Queue
 from coord.client.recipes.workers.supervisor.aio import Supervisor
 from coord.client.recipes.workers.supervisor.slots import GRACE_S

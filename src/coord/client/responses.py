@@ -159,3 +159,8 @@ else:
         if name.startswith("_") or not hasattr(_admin, name):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(_admin, name)
+
+
+def ranges_of(response: TxnResponse) -> list[RangeResponse]:
+    """Return what a transaction has read."""
+    return [one for one in response.responses if isinstance(one, RangeResponse)]

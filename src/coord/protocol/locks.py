@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from coord.errors import InvalidArgument
+from coord.types import KeyValue
 
 READ: Final = b"read/"
 WRITE: Final = b"write/"
@@ -64,6 +65,11 @@ _OTHER_RECIPES_KEY: Final = re.compile(rb"/(?:read|write|instance|party)/[^/]*+\
 def contender_key(prefix: bytes, lease: int) -> bytes:
     """Return the key of a lease's contender below `prefix`. etcd's clients use the same form (S25)."""
     return prefix + b"%x" % lease
+
+
+def is_contender(prefix: bytes, kv: KeyValue) -> bool:
+    """Return whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
+    return kv.lease > 0 and kv.key == contender_key(prefix, kv.lease)
 
 
 def is_named_after(key: bytes, lease: int) -> bool:

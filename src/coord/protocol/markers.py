@@ -1,4 +1,4 @@
-"""The keys that declare a queue or a job, for clients and nodes. `client/recipes/catalog.py` has their rules."""
+"""The keys that declare a queue or a job, for clients and nodes. `client/layout/catalog.py` has their rules."""
 
 from __future__ import annotations
 

@@ -7,7 +7,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from coord.client.recipes.outages import PAUSE_S, is_outage
+from coord.client.core.retry import is_outage
+from coord.client.recipes.outages import PAUSE_S
 from coord.errors import SessionLost
 
 _FIRST_PAUSE_S: Final = 0.1

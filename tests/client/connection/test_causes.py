@@ -18,8 +18,7 @@ from coord import errors
 from coord.client.connection import reconnect
 from coord.client.connection.endpoints import Rotation, parse_endpoint, parse_endpoints
 from coord.client.connection.reconnect import dial_websocket
-from coord.client.core.retry import other_cluster, unreachable
-from coord.client.recipes.outages import is_outage
+from coord.client.core.retry import is_outage, other_cluster, unreachable
 from coord.errors import ApiError, ConnectionCause, ConnectionFailed, Kind, kind_of
 from coord.tools.errors import describe_error
 from coord.transport.link import CLOSE_NORMAL, CLOSE_TRY_LATER, LinkClosed, LinkEnd, LinkFailed

@@ -6,8 +6,8 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from coord.client.fence import guard_of
-from coord.client.recipes.runner.steps import AwaitChange, CallCluster, Reply
 from coord.client.responses import Header
+from coord.client.steps import AwaitChange, CallCluster, Reply
 from coord.codec import decode, encode
 from coord.errors import ApiError, ResourceExhausted, Unimplemented
 from coord.mvcc.slicing import run

@@ -13,8 +13,8 @@ from attrs import define
 
 import coord
 from coord.client.client import Client
+from coord.client.core.retry import is_outage
 from coord.client.fence import KeyFence
-from coord.client.recipes.outages import is_outage
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed, Unavailable
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login

@@ -10,6 +10,7 @@ from coord.errors import (
     ApiError,
     ClientExpired,
     ConnectionCause,
+    ConnectionFailed,
     CoordError,
     DeadlineExceeded,
     InvalidArgument,
@@ -29,6 +30,7 @@ from coord.protocol.release import numbers_of
 from coord.protocol.requests import SHAPES
 from coord.protocol.user_limits import REFUSAL_START
 
+TRANSIENT_LIMITS: Final = (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED, Kind.TOO_MANY_REQUESTS)
 TIMEOUT_DEFAULT_S: Final = 5.0
 """The default of `timeout`, as in etcdctl. It outlasts an election."""
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
@@ -171,3 +173,12 @@ def other_cluster(known: int, found: int) -> EndpointUnusable:
     whose = f"it belongs to cluster {found:x}" if found else "it has no cluster yet"
     cause = ConnectionCause.OTHER_CLUSTER if found else ConnectionCause.BUSY
     return EndpointUnusable(f"cluster ID mismatch: {whose}, this client belongs to {known:x}", cause)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return whether the same request may succeed later: the cluster is away, slow, busy or full."""
+    if isinstance(error, ResourceExhausted):
+        return error.kind in TRANSIENT_LIMITS
+    if isinstance(error, ConnectionFailed):
+        return error.may_pass
+    return isinstance(error, Unavailable | DeadlineExceeded)

@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from coord import errors
 from coord.client.core.client_core import ClientCore
-from coord.client.core.retry import is_at_limit
+from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.program.log import LOG
+from coord.client.requests import Request
+from coord.client.steps import Answer, Pause, Steps, call
 from coord.limits import USER_WAIT_S_MAX
 
 WAIT_LOG: Final = LOG.getChild("waits")
 PAUSE_S: Final = 0.5
 """Between two tries. Each may cost the cluster an entry, and the end of an outage should be noticed soon."""
-TRANSIENT_LIMITS: Final = (errors.Kind.NO_SPACE, errors.Kind.QUOTA_EXCEEDED, errors.Kind.TOO_MANY_REQUESTS)
-
-
-def is_outage(error: BaseException) -> bool:
-    """Return whether the same request may succeed later: the cluster is away, slow, busy or full."""
-    if isinstance(error, errors.ResourceExhausted):
-        return error.kind in TRANSIENT_LIMITS
-    if isinstance(error, errors.ConnectionFailed):
-        return error.may_pass
-    return isinstance(error, errors.Unavailable | errors.DeadlineExceeded)
 
 
 def why_unanswered(core: ClientCore) -> str:
@@ -83,3 +75,17 @@ def raise_unless_transient(name: str, error: BaseException, before: BaseExceptio
     if is_outage(error):
         report_wait(name, error, before)
     return error
+
+
+def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
+    """Read, and retry through any outage or limit. `check` is called before each try, and may raise."""
+    while True:
+        check()
+        try:
+            return (yield from call(request)).answer
+        except (errors.Unavailable, errors.DeadlineExceeded, errors.ConnectionFailed):
+            continue
+        except errors.ResourceExhausted as error:
+            if not is_outage(error):
+                raise
+        yield Pause(PAUSE_S)

@@ -34,6 +34,7 @@ from coord.errors import CoordError, PermissionDenied
 from coord.types import KeyValue
 
 if TYPE_CHECKING:
+    from coord.client.layout.records import RunRecord
     from coord.client.recipes.locks.barrier.sync import BlockingBarrier
     from coord.client.recipes.locks.lock import several
     from coord.client.recipes.locks.lock import state as lock_state
@@ -47,7 +48,6 @@ if TYPE_CHECKING:
     from coord.client.recipes.views.observer.sync import BlockingObservation
     from coord.client.recipes.views.settings.state import Model
     from coord.client.recipes.views.settings.sync import BlockingSettings
-    from coord.client.recipes.workers.once.records import RunRecord
     from coord.client.recipes.workers.queue.sync import BlockingQueue
     from coord.client.recipes.workers.supervisor.sync import BlockingSupervisor
     from coord.transport.tls.context import Tls
@@ -440,8 +440,8 @@ class BlockingClient(BlockingMethods):
     @checked
     def runs(self, name: Key, *, timeout: float | None = None) -> list[RunRecord]:
         """Return the last 20 runs of the job `name`, the newest first; see `Session.once`."""
+        from coord.client.layout.records import last_runs
         from coord.client.recipes.runner.bridge import run_steps
-        from coord.client.recipes.workers.once.records import last_runs
 
         return run_steps(self._driver, last_runs(name, timeout))
 

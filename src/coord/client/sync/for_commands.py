@@ -13,9 +13,9 @@ from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
 
 if TYPE_CHECKING:
-    from coord.client.recipes.runner.steps import Outcome, Steps
+    from coord.client.layout.queue_counts import QueueCounts
     from coord.client.recipes.views.cache.sync import BlockingRangeCache
-    from coord.client.recipes.workers.queue.inspect import QueueCounts
+    from coord.client.steps import Outcome, Steps
 
 Result = TypeVar("Result")
 

@@ -1,8 +1,8 @@
 """Counts the queues and jobs for the metrics.
 
-The node runs the client's steps against itself, a few requests at a time, so other requests go on in between (S47). It
-keeps what it has read, and its index tells which queues and jobs have changed since. The gauges are sums without names.
-So their number is fixed, and a stranger who reads the metrics learns no name.
+The node runs the steps of `client/layout/` against itself, a few requests at a time, so other requests go on in between
+(S47). It keeps what it has read, and its index tells which queues and jobs have changed since. The gauges are sums
+without names. So their number is fixed, and a stranger who reads the metrics learns no name.
 """
 
 from __future__ import annotations
@@ -15,16 +15,15 @@ from typing import Any, Final
 import trio
 from attrs import define, field
 
-from coord.client.recipes import catalog
-from coord.client.recipes.catalog import Entry
-from coord.client.recipes.runner.steps import CallAll, CallCluster, Outcome, Reply, Steps
-from coord.client.recipes.runner.together import together
-from coord.client.recipes.workers.once import records
-from coord.client.recipes.workers.once.status import JobStatus, status_or_error
-from coord.client.recipes.workers.queue.inspect import QueueCounts, counts_at
-from coord.client.recipes.workers.queue.layout import DELAY_S_MAX, delayed_id
+from coord.client.layout import catalog, records
+from coord.client.layout.catalog import Entry
+from coord.client.layout.job_status import JobStatus, status_or_error
+from coord.client.layout.queue_counts import QueueCounts, counts_at
+from coord.client.layout.queue_keys import DELAY_S_MAX, delayed_id
 from coord.client.requests import Request
 from coord.client.responses import Header
+from coord.client.steps import CallAll, CallCluster, Outcome, Reply, Steps
+from coord.client.together import together
 from coord.errors import ApiError
 from coord.node.node import Node
 from coord.observe.metrics import Metrics
@@ -97,11 +96,11 @@ class CatalogCounter:
     async def _read(self, entries: list[Entry]) -> None:
         for start in range(0, len(entries), _AT_ONCE):
             revision, now_s = self._revision, time.time()
-            recipes: dict[Entry, Steps[QueueCounts | JobStatus | ValueError]] = {
+            counts: dict[Entry, Steps[QueueCounts | JobStatus | ValueError]] = {
                 entry: counts_at(entry.prefix, now_s) if entry.kind == catalog.QUEUE else status_or_error(entry.name)
                 for entry in entries[start : start + _AT_ONCE]
             }
-            for entry, found in (await self._run(together(recipes))).items():
+            for entry, found in (await self._run(together(counts))).items():
                 self._readings[entry] = _Reading(found, now_s, revision)
 
     @property

@@ -13,8 +13,8 @@ from typing import Final
 
 from attrs import define, evolve, field
 
-from coord.client.recipes.catalog import Catalog
-from coord.client.recipes.outages import is_outage
+from coord.client.core.retry import is_outage
+from coord.client.layout.catalog import Catalog
 from coord.client.sync.client import BlockingClient
 from coord.errors import (
     ClientExpired,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from coord.client.recipes.catalog import Catalog
+from coord.client.layout.catalog import Catalog
 from coord.client.sync.client import BlockingClient
 from coord.etcd.files.bolt_reader import open_bolt
 from coord.etcd.files.from_etcd import EtcdView, live_keys

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from attrs import define, field
 
+from coord.client.layout.catalog import Catalog, Entry
 from coord.client.op import get
-from coord.client.recipes.catalog import Catalog, Entry
 from coord.client.responses import RangeResponse
 from coord.client.sync.client import BlockingClient
 from coord.errors import DeadlineExceeded, ResourceExhausted

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 from attrs import evolve, frozen
 
-from coord.client.recipes.outages import is_outage
+from coord.client.core.retry import is_outage
 from coord.errors import ConnectionFailed, CoordError, FailedPrecondition, NotFound
 from coord.tools.errors import CommandError, NotYetError, file_errors
 from coord.tools.kubernetes.advice import Advice

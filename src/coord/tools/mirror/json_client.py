@@ -23,7 +23,7 @@ from attrs import define, field, frozen
 
 from coord.client.connection.endpoints import Endpoint
 from coord.client.connection.profile_file import ProfileFile
-from coord.client.recipes.outages import TRANSIENT_LIMITS
+from coord.client.core.retry import TRANSIENT_LIMITS
 from coord.errors import ApiError, Code, Compacted, Kind, ResourceExhausted, kind_of
 from coord.limits import MIB
 from coord.tools.errors import CommandError, describe_error

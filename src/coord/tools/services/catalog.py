@@ -14,8 +14,7 @@ import trio
 from dns.rcode import Rcode
 
 from coord.client.client import Client
-from coord.client.core.retry import is_at_limit
-from coord.client.recipes.outages import is_outage
+from coord.client.core.retry import is_at_limit, is_outage
 from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.recipes.views.discovery.instances import decode_instance
 from coord.client.recipes.views.discovery.state import ServiceView

@@ -11,7 +11,8 @@ from typing import Final
 import trio
 
 from coord.client.client import Client
-from coord.client.recipes.outages import PAUSE_S, is_outage
+from coord.client.core.retry import is_outage
+from coord.client.recipes.outages import PAUSE_S
 from coord.errors import Compacted, CoordError
 from coord.tools.errors import CommandError
 from coord.tools.services.status import REACHABLE, UNREACHABLE, Status

@@ -1,4 +1,4 @@
-// Which queues and jobs the user may see. client/recipes/catalog.py defines their markers.
+// Which queues and jobs the user may see. client/layout/catalog.py defines their markers.
 
 import { bytes } from "../coord.js";
 import { keyList } from "./methods.js";

@@ -1,4 +1,4 @@
-// The items of each queue. client/recipes/workers/queue/layout.py defines their keys, and inspect.py counts alike.
+// The items of each queue. client/layout/queue_keys.py defines their keys, and queue_counts.py counts alike.
 
 import { keyOf, nameOf, queues, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";

@@ -1,4 +1,4 @@
-// The last runs of the jobs of `coord once`. client/recipes/workers/once/records.py defines their keys.
+// The last runs of the jobs of `coord once`. client/layout/records.py defines their keys.
 
 import { jobs, keyOf, nameOf, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
@@ -38,7 +38,7 @@ async function runsOf(name) {
   return runs;
 }
 
-/** As in client/recipes/workers/once/status.py. */
+/** As in client/layout/job_status.py. */
 function isOverdue(schedule, newest) {
   try {
     const due = JSON.parse(lenient(schedule));

@@ -21,7 +21,7 @@ from coord.cli.flags import parse
 from coord.cli.global_flags import settings_of
 from coord.cli.stdio import report_ignored
 from coord.client import requests
-from coord.client.recipes.catalog import Catalog
+from coord.client.layout.catalog import Catalog
 from coord.client.requests import Request
 from coord.client.responses import Header, RangeResponse, TxnResponse
 from coord.client.sync.client import BlockingClient

@@ -9,7 +9,7 @@ from attrs import define, evolve, field
 from coord.cli.commands.history.revisions import diff_pages, revision_errors
 from coord.cli.stdio import show_message
 from coord.client.admin.history import KeyChange
-from coord.client.recipes.catalog import Catalog, Entry
+from coord.client.layout.catalog import Catalog, Entry
 from coord.client.sync.client import BlockingClient
 from coord.errors import Compacted
 from coord.limits import MAX_REQUEST_BYTES_MAX, REVERT_KEYS_MAX

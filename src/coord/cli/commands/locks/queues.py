@@ -14,8 +14,8 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show
-from coord.client.recipes.workers.queue.inspect import QueueCounts
-from coord.client.recipes.workers.queue.layout import is_id
+from coord.client.layout.queue_counts import QueueCounts
+from coord.client.layout.queue_keys import is_id
 from coord.client.sync import for_commands
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote

@@ -15,8 +15,8 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import go_duration
 from coord.cli.stdio import show, show_message
-from coord.client.recipes.workers.once.records import FAILED, SUCCEEDED, RunRecord
-from coord.client.recipes.workers.once.status import JobStatus, status_of, status_of_all
+from coord.client.layout.job_status import JobStatus, status_of, status_of_all
+from coord.client.layout.records import FAILED, SUCCEEDED, RunRecord
 from coord.client.sync import for_commands
 from coord.client.sync.client import BlockingClient
 from coord.helpers.moments import local_time

@@ -12,18 +12,9 @@ from coord.client.core.retry import is_at_limit
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.recipes.outages import PAUSE_S, LimitWait
-from coord.client.recipes.runner.steps import (
-    AwaitChange,
-    CallAll,
-    CallCluster,
-    Outcome,
-    Pause,
-    Reply,
-    Steps,
-    StepsTimeout,
-)
-from coord.client.recipes.runner.steps import call as call_step
 from coord.client.requests import Request
+from coord.client.steps import AwaitChange, CallAll, CallCluster, Outcome, Pause, Reply, Steps, StepsTimeout
+from coord.client.steps import call as call_step
 from coord.errors import ApiError, ConnectionFailed, CoordError, ResourceExhausted
 
 

@@ -19,8 +19,8 @@ from typing import Any, Generic, Self, TypeVar
 from coord.client.driver import Driver
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.runner.skipped_exit import Statement, take_statement, watched_exit
-from coord.client.recipes.runner.steps import Outcome, Steps, StepsTimeout
 from coord.client.requests import Request
+from coord.client.steps import Outcome, Steps, StepsTimeout
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal

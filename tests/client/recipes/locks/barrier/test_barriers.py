@@ -12,8 +12,8 @@ import trio
 from coord.client.client import Client
 from coord.client.recipes.locks.barrier.steps import Party, party_of
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
-from coord.client.recipes.runner.steps import CallCluster
 from coord.client.recipes.session.aio import Session
+from coord.client.steps import CallCluster
 from coord.errors import SessionLost
 from coord.protocol.ops import Op
 from coord.types import LeaseId

@@ -18,8 +18,8 @@ from coord.client.recipes.locks.lock.steps import (
     semaphore_of,
     write_lock_of,
 )
-from coord.client.recipes.runner.steps import AwaitChange
 from coord.client.requests import range_arguments
+from coord.client.steps import AwaitChange
 from coord.codec import encode
 from coord.errors import AnswerGone, DeadlineExceeded, FenceLost, LockLost, SessionLost
 from coord.protocol.ops import Op

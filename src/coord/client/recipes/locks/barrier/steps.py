@@ -18,11 +18,11 @@ from attrs import define, field
 from coord.client import op, requests
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
-from coord.client.recipes.locks.lock.steps import is_contender
-from coord.client.recipes.runner.steps import AwaitChange, Steps, call, read_with_retry
+from coord.client.recipes.outages import read_with_retry
+from coord.client.steps import AwaitChange, Steps, call
 from coord.client.txn import Key, create_revision, integer, key_bytes, mod_revision
 from coord.errors import CoordError, NotFound, SessionLost
-from coord.protocol.locks import contender_key
+from coord.protocol.locks import contender_key, is_contender
 from coord.types import KeyValue, Revision, prefix_end
 
 PARTIES_MAX: Final = 10_000

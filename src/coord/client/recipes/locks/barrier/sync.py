@@ -13,7 +13,7 @@ from coord.client.recipes.locks.barrier.aio import DoubleBarrier
 from coord.client.recipes.locks.barrier.steps import Party
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.runner.bridge import Bridged, Entered, run_steps
-from coord.client.recipes.runner.steps import StepsTimeout
+from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal

@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 
 from coord.client import requests
 from coord.client.clock import Clock
+from coord.client.core.retry import is_outage
 from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.claims import (
     Claim,
@@ -24,10 +25,9 @@ from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.locks.lease.keepalive import KeepAlive, is_renewal_due
 from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
-from coord.client.recipes.outages import is_outage
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import RETRY_S, Steps, StepsTimeout, call
 from coord.client.requests import Request
+from coord.client.steps import RETRY_S, Steps, StepsTimeout, call
 from coord.errors import ClientClosed, CoordError, FenceLost, LockTimeout, OutcomeUnknown
 from coord.runtime.loop import Loop, Nursery
 from coord.types import LEASE_ID_MAX, LeaseId

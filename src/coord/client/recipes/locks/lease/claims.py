@@ -15,7 +15,7 @@ from attrs import define, field
 
 from coord.client import requests
 from coord.client.fence import Fence
-from coord.client.recipes.runner.steps import CallCluster, Steps, call
+from coord.client.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
 
 TAKES_TURNS: Final = object()

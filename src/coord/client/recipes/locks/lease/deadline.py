@@ -8,10 +8,11 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from coord.client.clock import Clock
+from coord.client.core.retry import is_outage
 from coord.client.recipes.locks.lease.stalls import Stalls
-from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
-from coord.client.recipes.runner.steps import Answer, CallCluster, Pause, Reply, Steps
+from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
+from coord.client.steps import Answer, CallCluster, Pause, Reply, Steps
 from coord.errors import CoordError, PermissionDenied, SessionLost
 from coord.runtime import forks
 from coord.types import LeaseId

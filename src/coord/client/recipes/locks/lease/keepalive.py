@@ -18,7 +18,7 @@ from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.locks.lease.watchdog import Watchdog
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import call
+from coord.client.steps import call
 from coord.runtime.loop import Nursery
 
 TTL_S_DEFAULT: Final = 10

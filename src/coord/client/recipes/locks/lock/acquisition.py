@@ -9,7 +9,7 @@ from typing import Final, Generic, cast
 
 from coord.client.clock import boot_time
 from coord.client.core.counters import Counters
-from coord.client.core.retry import unreachable
+from coord.client.core.retry import is_outage, unreachable
 from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder, let_generators_close
 from coord.client.recipes.locks.lease.claims import TAKES_TURNS, claim_timeout_cause
@@ -28,9 +28,9 @@ from coord.client.recipes.locks.lock.several import confirm, enter_if_free
 from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.locks.lock.unreachable import as_unreachable
-from coord.client.recipes.outages import is_outage, why_unanswered
+from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import RETRY_S
+from coord.client.steps import RETRY_S
 from coord.errors import CoordError, LockTaken, LockTimeout, LockUnreachable
 from coord.runtime.loop import Event, Nursery, Scope
 from coord.types import LeaseId

@@ -13,7 +13,7 @@ from coord.client.recipes.locks.lock.several import confirm
 from coord.client.recipes.locks.lock.state import RELEASED, Held
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
-from coord.client.recipes.runner.steps import RETRY_S
+from coord.client.steps import RETRY_S
 from coord.errors import ClientClosed, CoordError, LockLost
 from coord.runtime.loop import Event, Loop, Nursery, Scope
 

@@ -28,9 +28,9 @@ from coord.client.program.arguments import wrong_type
 from coord.client.program.lazy import LazyModule
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
-from coord.client.recipes.runner.steps import AwaitChange, Reply, Steps, call
 from coord.client.requests import Answer, LockStatus, RangeOptions, Request
 from coord.client.responses import PutResponse, RangeResponse, TxnResponse
+from coord.client.steps import AwaitChange, Reply, Steps, call
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
 from coord.errors import (
     AnswerGone,
@@ -47,7 +47,17 @@ from coord.errors import (
     Unimplemented,
 )
 from coord.helpers.printable import printable
-from coord.protocol.locks import READ, WRITE, LockKind, LockState, contender_key, interval_of, name_of, rivals_of
+from coord.protocol.locks import (
+    READ,
+    WRITE,
+    LockKind,
+    LockState,
+    contender_key,
+    interval_of,
+    is_contender,
+    name_of,
+    rivals_of,
+)
 from coord.types import KeyValue, Revision, SortOrder, SortTarget
 
 if TYPE_CHECKING:
@@ -61,11 +71,6 @@ _GROWTH: Final = 8
 """If keys that are no contenders fill a read, the next read is larger by this factor."""
 _DELETE_TIMEOUT_S: Final = 0.5
 """An owner that has lost its name learns of it only after this delete."""
-
-
-def is_contender(prefix: bytes, kv: KeyValue) -> bool:
-    """Return whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
-    return kv.lease > 0 and kv.key == contender_key(prefix, kv.lease)
 
 
 @define(eq=False)

@@ -9,7 +9,7 @@ from typing import NamedTuple, cast
 from attrs import define
 
 from coord.client.clock import Clock
-from coord.client.core.retry import unreachable
+from coord.client.core.retry import is_outage, unreachable
 from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import HELD_HERE, TAKES_TURNS
@@ -18,7 +18,7 @@ from coord.client.recipes.locks.lock.acquisition import Acquisition, Kind
 from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S, Blocks
-from coord.client.recipes.outages import PAUSE_S, is_outage, report_wait
+from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.errors import (
     ClientClosed,
     ConnectionFailed,

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
-from coord.client.recipes.locks.lock.steps import is_contender
+from coord.protocol.locks import is_contender
 from coord.types import KeyValue, LeaseId
 
 

@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
+from coord.client.core.retry import is_outage
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lease.aio import LeaseHolder
-from coord.client.recipes.outages import PAUSE_S, is_outage
+from coord.client.recipes.outages import PAUSE_S
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.views.registration.checks import CheckSchedule, Health, watch_health
 from coord.client.recipes.views.registration.steps import InstanceClaim, Registrar, RegistrationState, instance_claim

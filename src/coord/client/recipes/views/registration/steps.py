@@ -12,8 +12,8 @@ from attrs import define, field, frozen
 from coord.client import requests
 from coord.client.program.misuse import true_with_warning
 from coord.client.recipes.locks.lease.claims import remove_key
-from coord.client.recipes.runner.steps import Steps, call
 from coord.client.recipes.views.discovery.instances import Instance, instance_key
+from coord.client.steps import Steps, call
 from coord.client.txn import Key, key_bytes
 from coord.protocol.services import encode_document
 from coord.types import LeaseId

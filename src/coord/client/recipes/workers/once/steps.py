@@ -21,21 +21,22 @@ from coord.client import op, requests
 from coord.client.admin import locks, overview
 from coord.client.clock import Clock
 from coord.client.connection.name import client_name
-from coord.client.recipes import catalog
+from coord.client.core.retry import is_outage
+from coord.client.layout import catalog, records
+from coord.client.layout.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord, checked_name
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
-from coord.client.recipes.outages import WAIT_LOG, is_outage
-from coord.client.recipes.runner.steps import Answer, Pause, Steps
-from coord.client.recipes.workers.once import forgotten, records, restores, versions
+from coord.client.recipes.outages import WAIT_LOG
+from coord.client.recipes.workers.once import forgotten, period_marks, restores, versions
 from coord.client.recipes.workers.once.clock_skew import Skew, skew_of
 from coord.client.recipes.workers.once.completion import Completion
 from coord.client.recipes.workers.once.periods import Cron, Schedule, firing_at, schedule_of, start_of
-from coord.client.recipes.workers.once.records import FAILED, RUNNING, SUCCEEDED, Due, RunRecord
 from coord.client.recipes.workers.once.retries import Retries
 from coord.client.recipes.workers.once.versions import ON_TIME_S, Versions
 from coord.client.recipes.workers.once.zones import Zone, have_same_offsets, host_zone, zone_of
-from coord.client.recipes.workers.work.steps import Work, checked_name, ranges_of
+from coord.client.recipes.workers.work.steps import Work
 from coord.client.requests import Request
-from coord.client.responses import RangeResponse
+from coord.client.responses import RangeResponse, ranges_of
+from coord.client.steps import Answer, Pause, Steps
 from coord.client.txn import Key, Operation, mod_revision
 from coord.errors import CoordError, FenceLost, PermissionDenied, ResourceExhausted, RunFailed, Unimplemented
 from coord.protocol.locks import LockKind
@@ -262,7 +263,7 @@ class Caller(Work):
         firing_s = start_of(self.job.id, schedule.zone)
         before = schedule.period_at(firing_s - 1)
         (mark,) = yield from self._read([op.get(self.job.marks + before.encode())], tries_once)
-        if records.decode(mark.kvs) and records.is_by_older_release(mark.kvs[0], firing_s):
+        if records.decode(mark.kvs) and period_marks.is_by_older_release(mark.kvs[0], firing_s):
             self._versions = self._versions.with_older(schedule, firing_s)
 
     def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
@@ -354,7 +355,7 @@ class Caller(Work):
                 if self._has_succeeded(last, skew):
                     return f"it has run for {period} of {other.schedule.title} in its place"
                 self._refuse_repeat(last)
-            elif forgotten.has_period(forgotten.spans_in(spans.kvs), records.end_of(period, other.schedule), 0):
+            elif forgotten.has_period(forgotten.spans_in(spans.kvs), period_marks.end_of(period, other.schedule), 0):
                 return f"it may have run for {period} of {other.schedule.title} in its place"
             elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
                 waits_until_s = max(waits_until_s, until_s)
@@ -432,11 +433,11 @@ class Caller(Work):
         job, key = self.job, self.job.prefix + forgotten.PERIODS
         all_marks = op.get(job.marks, prefix=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
         marks, stored = yield from self._read([all_marks, op.get(key)], tries_once)
-        starts, ends = {job.mark: start_of(job.id, schedule.zone)}, {job.mark: records.end_of(job.id, schedule)}
+        starts, ends = {job.mark: start_of(job.id, schedule.zone)}, {job.mark: period_marks.end_of(job.id, schedule)}
         for kv in marks.kvs:
             with suppress(ValueError, OverflowError, OSError):
                 period = kv.key.removeprefix(job.marks).decode()
-                starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), records.period_end_of(kv, schedule)
+                starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), period_marks.period_end_of(kv, schedule)
         # If one member alone disagrees with this clock, the earlier time counts: it forgets less.
         now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
         by_end = sorted(ends, key=ends.__getitem__)
@@ -488,14 +489,14 @@ class Caller(Work):
 
     def _puts(self) -> list[Operation]:
         job, runs = self.job, self._runs
-        mark = records.encode(runs[:1], job.schedule)
-        return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, records.encode(runs))]
+        mark = period_marks.encode(runs[:1], job.schedule)
+        return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, period_marks.encode(runs))]
 
 
 def _run_of_other(found: list[KeyValue], schedule: Schedule) -> RunRecord | None:
     """09:00 in London is 11:00 in Athens. So the mark of a counterpart may be that of an earlier firing of its own."""
     last = next(iter(records.decode(found)), None)
-    return None if last is None or records.is_by(found[0], schedule) else last
+    return None if last is None or period_marks.is_by(found[0], schedule) else last
 
 
 def class_name(error: BaseException) -> str:

@@ -18,8 +18,8 @@ from typing import Final
 
 from attrs import evolve, frozen
 
+from coord.client.layout.records import Due
 from coord.client.recipes.workers.once.periods import Cron, Schedule, firing_at, parse_schedule
-from coord.client.recipes.workers.once.records import Due
 from coord.client.recipes.workers.once.zones import Zone, stored_zone
 from coord.types import KeyValue
 

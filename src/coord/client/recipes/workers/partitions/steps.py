@@ -16,14 +16,15 @@ from attrs import define, field
 
 from coord.client import op, requests
 from coord.client.fence import KeyFence
+from coord.client.layout.records import checked_name
 from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.locks.lock.state import Held
 from coord.client.recipes.locks.lock.steps import Contender
-from coord.client.recipes.runner.steps import AwaitChange, Pause, Steps, call
 from coord.client.recipes.workers.partitions.shares import Share, digest_of, names_to_take, shares_of
-from coord.client.recipes.workers.work.steps import checked_name, ranges_of
+from coord.client.responses import ranges_of
+from coord.client.steps import AwaitChange, Pause, Steps, call
 from coord.client.txn import Key, create_revision, lease_of
 from coord.errors import CoordError, FenceLost
 from coord.protocol.locks import LockKind

@@ -7,13 +7,14 @@ from contextlib import AbstractAsyncContextManager
 from random import Random
 
 from coord.client.driver import Driver
+from coord.client.layout.queue_counts import QueueCounts
+from coord.client.layout.queue_keys import checked_delay
 from coord.client.program.arguments import checked
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.workers.queue import inspect, steps
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
-from coord.client.recipes.workers.queue.inspect import QueueCounts, SetAsideItem
-from coord.client.recipes.workers.queue.layout import checked_delay
+from coord.client.recipes.workers.queue.inspect import SetAsideItem
 from coord.client.recipes.workers.queue.state import state_of
 from coord.client.recipes.workers.work.aio import HeldWork, WorkContext
 from coord.client.txn import Key, key_bytes, value_bytes

@@ -16,14 +16,8 @@ from typing import ClassVar, Final, cast
 from attrs import define, evolve, field
 
 from coord.client import op, requests
-from coord.client.core.retry import is_at_limit
-from coord.client.recipes.locks.lease.claims import remove_key
-from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_with_lease
-from coord.client.recipes.locks.lock.state import Held
-from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, is_outage, report_wait
-from coord.client.recipes.runner.steps import Answer, AwaitChange, Pause, Reply, Steps
-from coord.client.recipes.workers.queue.head import Stored, read_head
-from coord.client.recipes.workers.queue.layout import (
+from coord.client.core.retry import is_at_limit, is_outage
+from coord.client.layout.queue_keys import (
     ERROR_BYTES_MAX,
     HELD_ITEM,
     HELD_OWNER,
@@ -39,10 +33,16 @@ from coord.client.recipes.workers.queue.layout import (
     is_unused,
     put_with_record,
 )
-from coord.client.recipes.workers.queue.state import Ask, QueueState, Suspect, ask_once
+from coord.client.recipes.locks.lease.claims import remove_key
+from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_with_lease
+from coord.client.recipes.locks.lock.state import Held
+from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
+from coord.client.recipes.workers.queue.head import Stored, read_head
+from coord.client.recipes.workers.queue.state import Ask, QueueState, Suspect
 from coord.client.recipes.workers.work.steps import Work
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import TxnResponse
+from coord.client.steps import Answer, AwaitChange, Pause, Reply, Steps, ask_once
 from coord.client.txn import Compare, Operation, create_revision, integer, lease_of, mod_revision
 from coord.errors import (
     AnswerGone,

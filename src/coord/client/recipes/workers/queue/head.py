@@ -13,8 +13,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.client import op, requests
-from coord.client.recipes.runner.steps import AwaitChange, Steps
-from coord.client.recipes.workers.queue.layout import (
+from coord.client.layout.queue_keys import (
     DELAY_S_MAX,
     DELAYED,
     END,
@@ -25,19 +24,22 @@ from coord.client.recipes.workers.queue.layout import (
     RECORDS,
     STOPS_MAX,
     Record,
+    by_creation,
     delayed_id,
     due_time_s,
     get_oldest,
     id_of,
     is_item,
+    oldest_of,
     put_time_s,
     record_of,
+    returned_of,
     waiting_intervals,
 )
 from coord.client.recipes.workers.queue.state import Ask, QueueState
-from coord.client.recipes.workers.work.steps import ranges_of
 from coord.client.requests import RangeOptions
-from coord.client.responses import RangeResponse
+from coord.client.responses import RangeResponse, ranges_of
+from coord.client.steps import AwaitChange, Steps
 from coord.client.txn import Operation, create_revision, mod_revision
 from coord.errors import Compacted
 from coord.types import KeyValue, prefix_end
@@ -94,21 +96,6 @@ def read_head(
             head = yield from _Search(state, prefix, ask, count, may_take, passed).run()
             if head is not None:
                 return head
-
-
-def oldest_of(pages: list[RangeResponse], limit: int) -> list[KeyValue]:
-    """Return the oldest keys of several intervals."""
-    return sorted((kv for page in pages for kv in page.kvs), key=_by_creation)[:limit]
-
-
-def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> list[KeyValue]:
-    """Return the held items without an owner, the oldest first.
-
-    Each claim writes the item and its owner's key in one revision. That is all that a worker of 0.4 shows.
-    """
-    fences = {kv.create_revision for kv in owners.kvs if kv.lease}
-    found = [kv for kv in held.kvs if is_item(kv, prefix + HELD_ITEM) and kv.mod_revision not in fences]
-    return sorted(found, key=_by_creation)
 
 
 @define
@@ -193,7 +180,7 @@ class _Search:
         if found := self._unpassed([kv for page in pages for kv in page.kvs], prefix):
             return found
         others = self._unpassed([*before.kvs, *beyond.kvs], prefix)
-        return sorted(others + oldest, key=_by_creation) if others else []
+        return sorted(others + oldest, key=by_creation) if others else []
 
     def _is_due(self, record: KeyValue, now_s: float) -> bool:
         left_s = due_time_s(id_of(record)) - now_s
@@ -240,7 +227,3 @@ def _stands_behind(record: KeyValue, put_s: float, now_s: float) -> bool:
 
 def _remove(kv: KeyValue, *also: Operation) -> Operation:
     return op.txn(when=[mod_revision(kv.key) == kv.mod_revision], then=[op.delete(kv.key), *also])
-
-
-def _by_creation(kv: KeyValue) -> int:
-    return kv.create_revision

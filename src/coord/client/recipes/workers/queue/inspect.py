@@ -3,64 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from itertools import chain
 from typing import Final
 
 from attrs import frozen
 
 from coord.client import op, requests
-from coord.client.admin import history
-from coord.client.recipes import catalog
-from coord.client.recipes.outages import WAIT_LOG
-from coord.client.recipes.runner.steps import Steps
-from coord.client.recipes.runner.together import together
-from coord.client.recipes.workers.queue.head import oldest_of, returned_of
-from coord.client.recipes.workers.queue.layout import (
-    DELAY_S_MAX,
+from coord.client.layout import catalog
+from coord.client.layout.queue_counts import QueueCounts, counts_at
+from coord.client.layout.queue_keys import (
     DELAYED,
     END,
     FIRST,
-    HELD_ITEM,
-    HELD_OWNER,
     RECORDS,
     SET_ASIDE,
-    delayed_id,
     delete_with_record,
-    due_time_s,
-    get_oldest,
     id_of,
     is_id,
     is_item,
     is_unused,
-    put_time_s,
     record_of,
-    waiting_intervals,
 )
-from coord.client.recipes.workers.queue.state import QueueState, ask_once
-from coord.client.recipes.workers.work.steps import ranges_of
+from coord.client.recipes.outages import WAIT_LOG
+from coord.client.recipes.workers.queue.state import QueueState
 from coord.client.requests import RangeOptions
-from coord.client.responses import RangeResponse, TxnResponse
-from coord.client.txn import Key, Operation, integer, key_bytes, mod_revision
-from coord.errors import Compacted, InvalidArgument, Kind, Unimplemented
+from coord.client.responses import TxnResponse, ranges_of
+from coord.client.steps import Steps, ask_once
+from coord.client.together import together
+from coord.client.txn import Key, integer, key_bytes, mod_revision
+from coord.errors import InvalidArgument, Kind
 from coord.types import KeyValue
 
 _PAGE_ITEMS: Final = 4
 """Each may have 10 MiB, and an answer has a limit."""
-_FOREIGN_READS_MAX: Final = 17
-
-
-@frozen
-class QueueCounts:
-    """How many items a queue has, at one revision; made by `Queue.counts`."""
-
-    waiting: int
-    """Those that a worker could take now."""
-    delayed: int
-    running: int
-    set_aside: int
-    oldest_age_s: float | None
-    """How long the oldest waiting item has waited, in seconds. None if none waits, or if that is not known."""
 
 
 @frozen
@@ -85,50 +60,6 @@ def counts_of_all(state: QueueState) -> Steps[dict[bytes, QueueCounts]]:
     if names:
         yield from state.now_s(names[0] + b"/", ask_once)  # or each count would ask for the clock
     return (yield from together({name: counts(state, name + b"/") for name in names}))
-
-
-def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
-    """Count a queue at a Unix time."""
-    due_end, delayed_end = prefix + delayed_id(now_s), prefix + delayed_id(now_s + DELAY_S_MAX + 1)
-    gets = [
-        op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
-        op.get(due_end, range_end=delayed_end, count_only=True),
-        op.get(prefix + SET_ASIDE + FIRST, range_end=prefix + SET_ASIDE + END, count_only=True),
-        op.get(prefix + RECORDS + DELAYED, prefix=True, limit=1, keys_only=True),
-        *(op.get(prefix + kind, prefix=True, keys_only=True) for kind in (HELD_ITEM, HELD_OWNER)),
-    ]
-    dated, delayed, aside, records, held, owners, *pages = yield from _read_with_waiting(prefix, gets)
-    returned = returned_of(prefix, held, owners)
-    waiting = sum(page.count for page in pages) + dated.count - delayed.count + len(returned)
-    times_s = [due_time_s(id_of(kv)) for kv in records.kvs if is_item(kv, prefix + RECORDS)]
-    times_s = [one for one in times_s if one <= now_s]
-    for kv in returned[:1] + [kv for kv in oldest_of(pages, 1) if is_item(kv, prefix)]:
-        if (time_s := (yield from _written_at(kv))) is not None:
-            times_s.append(time_s)
-    age_s = max(now_s - min(times_s), 0.0) if waiting and times_s else None
-    return QueueCounts(waiting, delayed.count, held.count - len(returned), aside.count, age_s)
-
-
-def _read_with_waiting(prefix: bytes, gets: list[Operation]) -> Steps[list[RangeResponse]]:
-    """Read `gets`, and the oldest key of each interval of waiting items. A foreign one would hide their age."""
-    foreign: set[bytes] = set()
-    for _ in range(_FOREIGN_READS_MAX):
-        oldest = [get_oldest(*one, 1, keys_only=True) for one in waiting_intervals(prefix, foreign)]
-        pages = ranges_of((yield from ask_once(requests.txn([], gets + oldest, []))))
-        found = {kv.key for page in pages[len(gets) :] for kv in page.kvs if not is_item(kv, prefix)}
-        if found <= foreign:
-            break
-        foreign |= found
-    return pages
-
-
-def _written_at(kv: KeyValue) -> Steps[float | None]:
-    """The cluster knows the time until a compaction. After that there is only the producer's clock, in the id."""
-    with suppress(Compacted, Unimplemented):
-        for version in (yield from ask_once(history.history(kv.key, kv.mod_revision, 1))).versions:
-            if version.time_ms:
-                return version.time_ms / 1000
-    return put_time_s(id_of(kv))
 
 
 def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAsideItem]]:

@@ -14,11 +14,11 @@ from attrs import define, field
 
 from coord.client.admin import locks
 from coord.client.clock import Clock
-from coord.client.recipes.catalog import declare_queue
+from coord.client.layout.catalog import declare_queue
+from coord.client.layout.queue_keys import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
-from coord.client.recipes.runner.steps import Answer, Steps, call
-from coord.client.recipes.workers.queue.layout import HELD_OWNER, SET_ASIDE, delayed_id, timed_id
 from coord.client.requests import Request
+from coord.client.steps import Steps
 from coord.errors import PermissionDenied, Unimplemented
 
 Ask = Callable[[Request[Any]], Steps[Any]]
@@ -26,11 +26,6 @@ Ask = Callable[[Request[Any]], Steps[Any]]
 _CLOCK_KEPT_S: Final = 30.0
 _DECLARED_KEPT_S: Final = 60.0
 """A marker that somebody has deleted comes back after this time."""
-
-
-def ask_once(request: Request[Answer]) -> Steps[Answer]:
-    """Call the cluster within the client's timeout."""
-    return (yield from call(request)).answer
 
 
 @define(eq=False)

@@ -5,17 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from coord.client import op, requests, txn
-from coord.client.recipes.outages import PAUSE_S, is_outage
-from coord.client.recipes.runner.steps import Pause, Steps, call, read_with_retry
+from coord.client.core.retry import is_outage
+from coord.client.layout.queue_keys import ERROR_BYTES_MAX, Record, delete_with_record, is_unused, put_with_record
+from coord.client.recipes.outages import PAUSE_S, read_with_retry
 from coord.client.recipes.workers.queue.head import read_head
-from coord.client.recipes.workers.queue.layout import (
-    ERROR_BYTES_MAX,
-    Record,
-    delete_with_record,
-    is_unused,
-    put_with_record,
-)
-from coord.client.recipes.workers.queue.state import QueueState, ask_once
+from coord.client.recipes.workers.queue.state import QueueState
+from coord.client.steps import Pause, Steps, ask_once, call
 from coord.client.txn import Operation, mod_revision
 from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, ResourceExhausted, Unavailable
 from coord.types import KeyValue

@@ -7,17 +7,18 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 
 from coord.client.clock import ends_at
+from coord.client.layout.queue_counts import QueueCounts
+from coord.client.layout.queue_keys import checked_delay
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lock.sync import BlockingLock
 from coord.client.recipes.runner.bridge import run_steps
-from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.recipes.workers.queue import inspect, steps
 from coord.client.recipes.workers.queue.claim import ATTEMPTS, RETRY_DELAYS_S, HeldItem, consumer_of
-from coord.client.recipes.workers.queue.inspect import QueueCounts, SetAsideItem
-from coord.client.recipes.workers.queue.layout import checked_delay
+from coord.client.recipes.workers.queue.inspect import SetAsideItem
 from coord.client.recipes.workers.queue.state import state_of
 from coord.client.recipes.workers.work.sync import BlockingWorkContext
+from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes

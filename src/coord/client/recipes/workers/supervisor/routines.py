@@ -13,6 +13,7 @@ from typing import Final, cast
 from attrs import define
 
 from coord.client.core.retry import is_at_limit
+from coord.client.layout.records import checked_name
 from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.aio import run
@@ -29,7 +30,6 @@ from coord.client.recipes.workers.queue.claim import checked_retries
 from coord.client.recipes.workers.supervisor.handlers import Handler, NotRun
 from coord.client.recipes.workers.supervisor.slots import Routine, Slot
 from coord.client.recipes.workers.supervisor.timer import Durations
-from coord.client.recipes.workers.work.steps import checked_name
 from coord.client.txn import Key, integer, key_bytes
 from coord.errors import CoordError, LockLost, LockTimeout, QuotaExceeded, RunFailed, SessionLost
 from coord.types import LeaseId

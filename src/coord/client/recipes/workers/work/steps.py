@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, Self
+from typing import Self
 
 from attrs import define, evolve, field
 
@@ -11,13 +11,11 @@ from coord.client import op, requests
 from coord.client.fence import KeyFence
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost
 from coord.client.recipes.locks.lock.steps import Contender
-from coord.client.recipes.runner.steps import Steps, call
 from coord.client.requests import Request
-from coord.client.responses import RangeResponse, TxnResponse
-from coord.client.txn import Key, Operation, key_bytes
+from coord.client.responses import TxnResponse
+from coord.client.steps import Steps, call
+from coord.client.txn import Operation
 from coord.errors import FenceLost
-
-NAME_BYTES_MAX: Final = 256
 
 
 class TimeLimitExceeded(TimeoutError):
@@ -25,19 +23,6 @@ class TimeLimitExceeded(TimeoutError):
 
     def __init__(self, limit_s: float) -> None:
         super().__init__(f"it has passed its time limit of {limit_s:g} s")
-
-
-def checked_name(name: Key, what: str) -> str:
-    """Return a name as text. Raises `ValueError` if it would not fit a line of a table."""
-    text = name if isinstance(name, str) else key_bytes(name).decode(errors="surrogateescape")
-    if not (text.strip() and text.isprintable() and len(text.encode()) <= NAME_BYTES_MAX):
-        raise ValueError(f"{what} must be 1 to {NAME_BYTES_MAX} bytes of printable text, not {text[:40]!r}")
-    return text
-
-
-def ranges_of(response: TxnResponse) -> list[RangeResponse]:
-    """Return what a transaction has read."""
-    return [one for one in response.responses if isinstance(one, RangeResponse)]
 
 
 @define(eq=False)

@@ -12,8 +12,8 @@ from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.sync import AcquirableLock, Owned
 from coord.client.recipes.runner.bridge import run_steps
 from coord.client.recipes.runner.skipped_exit import watched_exit
-from coord.client.recipes.runner.steps import StepsTimeout
 from coord.client.recipes.workers.work.steps import Work
+from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
 from coord.errors import CoordError
 

@@ -16,10 +16,10 @@ from attrs import Factory, field, frozen
 from coord.client import op, requests
 from coord.client.admin import listings
 from coord.client.fence import Fence
-from coord.client.recipes.runner.steps import Steps, call
-from coord.client.recipes.runner.together import together
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import RangeResponse
+from coord.client.steps import Steps, call
+from coord.client.together import together
 from coord.client.txn import create_revision
 from coord.errors import (
     ConnectionFailed,

@@ -6,11 +6,10 @@ import os
 
 from attrs import frozen
 
-from coord.client.recipes import catalog
-from coord.client.recipes.runner.steps import Steps
-from coord.client.recipes.runner.together import together
-from coord.client.recipes.workers.once import records
-from coord.client.recipes.workers.once.records import FAILED, LOST, RUNNING, Due, RunRecord
+from coord.client.layout import catalog, records
+from coord.client.layout.records import FAILED, LOST, RUNNING, Due, RunRecord
+from coord.client.steps import Steps
+from coord.client.together import together
 from coord.client.txn import Key
 
 

@@ -7,14 +7,12 @@ to run steps, so a recipe is written once, and can be tested without a client.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from attrs import define, frozen
 
-from coord.client.recipes.outages import PAUSE_S, is_outage
 from coord.client.requests import Request
-from coord.errors import ConnectionFailed, DeadlineExceeded, ResourceExhausted, Unavailable
 
 Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")
@@ -80,15 +78,6 @@ def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[
     return reply
 
 
-def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
-    """Read, and retry through any outage or limit. `check` is called before each try, and may raise."""
-    while True:
-        check()
-        try:
-            return (yield from call(request)).answer
-        except (Unavailable, DeadlineExceeded, ConnectionFailed):
-            continue
-        except ResourceExhausted as error:
-            if not is_outage(error):
-                raise
-        yield Pause(PAUSE_S)
+def ask_once(request: Request[Answer]) -> Steps[Answer]:
+    """Call the cluster within the client's timeout."""
+    return (yield from call(request)).answer

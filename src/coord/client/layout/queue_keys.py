@@ -18,6 +18,7 @@ from attrs import asdict, fields_dict, frozen
 
 from coord.client import op
 from coord.client.requests import RangeOptions
+from coord.client.responses import RangeResponse
 from coord.client.txn import Compare, Operation, create_revision
 from coord.types import KeyValue, SortOrder, SortTarget, prefix_end
 
@@ -165,3 +166,23 @@ def checked_delay(seconds: float) -> float:
     if not 0 <= seconds <= DELAY_S_MAX:
         raise ValueError(f"a delay is 0 to {DELAY_S_MAX} seconds (30 days), not {seconds!r:.40}")
     return seconds
+
+
+def oldest_of(pages: list[RangeResponse], limit: int) -> list[KeyValue]:
+    """Return the oldest keys of several intervals."""
+    return sorted((kv for page in pages for kv in page.kvs), key=by_creation)[:limit]
+
+
+def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> list[KeyValue]:
+    """Return the held items without an owner, the oldest first.
+
+    Each claim writes the item and its owner's key in one revision. That is all that a worker of 0.4 shows.
+    """
+    fences = {kv.create_revision for kv in owners.kvs if kv.lease}
+    found = [kv for kv in held.kvs if is_item(kv, prefix + HELD_ITEM) and kv.mod_revision not in fences]
+    return sorted(found, key=by_creation)
+
+
+def by_creation(kv: KeyValue) -> int:
+    """Return what orders the items."""
+    return kv.create_revision

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar, cast
 
-from coord.client.recipes.outages import is_outage
-from coord.client.recipes.runner.steps import CallAll, CallCluster, Outcome, Reply, Steps
+from coord.client.core.retry import is_outage
 from coord.client.requests import Request
+from coord.client.steps import CallAll, CallCluster, Outcome, Reply, Steps
 from coord.errors import CoordError, PermissionDenied
 
 Name = TypeVar("Name")

@@ -10,13 +10,13 @@ from typing import Final
 from attrs import asdict, evolve, fields, frozen
 
 from coord.client import op, requests
-from coord.client.recipes.locks.lock.steps import is_contender
-from coord.client.recipes.runner.steps import Steps, call
-from coord.client.recipes.workers.once.periods import Schedule, start_of
-from coord.client.recipes.workers.work.steps import checked_name, ranges_of
-from coord.client.txn import Key
+from coord.client.responses import ranges_of
+from coord.client.steps import Steps, call
+from coord.client.txn import Key, key_bytes
+from coord.protocol.locks import is_contender
 from coord.types import KeyValue
 
+NAME_BYTES_MAX: Final = 256
 RUNS: Final = b"runs"
 SCHEDULE: Final = b"schedule"
 LOCK: Final = b"lock/"
@@ -24,8 +24,6 @@ RUNNING: Final = "running"
 SUCCEEDED: Final = "succeeded"
 FAILED: Final = "failed"
 LOST: Final = "lost"
-_PERIOD_END: Final = "period_end_s"
-_SCHEDULE: Final = "schedule"
 
 
 @frozen
@@ -78,37 +76,17 @@ def decode_due(found: Sequence[KeyValue]) -> Due | None:
     return None
 
 
+def checked_name(name: Key, what: str) -> str:
+    """Return a name as text. Raises `ValueError` if it would not fit a line of a table."""
+    text = name if isinstance(name, str) else key_bytes(name).decode(errors="surrogateescape")
+    if not (text.strip() and text.isprintable() and len(text.encode()) <= NAME_BYTES_MAX):
+        raise ValueError(f"{what} must be 1 to {NAME_BYTES_MAX} bytes of printable text, not {text[:40]!r}")
+    return text
+
+
 def prefix_of(name: Key) -> bytes:
     """Return the prefix of a job's keys. Raises `ValueError` for a bad name."""
     return checked_name(name, "the name of a job").encode() + b"/once/"
-
-
-def encode(runs: Sequence[RunRecord], schedule: Schedule | None = None) -> bytes:
-    """Return the value that holds some records. The mark of a period also has its end and its schedule."""
-    more = {_PERIOD_END: end_of(runs[0].id, schedule), _SCHEDULE: schedule.title} if schedule else {}
-    return json.dumps([asdict(run) | more for run in runs], separators=(",", ":")).encode()
-
-
-def end_of(period: str, schedule: Schedule) -> int:
-    """Return the Unix time at which a period ends."""
-    return int(schedule.next_start(start_of(period, schedule.zone)))
-
-
-def is_by(mark: KeyValue, schedule: Schedule) -> bool:
-    """Return whether a run with this schedule is known to have written a mark. `decode` must have accepted that."""
-    return any(row.get(_SCHEDULE) == schedule.title for row in json.loads(mark.value))
-
-
-def is_by_older_release(mark: KeyValue, end_s: int) -> bool:
-    """Return whether 0.5 has written a mark, for a period with this end. `decode` must have accepted that."""
-    return any(_SCHEDULE not in row and row.get(_PERIOD_END) == end_s for row in json.loads(mark.value))
-
-
-def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
-    """Return when a mark's period ends. 0.4 does not store that, so `schedule` stands in. Raises `ValueError`."""
-    (run,) = decode([mark])
-    stored = json.loads(mark.value)[0].get(_PERIOD_END)
-    return stored if type(stored) is int else int(schedule.next_start(run.began_ms / 1000))
 
 
 def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
