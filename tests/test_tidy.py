@@ -419,6 +419,20 @@ def test_commands_share_one_way_to_wait_and_one_to_ask() -> None:
     assert commands_with(r"(?i)\[y/n\]|\binput\(|click\.confirm") == {"cli.confirmation"}
 
 
+def test_commands_share_one_way_to_save_a_profile() -> None:
+    """It warns if the nodes would refuse the profile. Those of a host and of the chart know the nodes' settings."""
+    assert commands_with(r"\b(render|update)_profile\(") == {
+        "cli.saving_profiles",
+        "cli.user_profile",  # the hidden file in which a new password waits
+        "tools.profile_file",
+        "cli.commands.hosts.setup",
+        "tools.setup.steps",
+        "tools.setup.renumber",
+        "tools.kubernetes.ca",
+        "tools.kubernetes.teams",
+    }
+
+
 def test_only_the_plugin_knows_pytest() -> None:
     """pytest is no dependency of coord: the simulators also work without it."""
     assert [module.name for module in MODULES for _, name in imports(module) if name.partition(".")[0] == "pytest"] == [

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 from contextlib import suppress
-from http import HTTPStatus
-from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
@@ -15,15 +13,13 @@ from attrs import evolve
 from coord.cli.commands.users.quota import add_quota
 from coord.cli.current_profile import cas_of, changes, current_profile, settings_for
 from coord.cli.global_flags import Settings
-from coord.cli.public_pages import get_page
 from coord.cli.recent_logins import recent_logins
-from coord.cli.stdio import show, show_message
+from coord.cli.saving_profiles import change_profile, write_profile
 from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient, connect_sync
 from coord.errors import InvalidArgument
 from coord.helpers.atomic_file import write_atomically
 from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.tools.profile_file import update_profile
 from coord.tools.users.declaration import User
 from coord.tools.users.plan import Change, additions, removals
 from coord.tools.users.state import State, StoredUser, permissions_of
@@ -66,15 +62,13 @@ def add_user(
         add_quota(client, *quota)
     if file:
         user = evolve(user, password=user.password or secrets.token_hex(24))
-        _save(path, saved, _current(settings, saved, user.namespace), name, user.password)
+        _save(settings, path, saved, _current(settings, saved, user.namespace), name, user.password)
     state = State(
         {name: StoredUser(frozenset(client.user_get(name).names))} if has_user else {},
         {name: permissions_of(client, name)} if has_user and has_role else {},
     )
     for change in additions(user, state):
         change.make(client)
-    if file and not (saved and saved.cert):
-        warn_if_certificate_is_missing(settings)
     return list(removals(user, state))
 
 
@@ -90,25 +84,13 @@ def profile_change(settings: Settings, user: User, path: Path, saved: Profile | 
     """Return the change that makes the profile of a declared user current, or None if it is."""
     current = _current(settings, saved, user.namespace)
     if saved is None:
-        return Change(f"profile {path}", "write", lambda _: _save(path, None, current, user.name, user.password))
+        new = evolve(current, user=user.name, password=user.password)
+        return Change(f"profile {path}", "write", lambda _: write_profile(settings, path, new))
     values = changes(saved, current) | {"password": user.password, "namespace": user.namespace}
     differing = {key: value for key, value in values.items() if value != (getattr(saved, key) or "")}
-    return Change(f"profile {path}", "write", lambda _: update_profile(path, differing)) if differing else None
-
-
-def warn_if_certificate_is_missing(settings: Settings) -> None:
-    """Warn if the nodes take no client without a certificate. That of this command must not go into a profile."""
-    if not settings.profile.cert or settings.tls is None:
-        return
-    without = evolve(settings, tls=evolve(settings.profile, cert="", key="").tls(verify=settings.tls.verify))
-    for endpoint in settings.endpoints:
-        with suppress(OSError, HTTPException):
-            if get_page(without, endpoint, "/version")[0] == HTTPStatus.FORBIDDEN:
-                show_message(
-                    "Warning: the nodes take no client without a certificate, and a new profile has none: "
-                    "add cert and key to it, or set client-cert-optional on the nodes"
-                )
-            return
+    return (
+        Change(f"profile {path}", "write", lambda _: change_profile(settings, path, differing)) if differing else None
+    )
 
 
 def renew_password(
@@ -123,8 +105,7 @@ def renew_password(
         password = given or secrets.token_hex(24)
         current = _current(settings, None, namespace)
         client.user_password(name, password, keep_old=True)
-        _save(None, None, current, name, password)
-        warn_if_certificate_is_missing(settings)
+        _save(settings, None, None, current, name, password)
         return True
     path = Path(file).resolve()
     pending = path.with_name(f".{path.name}.new")
@@ -143,12 +124,10 @@ def renew_password(
         raise CommandError(f"the user {name} has an old password already", hint=hint)
     with file_errors():
         if not has_old:
-            _save(pending, None, current, name, password)
+            write_atomically(pending, render_profile(evolve(current, user=name, password=password)), 0o600)
             client.user_password(name, password, keep_old=True)
-        _save(path, saved, current, name, password)
+        _save(settings, path, saved, current, name, password)
         pending.unlink(missing_ok=True)
-    if not (saved and saved.cert):
-        warn_if_certificate_is_missing(settings)
     return not has_old or saved is None or saved.password != password
 
 
@@ -173,16 +152,14 @@ def _check_folder(path: Path) -> None:
         raise CommandError(f"the directory of {path} is missing, or you may not write to it", hint="name another file")
 
 
-def _save(path: Path | None, saved: Profile | None, current: Profile, name: str, password: str) -> None:
-    """Write a profile. Without a path, print it."""
-    text = render_profile(evolve(current, user=name, password=password))
+def _save(
+    settings: Settings, path: Path | None, saved: Profile | None, current: Profile, name: str, password: str
+) -> None:
     with file_errors():
-        if path is None:
-            show(text.encode())
-        elif saved is None:
-            write_atomically(path, text, 0o600)
+        if path is None or saved is None:
+            write_profile(settings, path, evolve(current, user=name, password=password))
         else:
-            update_profile(path, changes(saved, current) | {"password": password})
+            change_profile(settings, path, changes(saved, current) | {"password": password})
 
 
 def _saved(file: str, name: str, password: str = "") -> Profile:

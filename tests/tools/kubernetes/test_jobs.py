@@ -33,6 +33,13 @@ def test_settings_are_checked_before_any_request(settings: str, said: str) -> No
     assert said in stderr.decode()
 
 
+@pytest.mark.parametrize(("teams", "is_optional"), [("{}", "false"), ('{"a": {}}', "false"), ('{"a": {}}', "true")])
+def test_a_job_warns_if_the_members_would_refuse_the_profiles_of_teams(teams: str, is_optional: str) -> None:
+    flags = "--release=a/b", f"--teams={teams}", f'--settings={{"client-cert-optional": {is_optional}}}'
+    _, _, stderr = run_here(["kubernetes", "prepare", *flags], clean_environ(KUBERNETES_SERVICE_HOST=""))
+    assert (b"would be refused" in stderr) == (teams != "{}" and is_optional == "false")
+
+
 def test_a_bad_team_changes_nothing(site) -> None:
     with pytest.raises(CommandError, match=r"^teams\.shop\.namespace: shop would include"):
         site.job(teams={"shop": {"namespace": "shop"}}).prepare()

@@ -6,13 +6,15 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import trustme
 
 import coord
 from bench.launcher import free_port
 from coord.cli.commands.users import apply as command
-from coord.client.connection.profile import Profile, read_profile
+from coord.client.connection.profile import Profile, read_profile, render_profile
 from coord.client.sync.client import BlockingClient
 from coord.errors import InvalidArgument, PermissionDenied, Unavailable, Unimplemented
+from coord.tools.profile_file import update_profile
 from coord.tools.users import state
 from tests.cli.commands.users.test_profile import PATIENT
 from tests.cli.runners import clean_environ, run_here
@@ -296,21 +298,77 @@ def test_a_profile_can_be_printed(root, name):
         assert root.run("get", "shop/printed") == f"shop/printed\n{words}\n"
 
 
-def test_a_profile_that_lacks_a_certificate_gets_a_warning(tmp_path):
-    files = Files(tmp_path)
-    certificate, key = files.issue("node", "127.0.0.1", common_name="root")
-    flags = f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={files.ca}", "--client-cert-auth"
+def tls_node(files, name, *flags, port=0):
+    certificate, key = files.issue(name, "127.0.0.1")
+    port = port or free_port()
+    url = f"https://127.0.0.1:{port}"
+    flags = f"--listen-client-urls={url}", f"--advertise-client-urls={url}", *flags
+    flags += f"--cert-file={certificate}", f"--key-file={key}"
+    (files.directory / name).mkdir()
+    return NodeProcess(files.directory / name, client_port=port, flags=flags, ca_file=str(files.ca))
+
+
+@pytest.fixture(scope="module")
+def strict(tmp_path_factory):
+    """A node that wants a certificate from each client, its files, and an operator who has one."""
+    files = Files(tmp_path_factory.mktemp("strict"))
+    certificate, key = files.issue("root", "127.0.0.1", common_name="root")
+    with tls_node(files, "strict", f"--trusted-ca-file={files.ca}", "--client-cert-auth") as node:
+        flags = f"--endpoints={node.endpoint}", f"--cacert={files.ca}", f"--cert={certificate}", f"--key={key}"
+        yield node, files, Operator(*flags)
+
+
+def test_a_profile_that_lacks_a_certificate_gets_a_warning(strict):
+    node, _, operator = strict
+
+    def check(name):
+        warning = f"{name} would be refused at https://{node.endpoint}: this node wants a certificate"
+        assert operator.errors.count("would be refused") == operator.errors.count(warning) == 1
+        assert "add cert and key" in operator.errors
+
+    operator.run("user", "add", "a", "--save-profile=a.toml")
+    check("a.toml")
+    for file, name in (("a.toml", "a.toml"), ("-", "this profile")):
+        operator.run("user", "passwd", "a", f"--save-profile={file}")
+        check(name)
+        operator.run("user", "passwd", "a", "--end-old")
+    for more in ("", "\nnamespace = 'shop/'"):
+        operator.apply(SHOP + "save-profile = 'shop.toml'" + more)
+        check("shop.toml")
+
+
+def test_a_saved_profile_is_tried_with_its_own_certificate(strict):
+    _, files, operator = strict
+    operator.run("user", "add", "b", "--save-profile=b.toml")
+    for issuer, is_refused in ((None, False), (trustme.CA(), True)):
+        certificate, key = files.issue("b", "127.0.0.1", issuer=issuer, common_name="b")
+        update_profile(Path("b.toml"), {"cert": str(certificate), "key": str(key)})
+        operator.run("user", "add", "b", "--save-profile=b.toml")
+        assert ("would be refused" in operator.errors) == is_refused
+        assert "add cert and key" not in operator.errors
+
+
+def test_refresh_warns_of_each_endpoint_that_would_refuse_the_profile(strict):
+    other, files, _ = strict
     port = free_port()
-    flags += (f"--listen-client-urls=https://127.0.0.1:{port}",)
-    with NodeProcess(tmp_path, client_port=port, flags=flags, ca_file=str(files.ca)) as node:
-        operator = Operator(
-            f"--endpoints={node.endpoint}", f"--cacert={files.ca}", f"--cert={certificate}", f"--key={key}"
-        )
-        operator.run("user", "add", "a", "--save-profile=a.toml")
-        assert "no client without a certificate" in operator.errors
-        for file in ("a.toml", "-"):
-            operator.run("user", "passwd", "a", f"--save-profile={file}")
-            assert "no client without a certificate" in operator.errors
-            operator.run("user", "passwd", "a", "--end-old")
-        operator.apply(SHOP + "save-profile = 'shop.toml'")
-        assert "no client without a certificate" in operator.errors
+    urls = [f"https://127.0.0.1:{one}" for one in (port, other.client_port, free_port())]
+    with tls_node(files, "lenient", f"--advertise-client-urls={','.join(urls)}", port=port):
+        Path("c.toml").write_text(render_profile(Profile((urls[0],), str(files.ca))))
+        operator = Operator()
+        operator.run("profile", "refresh", "c.toml")
+    assert f"c.toml would be refused at {urls[1]}: this node wants a certificate" in operator.errors
+
+
+def test_a_node_that_only_lags_causes_no_warning(root, monkeypatch):
+    has_read, member_list = [], BlockingClient.member_list
+
+    def get_page(*_):
+        if has_read:
+            return 200, ""
+        monkeypatch.setattr(BlockingClient, "member_list", lambda client: has_read.append(member_list(client)))
+        return 403, "this node wants a certificate"
+
+    monkeypatch.setattr("coord.cli.saving_profiles.get_page", get_page)
+    root.run("user", "add", "shop", "--save-profile=shop.toml")
+    assert has_read
+    assert "Warning" not in root.errors

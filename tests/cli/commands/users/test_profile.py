@@ -11,7 +11,7 @@ from attrs import evolve
 
 import coord
 from bench.launcher import free_port, until
-from coord.cli import user_profile
+from coord.cli import saving_profiles
 from coord.cli.commands.backups.mirror import cluster_of
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
@@ -116,7 +116,7 @@ def test_a_repeated_user_add_leaves_no_stale_profile(host, path, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", [(BlockingClient, "user_password"), (user_profile, "update_profile")])
+@pytest.mark.parametrize("step", [(BlockingClient, "user_password"), (saving_profiles, "update_profile")])
 def test_a_new_password_has_no_gap_and_outlasts_a_crash(host, path, step, monkeypatch, capsys):
     old, line = read_profile(path), ("user", "passwd", path.name, f"--save-profile={path}")
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012

@@ -99,11 +99,11 @@ def _settings_value(text: str) -> dict[str, str]:
     return {name: value if isinstance(value, str) else json.dumps(value) for name, value in settings.items()}
 
 
-def _check_settings(release: Release, settings: Mapping[str, str]) -> None:
+def _check_settings(release: Release, settings: Mapping[str, str]) -> ServeConfig:
     """Otherwise a pod would fail at each start, while Helm reports a success."""
     of_pod = settings_of_pod(release, release.pods(1)[0], 1, Path())
     try:
-        load_settings({**of_pod, **settings}, {})
+        return load_settings({**of_pod, **settings}, {})
     except ConfigError as error:
         raise CommandError(str(error), hint="correct the chart's value settings; nothing was changed") from None
 
@@ -113,7 +113,10 @@ def _run_job(name: str, line: Parsed, settings: Settings) -> None:
     from coord.tools.kubernetes.jobs import Job, Values
 
     release = _release(line)
-    _check_settings(release, line.given.get("settings", {}))
+    config = _check_settings(release, line.given.get("settings", {}))
+    if line.given.get("teams") and not config.client_cert_optional:
+        # The profiles are saved before the members run with these settings, so a try would not tell.
+        show_message("Warning: the teams' profiles have no certificate, and would be refused: set client-cert-optional")
     # These are no flags, because an upgrade with --reuse-values keeps the image of 0.6.
     of_chart = os.environ.get("VALUES_DIGEST", ""), os.environ.get("HELM_RELEASE", "")
     texts = line.text("ca-secret"), line.text("template"), line.text("storage")

@@ -14,7 +14,7 @@ from coord.cli.flags import Flag, Parsed
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import Printer, Report
 from coord.cli.stdio import show, show_message
-from coord.cli.user_profile import check_profile, profile_change, warn_if_certificate_is_missing
+from coord.cli.user_profile import check_profile, profile_change
 from coord.errors import Kind, Unimplemented
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments, file_errors
 from coord.tools.users.declaration import FILE_BYTES_MAX, ROOT, Declaration, entry_of, parse_declaration
@@ -47,8 +47,6 @@ def _apply(line: Parsed, settings: Settings) -> None:
         return
     # The profiles come last, because a program must not read a password before it is valid.
     _make(changes + profiles, settings, printer)
-    if profiles:
-        warn_if_certificate_is_missing(settings)
     if declared.authentication is None and not state.authentication:
         show_message("Warning: authentication is off, so everybody may do everything: write authentication = true")
 

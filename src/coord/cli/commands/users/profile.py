@@ -9,11 +9,11 @@ from coord.cli.current_profile import changes, current_profile, settings_for
 from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.cli.output.printer import text_lines
+from coord.cli.saving_profiles import change_profile
 from coord.cli.stdio import show
 from coord.client.connection.profile import Profile, read_profile
 from coord.errors import ConnectionFailed
 from coord.tools.errors import CommandError, bad_arguments, file_errors
-from coord.tools.profile_file import update_profile
 
 _NOT_ITS_OWN = ("user", "password", "cert", "key", "insecure-skip-tls-verify")
 
@@ -38,7 +38,7 @@ def _refresh(line: Parsed, settings: Settings) -> None:
         raise
     values = changes(saved, current)
     with file_errors():
-        update_profile(Path(saved.path), values)
+        change_profile(settings, Path(saved.path), values)
     ca = ", and the cluster's current CA" * ("cacert" in values)
     show(text_lines([f"{file} has the endpoints {', '.join(current.endpoints)}{ca}"]))
 

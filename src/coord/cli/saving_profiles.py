@@ -1,0 +1,72 @@
+"""Saves a profile for a command, and warns if the nodes would refuse it."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from http import HTTPStatus
+from http.client import HTTPException
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+
+from coord.cli.global_flags import Settings
+from coord.cli.public_pages import get_page
+from coord.cli.stdio import show, show_message
+from coord.client.connection.profile import Profile, read_profile, render_profile
+from coord.helpers.atomic_file import write_atomically
+from coord.tools.errors import CommandError
+from coord.tools.profile_file import update_profile
+
+_REASON_CHARACTERS_MAX: Final = 300
+"""A proxy may answer with a whole page."""
+
+
+def write_profile(settings: Settings, path: Path | None, profile: Profile) -> None:
+    """Write a new profile. Without a path, print it. Raises `OSError`."""
+    if path is None:
+        show(render_profile(profile).encode())
+    else:
+        write_atomically(path, render_profile(profile), 0o600)
+    _warn_if_refused(settings, profile, str(path or "this profile"))
+
+
+def change_profile(settings: Settings, path: Path, values: Mapping[str, str | Sequence[str]]) -> None:
+    """Set these keys in a valid profile. Raises `OSError`."""
+    update_profile(path, values)
+    _warn_if_refused(settings, read_profile(path), str(path))
+
+
+def _warn_if_refused(settings: Settings, profile: Profile, name: str) -> None:
+    """The command got in with a certificate of its own, or at another node. Only a try tells about the profile."""
+    tls = profile.tls(verify=settings.tls is None or settings.tls.verify)
+    trying = evolve(settings, tls=tls, command_timeout_s=settings.dial_timeout_s)
+
+    def ask(endpoint: str) -> str:
+        if not _why_refused(trying, endpoint):
+            return ""
+        # This command may just have enabled authentication. A linearizable read makes the node catch up with that.
+        with suppress(CommandError), evolve(settings, endpoints=(endpoint,)).client() as client:
+            client.member_list()
+        return _why_refused(trying, endpoint)
+
+    with ThreadPoolExecutor(len(profile.endpoints) or 1) as threads:
+        reasons = dict(zip(profile.endpoints, threads.map(ask, profile.endpoints), strict=True))
+    if refusing := [endpoint for endpoint, why in reasons.items() if why]:
+        show_message(f"Warning: {name} would be refused at {', '.join(refusing)}: {reasons[refusing[0]]}")
+        if tls is not None and not profile.cert:
+            show_message("If it needs a certificate, add cert and key to it, or set client-cert-optional on the nodes")
+
+
+def _why_refused(settings: Settings, endpoint: str) -> str:
+    """Return an empty string if a node lets these settings in, or cannot be asked."""
+    try:
+        status, text = get_page(settings, endpoint, "/version")
+    except ssl.SSLError as error:
+        return f"the TLS handshake fails: {error.reason}"
+    except (OSError, HTTPException, ValueError):
+        return ""
+    return (text.strip()[:_REASON_CHARACTERS_MAX] or "it is forbidden") if status == HTTPStatus.FORBIDDEN else ""
