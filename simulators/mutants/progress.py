@@ -60,7 +60,7 @@ MUTANTS: Final = (
         "S45",
         "store at its quota",
         LOCK.text,
-        Patch("coord.client.recipes.outages", "error.kind in TRANSIENT_LIMITS", "False"),
+        Patch("coord.client.core.retry", "error.kind in TRANSIENT_LIMITS", "False"),
     ),
     _mutant(
         "checkpoint no lease before half its TTL",
