@@ -91,3 +91,4 @@ def test_the_table_of_old_paths_has_only_public_modules():
 
 def test_a_module_that_never_existed_is_not_found():
     assert moved.Finder().find_spec("coord.client.nothing") is None
+    assert moved.Finder().find_spec("client.blocking") is None, "it is a module of the user's program"

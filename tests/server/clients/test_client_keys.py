@@ -108,8 +108,9 @@ def test_a_member_that_is_behind_never_refuses_a_registered_key_for_good() -> No
         assert await status(cluster, behind, "ann", ANN) == 503
         assert await status(cluster, behind, "root", key_of(other)) == 200
         life_cycle = cluster.nodes[behind].life_cycle
-        life_cycle.follow({State.REPLAYING: lambda: True})
         cluster.nodes[behind].readiness.has_caught_up = False
+        assert await status(cluster, behind, "root", key_of(other)) == 200
+        life_cycle.follow({State.REPLAYING: lambda: True})
         assert await status(cluster, behind, "root", key_of(other)) == 503, "S44: a replay may show a removed key"
         life_cycle.follow(conditions_of(cluster.nodes[behind]))
         cluster.nodes[behind].readiness.has_caught_up = True
