@@ -13,10 +13,8 @@ import pickle
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from functools import cache
-from io import BytesIO
 from itertools import groupby, takewhile
 from pathlib import Path
 from tempfile import mkdtemp
@@ -55,8 +53,8 @@ def old_source(release: str) -> Path | None:
         return None
     directory = Path(mkdtemp(prefix=f"coord-{release}-"))
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    with tarfile.open(fileobj=BytesIO(archive)) as files:
-        files.extractall(directory, filter="data")
+    # Some releases of Python warn unless `tarfile` gets a filter, and that of Debian 12 knows no filters.
+    subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
     # Else Python would prefer today's package of that name.
     (directory / "simulators" / "__init__.py").touch()
     return directory

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -92,8 +90,8 @@ def unpack(commit: str, directory: Path) -> Release:
             f"upgrades are not tested, because the history here lacks commit {commit[:7]}, as a shallow clone's does "
             f"('git fetch --unshallow' brings it): {why}"
         )
-    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        files.extractall(directory, filter="data")
+    # Some releases of Python warn unless `tarfile` gets a filter, and that of Debian 12 knows no filters.
+    subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
     release = Release(commit[:7], ("env", f"PYTHONPATH={directory / 'src'}"))
     found = subprocess.check_output([*release.wrapper, sys.executable, "-c", "import coord; print(coord.__file__)"])
     assert Path(found.decode().strip()).is_relative_to(directory), "another coord comes first on the path"
