@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import random
 import signal
@@ -27,6 +28,8 @@ LONG_LIMIT_S = 7200.0
 LONG_RUNS = ("sim", "torture", "conformance", "dns")
 COLLECTING_LIMIT_S = 600.0
 ENDING_LIMIT_S = 60.0
+YOUNG_OBJECTS = 5000
+"""Python collects garbage after so many new objects. A test of the command line needs this to be below 10 000."""
 
 STAGES = ("test", "test-slow", "test-processes", "test-nightly", *LONG_RUNS)
 """The targets of the Makefile that share out the tests."""
@@ -142,8 +145,17 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
-    with session.config.stash[WATCHDOG].limited("the collection of tests", COLLECTING_LIMIT_S):
-        return (yield)
+    # The modules and their tests are millions of objects that live to the end. Without the freeze, each full
+    # collection of garbage would scan them for a second, and would stall a test that depends on real time.
+    gc.disable()
+    try:
+        with session.config.stash[WATCHDOG].limited("the collection of tests", COLLECTING_LIMIT_S):
+            return (yield)
+    finally:
+        gc.collect()  # garbage that is frozen would never warn of a file that an import has left open
+        gc.freeze()
+        gc.set_threshold(YOUNG_OBJECTS)
+        gc.enable()
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

@@ -39,6 +39,22 @@ def test_called():
 def test_expected():
     assert False
 """
+OF_GARBAGE = """
+import gc
+
+IMPORTED = [gc.isenabled()]
+
+def test_the_collector_skips_what_was_imported():
+    assert IMPORTED == [False]
+    assert gc.isenabled()
+    assert not any(one is IMPORTED for one in gc.get_objects())
+
+def test_that_leaves_a_file_open():
+    cycle = [open(__file__)]
+    cycle.append(cycle)
+    del cycle
+    kept = [[] for _ in range(20_000)]
+"""
 
 
 class Machine:
@@ -188,3 +204,12 @@ def test_each_kind_of_skip_fails_in_the_release_check(pytester, monkeypatch, val
     run = pytester.runpytest_subprocess("--continue-on-collection-errors")
     run.assert_outcomes(**outcomes)
     assert run.ret == bool(value)
+
+
+@pytest.mark.slow
+def test_the_collector_of_garbage_skips_the_imports_and_still_finds_an_open_file(pytester):
+    copy_watchdog_files(pytester)
+    pytester.makepyfile(test_garbage=OF_GARBAGE)
+    run = pytester.runpytest_subprocess("-Werror::ResourceWarning", "-Werror::pytest.PytestUnraisableExceptionWarning")
+    run.assert_outcomes(passed=1, failed=1)
+    assert "unclosed file" in run.stdout.str()
