@@ -20,7 +20,7 @@ OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster test test-slow test-processes test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture lifecycle systemd kubernetes soak sim explain model mutants conformance clients docs clean
+.PHONY: help cluster test test-slow test-processes test-simulated test-nightly test-all release-check ui libraries lint generate bench bench-clients bench-self bench-failover bench-recipes bench-curves bench-steady bench-worst torture lifecycle systemd kubernetes soak sim explain model mutants conformance clients docs clean
 
 help: ## show this
 	@sed -n 's/^\([a-z-]*\):[^#]*## \(.*\)/  make \1|\2/p' Makefile | column -t -s '|'
@@ -33,18 +33,21 @@ test: lint ## check every part: ruff, mypy and the quick tests, a real cluster a
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal --stage=test </dev/null
 
-# Many of these tests wait for processes, so three workers fit.
-test-slow: $(VENV)/.dev ## run the slow tests: seeds of each simulator, the manual's examples and more (half an hour)
-	@$(PYTEST) -n 3 --dist worksteal --stage=$@ </dev/null
+# Many of these tests wait for processes, so four workers fit.
+test-slow: $(VENV)/.dev ## run the slow tests of the client, the commands, the manual's examples and more (ten minutes)
+	@$(PYTEST) -n 4 --dist worksteal --stage=$@ </dev/null
 
 # The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
 test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (a quarter of an hour)
 	@$(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
 
+test-simulated: $(VENV)/.dev ## run the slow tests in virtual time: seeds of each simulator, Raft, the node and its state (ten minutes)
+	@$(PYTEST) --dist worksteal --stage=$@ </dev/null
+
 test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out
 	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
 
-test-all: test test-slow test-processes ui site test-nightly ## run what CI runs, and then test-nightly
+test-all: test test-slow test-processes test-simulated ui site test-nightly ## run what CI runs, and then test-nightly
 
 release-check: ## install what the checks need, run all, and fail on a skip; STAGES="clients sim" runs some (hours)
 	@$(PYTHON) -m scripts.checks --release $(STAGES)
@@ -192,6 +195,10 @@ site: $(VENV)/.site ## build the manual, with navigation and search, into build/
 	@$(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site --doctree-dir build/doctrees . build/site
 	@echo 'To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site'
 
+# While pip installs an extra, it removes coord for a moment. Stages that run side by side therefore install first.
+.PHONY: tools
+tools: $(VENV)/.ui $(VENV)/.site
+
 clean: ## remove .venv and caches, but no data
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
 	find src tests bench docs -name __pycache__ -type d -prune -exec rm -rf {} +
@@ -219,7 +226,7 @@ $(VENV)/.site: pyproject.toml | $(VENV)/.made
 $(VENV)/.ui: $(VENV)/.dev
 	@echo 'Installing the driver of the browser into $(VENV) (once) ...'
 	@'$(DOWNLOAD)' $(PIP) --editable '.[ui]'
-	@touch $@
+	@touch $(VENV)/.site $@
 
 # Not in .venv: pytest would load pytest-django in every run, and uWSGI needs a compiler.
 build/frameworks/.installed: pyproject.toml tests/frameworks/requirements.txt

@@ -10,7 +10,10 @@ import os
 import subprocess
 import sys
 import time
-from typing import Final
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from tempfile import TemporaryFile
+from typing import IO, Final, NamedTuple
 
 from scripts import needs
 
@@ -22,6 +25,7 @@ STAGES: Final = {
     "test": _OF_TESTS,
     "test-slow": (*_OF_TESTS, "postgres"),
     "test-processes": _OF_PROCESS_TESTS,
+    "test-simulated": ("make", "git"),
     "ui": ("ps", "chromium", "npm"),
     "site": ("make",),
     "test-nightly": (*_OF_PROCESS_TESTS, "ip", "mount", "unshare", "postgres", "psql"),
@@ -50,19 +54,53 @@ STAGES: Final = {
     ),
 }
 """The programs that each stage needs."""
+_LOW_PRIORITY: Final = "nice", "-n", "10"
+"""This gives a tenth of the usual share of a busy processor. With less, tests would reach their time limits."""
 
 
-def passes(stage: str) -> bool:
-    """Run a stage once."""
-    print(f"== make {stage}", flush=True)
+class Result(NamedTuple):
+    """How a stage has ended."""
+
+    stage: str
+    has_passed: bool
+    seconds: float
+
+
+def passes(stage: str, output: IO[str] | None, wrapper: Sequence[str]) -> bool:
+    """Run a target of the Makefile once. `wrapper` holds the words before the command."""
+    print(f"== make {stage}", file=output, flush=True)
     try:
-        needs.install(STAGES[stage])
+        needs.install(STAGES.get(stage, ()))
     except needs.Missing as error:
-        print(f"{stage} {error}", flush=True)
+        print(f"{stage} {error}", file=output, flush=True)
         return False
-    command = "make", "--no-print-directory", stage
+    command = *wrapper, "make", "--no-print-directory", stage
     environ = {**os.environ, "PATH": needs.search_path()}
-    return subprocess.run(command, env=environ, stdin=subprocess.DEVNULL, check=False).returncode == 0
+    ended = subprocess.run(command, env=environ, stdin=subprocess.DEVNULL, stdout=output, stderr=output, check=False)
+    return ended.returncode == 0
+
+
+def run(stage: str, output: IO[str] | None = None, wrapper: Sequence[str] = ()) -> Result:
+    """Run a stage, and measure its time."""
+    started = time.monotonic()
+    return Result(stage, passes(stage, output, wrapper), time.monotonic() - started)
+
+
+def run_side_by_side(stages: Sequence[str], beside: Sequence[str]) -> list[Result]:
+    """Run `stages` in turn. Meanwhile run those of `beside` in turn at a low priority, and print their output last."""
+    results = [run("tools")]
+    print(f"== in the background: {', '.join(beside)}", flush=True)
+    with TemporaryFile("a+", errors="replace") as output:
+        background = ThreadPoolExecutor(1)
+        try:
+            pending = [background.submit(run, stage, output, _LOW_PRIORITY) for stage in beside]
+            results += map(run, stages)
+            results += [one.result() for one in pending]
+        finally:
+            background.shutdown(cancel_futures=True)  # after Ctrl-C, no further stage may begin
+            output.seek(0)
+            print(output.read(), end="", flush=True)
+    return results
 
 
 def has_history() -> bool:
@@ -75,21 +113,28 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python3 -m scripts.checks")
     parser.add_argument("stages", nargs="*", metavar="stage", help=f"one of {', '.join(STAGES)}; all without it")
     parser.add_argument("--release", action="store_true", help="fail if a test or a suite is skipped")
+    parser.add_argument(
+        "--beside",
+        nargs="+",
+        default=[],
+        metavar="stage",
+        help="once the first stage has ended, run these at a low priority beside the others",
+    )
     chosen = parser.parse_args()
-    if unknown := set(chosen.stages) - STAGES.keys():
+    if unknown := {*chosen.stages, *chosen.beside} - STAGES.keys():
         parser.error(f"no such stage: {', '.join(sorted(unknown))}; there are {', '.join(STAGES)}")
     if chosen.release:
         if not has_history():
             sys.exit("the release check needs a clone with all commits, to test upgrades: run 'git fetch --unshallow'")
         os.environ["SKIPS_FAIL"] = "1"
-    results = []
-    for stage in chosen.stages or STAGES:
-        started = time.monotonic()
-        results.append((stage, passes(stage), time.monotonic() - started))
-    results.append(("all", all(passed for _, passed, _ in results), sum(seconds for *_, seconds in results)))
-    for stage, passed, seconds in results:
-        print(f"== {stage:<14} {'passed' if passed else 'FAILED'} in {seconds:5.0f} s")
-    sys.exit(not results[-1][1])
+    started = time.monotonic()
+    first, *others = chosen.stages or STAGES
+    results = [run(first)]
+    results += run_side_by_side(others, chosen.beside) if chosen.beside else map(run, others)
+    results.append(Result("all", all(result.has_passed for result in results), time.monotonic() - started))
+    for stage, has_passed, seconds in results:
+        print(f"== {stage:<14} {'passed' if has_passed else 'FAILED'} in {seconds:5.0f} s")
+    sys.exit(not results[-1].has_passed)
 
 
 if __name__ == "__main__":

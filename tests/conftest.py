@@ -24,20 +24,24 @@ collect_ignore = ["ui"]
 
 LIMIT_S = 600.0
 """Ten times the longest test on an idle machine, because the machine may be busy."""
-LONG_LIMIT_S = 7200.0
 LONG_RUNS = ("sim", "torture", "conformance", "dns")
+LIMITS_S = {"test-simulated": 1800.0, **dict.fromkeys(LONG_RUNS, 7200.0)}
+"""The stages with another limit. At its low priority, a simulated test may get only a small share of a processor."""
 COLLECTING_LIMIT_S = 600.0
 ENDING_LIMIT_S = 60.0
 YOUNG_OBJECTS = 5000
 """Python collects garbage after so many new objects. A test of the command line needs this to be below 10 000."""
 
-STAGES = ("test", "test-slow", "test-processes", "test-nightly", *LONG_RUNS)
+SLOW_STAGES = ("test-slow", "test-processes", "test-simulated")
+STAGES = ("test", *SLOW_STAGES, "test-nightly", *LONG_RUNS)
 """The targets of the Makefile that share out the tests."""
 OF_PROCESSES = (
     "tests/integration/",
     *(f"tests/docs/test_{name}.py" for name in ("walkthrough", "members", "runbooks", "teams")),
 )
-"""These run clusters of processes, and mostly wait. Beside a simulator they would lack CPU."""
+"""These run clusters of processes, and mostly wait. Beside a simulator of equal priority they would lack CPU."""
+SIMULATED = ("tests/mvcc/", "tests/node/", "tests/raft/", "tests/simulation/")
+"""CI runs their slow tests at a low priority, beside other stages. None of them may need real time or a port."""
 
 
 def reset_environment() -> None:
@@ -100,8 +104,25 @@ def stage_of(item: pytest.Item) -> str:
     if "nightly" in markers:
         return "test-nightly"
     if "slow" in markers:
-        return "test-processes" if item.nodeid.startswith(OF_PROCESSES) else "test-slow"
+        return stage_of_slow_tests(item.nodeid.partition("::")[0])
     return "test"
+
+
+def stage_of_slow_tests(file: str) -> str:
+    """Return the stage that runs the slow tests of a file, whose path begins at the root of the checkout."""
+    if file.startswith(OF_PROCESSES):
+        return "test-processes"
+    return "test-simulated" if file.startswith(SIMULATED) else "test-slow"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare a stage of slow tests the import of files from which `stage_of` can give it no test."""
+    stage = config.getoption("--stage")
+    if stage not in SLOW_STAGES or not collection_path.is_file():
+        return None
+    file = collection_path.relative_to(config.rootpath).as_posix()
+    # False would overrule pytest's own reasons to ignore a file.
+    return True if stage_of_slow_tests(file) != stage else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -171,7 +192,7 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     marker = item.get_closest_marker("limit")
-    usual_s = LONG_LIMIT_S if any(map(item.get_closest_marker, LONG_RUNS)) else LIMIT_S
+    usual_s = LIMITS_S.get(stage_of(item), LIMIT_S)
     with item.config.stash[WATCHDOG].limited(item.nodeid, usual_s if marker is None else marker.args[0]):
         return (yield)
 

@@ -23,7 +23,7 @@ jobs:
       matrix:
         os: [ubuntu-24.04]
         python: ["3.11", "3.12", "3.13", "3.14"]
-        stages: [test, test-slow test-processes]
+        stages: [test, test-slow test-processes test-simulated]
         include:
           - { os: macos-latest, python: "3.14", stages: test }
           - { os: ubuntu-24.04, python: "3.11", stages: ui site }

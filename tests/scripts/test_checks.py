@@ -66,7 +66,8 @@ class Machine:
         self.add("make")
         self.add("git", "echo false")
         self.add("sudo", 'exec "$@"')
-        (directory / "env").symlink_to(shutil.which("env"))
+        for name in ("env", "nice"):
+            (directory / name).symlink_to(shutil.which(name))
 
     def add(self, name, script=""):
         (self.directory / name).write_text(f'#!/bin/sh\necho {name} "$@" >>{self.directory}/calls\n{script}\n')
@@ -99,6 +100,29 @@ def test_a_failed_stage_is_not_tried_again_and_the_next_one_runs(machine, capsys
     assert [call.split()[-1] for call in machine.calls("make")] == ["model", "mutants"]
     results = re.findall(r"== (\w+) +(\w+) in +\d+ s", capsys.readouterr().out)
     assert results == [("model", "FAILED"), ("mutants", "passed"), ("all", "FAILED")]
+
+
+def test_stages_in_the_background_run_beside_the_later_ones_at_a_low_priority_and_print_last(machine, capfd):
+    machine.add("ps")
+    os.mkfifo(pipe := machine.directory / "pipe")
+    # Each end of the pipe waits for the other, so these two stages can only end if they run at the same time.
+    meet = f"case $2 in site) echo >{pipe};; sim) read line <{pipe};; esac"
+    machine.add("make", f'echo "$2 at $(nice)" >&2; {meet}')
+    assert machine.check("model", "sim", "soak", "--beside", "site", "mutants") == 0
+    assert [call.split()[-1] for call in machine.calls("make")[:2]] == ["model", "tools"]
+    printed = capfd.readouterr()
+    usual = os.getpriority(os.PRIO_PROCESS, 0)
+    low = min(usual + 10, 19)
+    assert printed.err == "".join(f"{stage} at {usual}\n" for stage in ("model", "tools", "sim", "soak"))
+    assert f"== make soak\n== make site\nsite at {low}\n== make mutants\nmutants at {low}\n" in printed.out
+
+
+@pytest.mark.parametrize("failing", ["model", "tools", "mutants", "site"])
+def test_a_failure_on_either_side_fails_the_whole(machine, capsys, failing):
+    machine.add("make", f'[ "$2" != {failing} ]')
+    assert machine.check("model", "mutants", "--beside", "site") == 1
+    assert re.findall(r"== (\w+) +FAILED", capsys.readouterr().out) == [failing, "all"]
+    assert len(machine.calls("make")) == 4
 
 
 def test_only_the_release_check_makes_skips_fail(machine):
@@ -170,29 +194,43 @@ def test_the_release_check_has_each_stage_of_tests_and_ci_has_those_without_a_ma
     everything = commands(*checks.STAGES)
     assert re.findall(r"--stage=(\S+)", everything) == [stage for stage in checks.STAGES if stage in conftest.STAGES]
     assert set(conftest.STAGES) <= checks.STAGES.keys()
-    of_ci = commands(*Path(needs.ROOT, ".ci/run").read_text().rpartition("scripts.checks")[2].split())
-    assert re.findall(r"--stage=(\S+)", of_ci) == ["test", "test-slow", "test-processes"]
+    words = Path(needs.ROOT, ".ci/run").read_text().rpartition("scripts.checks")[2].split()
+    of_ci = commands(*(word for word in words if not word.startswith("--")))
+    assert re.findall(r"--stage=(\S+)", of_ci) == ["test", *conftest.SLOW_STAGES]
     assert all(f"pytest -q tests/{folder} " in of_ci for folder in conftest.collect_ignore)
 
 
 @pytest.mark.slow
 def test_each_test_is_in_exactly_one_stage(pytester):
     copy_watchdog_files(pytester)
-    pytester.makepyfile(**{"tests/integration/test_processes": STAGED, "tests/test_parts": STAGED})
+    files = "tests/integration/test_processes", "tests/test_parts", "tests/raft/test_seeds"
+    pytester.makepyfile(**dict.fromkeys(files, STAGED))
     found = {}
     for stage in conftest.STAGES:
         run = pytester.runpytest_subprocess("--collect-only", "-q", "-Wignore", f"--stage={stage}")
         found[stage] = sorted(re.findall(r"test_(\w+)\.py::test\[(.*)\]", run.stdout.str()))
+
+    def of_all_files(markers):
+        return [("parts", markers), ("processes", markers), ("seeds", markers)]
+
     assert found == {
-        "test": [("parts", "none"), ("processes", "none")],
+        "test": of_all_files("none"),
         "test-slow": [("parts", "slow")],
         "test-processes": [("processes", "slow")],
-        "test-nightly": [("parts", "slow+nightly"), ("processes", "slow+nightly")],
-        "sim": [("parts", "slow+nightly+sim"), ("processes", "slow+nightly+sim")],
-        "conformance": [("parts", "slow+conformance"), ("processes", "slow+conformance")],
-        "dns": [("parts", "dns"), ("processes", "dns")],
-        "torture": [("parts", "torture"), ("processes", "torture")],
+        "test-simulated": [("seeds", "slow")],
+        "test-nightly": of_all_files("slow+nightly"),
+        "sim": of_all_files("slow+nightly+sim"),
+        "conformance": of_all_files("slow+conformance"),
+        "dns": of_all_files("dns"),
+        "torture": of_all_files("torture"),
     }
+
+
+@pytest.mark.slow
+def test_a_stage_of_slow_tests_imports_no_file_of_another(pytester):
+    copy_watchdog_files(pytester)
+    pytester.makepyfile(**{"tests/integration/test_processes": STAGED, "tests/test_parts": "raise ImportError"})
+    pytester.runpytest_subprocess("-Wignore", "--stage=test-processes").assert_outcomes(passed=1)
 
 
 @pytest.mark.slow
