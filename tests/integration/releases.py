@@ -90,6 +90,7 @@ def unpack(commit: str, directory: Path) -> Release:
             f"upgrades are not tested, because the history here lacks commit {commit[:7]}, as a shallow clone's does "
             f"('git fetch --unshallow' brings it): {why}"
         )
+    directory.mkdir(parents=True, exist_ok=True)
     # Some releases of Python warn unless `tarfile` gets a filter, and that of Debian 12 knows no filters.
     subprocess.run(["tar", "-x", "-f", "-", "-C", directory], input=archive, check=True)
     release = Release(commit[:7], ("env", f"PYTHONPATH={directory / 'src'}"))
