@@ -8,6 +8,7 @@ import random
 import signal
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -40,6 +41,8 @@ OF_PROCESSES = (
     *(f"tests/docs/test_{name}.py" for name in ("walkthrough", "members", "runbooks", "teams")),
 )
 """These run clusters of processes, and mostly wait. Beside a simulator of equal priority they would lack CPU."""
+LONG_FILES = ("tests/docs/", "tests/integration/test_upgrade.py", "tests/integration/test_bank.py")
+"""Among the tests of processes, these have a few tests that take minutes."""
 SIMULATED = ("tests/mvcc/", "tests/node/", "tests/raft/", "tests/simulation/")
 """CI runs their slow tests at a low priority, beside other stages. None of them may need real time or a port."""
 
@@ -129,6 +132,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if stage := config.getoption("--stage"):
         config.hook.pytest_deselected(items=[item for item in items if stage_of(item) != stage])
         items[:] = [item for item in items if stage_of(item) == stage]
+    if stage == "test-processes":
+        # One worker runs a whole file. If a long file began last, the other workers would be idle until its end.
+        counts = Counter(item.path for item in items)
+        items.sort(key=lambda item: (not item.nodeid.startswith(LONG_FILES), -counts[item.path]))
 
 
 def refuse_skip(report: Report) -> Report:
@@ -162,6 +169,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[WATCHDOG] = Watchdog()
+    if config.getoption("--stage") == "test-processes":
+        config.option.loadscopereorder = False  # or xdist would sort the files again, only by their numbers of tests
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -283,3 +283,13 @@ def test_the_collector_of_garbage_skips_the_imports_and_still_finds_an_open_file
     run = pytester.runpytest_subprocess("-Werror::ResourceWarning", "-Werror::pytest.PytestUnraisableExceptionWarning")
     run.assert_outcomes(passed=1, failed=1)
     assert "unclosed file" in run.stdout.str()
+
+
+@pytest.mark.slow
+def test_the_long_files_of_the_process_tests_begin_first_and_then_those_with_many_tests(pytester):
+    copy_watchdog_files(pytester)
+    for name, count in {"few": 1, "many": 2, "upgrade": 1}.items():
+        text = f"import pytest\n@pytest.mark.slow\n@pytest.mark.parametrize('_', range({count}))\ndef test(_): pass"
+        pytester.makepyfile(**{f"tests/integration/test_{name}": text})
+    run = pytester.runpytest_subprocess("-Wignore", "-v", "-n1", "--dist=loadfile", "--stage=test-processes")
+    assert re.findall(r"PASSED \S+test_(\w+)\.py", run.stdout.str()) == ["upgrade", "many", "many", "few"]
