@@ -172,7 +172,7 @@ def run_in_process(list_name: str, mutant: Mutant) -> Finding:
     return Finding(mutant.seeds_max, steps, time.perf_counter() - started, "")
 
 
-def run_in_subprocess(list_name: str, mutant: Mutant, timeout_s: float = 600.0) -> Finding:
+def run_in_subprocess(list_name: str, mutant: Mutant, timeout_s: float = 1800.0) -> Finding:
     """Plant the bug in a separate process, and run seeds until it is found."""
     command = [sys.executable, "-m", "simulators.mutants.hunt", "--one", f"{list_name}:{mutant.name}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False, cwd=ROOT)

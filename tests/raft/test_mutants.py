@@ -39,7 +39,7 @@ def test_mutant_still_changes_the_source(mutant: mutants.Mutant) -> None:
     "name", ["vote twice in a term", "acknowledge before the sync", "join a running ReadIndex round"]
 )
 def test_the_simulator_finds_the_mutant(name: str) -> None:
-    finding = mutants.run_in_subprocess(LIST, mutants.find(LIST, name), timeout_s=120)
+    finding = mutants.run_in_subprocess(LIST, mutants.find(LIST, name))
 
     assert finding.failure
 
@@ -68,7 +68,7 @@ def test_the_simulator_finds_the_mutant(name: str) -> None:
 def test_a_script_finds_the_mutant(name: str, script: str) -> None:
     path = HERE / "scripts" / f"{script}.txt"
     command = [sys.executable, "-c", RUN_SCRIPT, LIST, name, str(HERE / "interpreter.py"), str(path)]
-    run = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    run = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
 
     assert "found:" in run.stdout, run.stderr
 

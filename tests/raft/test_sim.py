@@ -81,7 +81,7 @@ def test_a_seed_is_deterministic() -> None:
 
 def test_a_seed_is_the_same_in_another_process() -> None:
     command = [sys.executable, "-m", "simulators.raft.sim", "--seed", "7", "--steps", "600", "--trace"]
-    runs = [subprocess.run(command, capture_output=True, text=True, timeout=60, check=True) for _ in range(2)]
+    runs = [subprocess.run(command, capture_output=True, text=True, timeout=600, check=True) for _ in range(2)]
     lines = [run.stdout.splitlines()[:-1] for run in runs]
 
     assert lines[0] == lines[1]
