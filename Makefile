@@ -195,7 +195,7 @@ site: $(VENV)/.site ## build the manual, with navigation and search, into build/
 	@$(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site --doctree-dir build/doctrees . build/site
 	@echo 'To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site'
 
-# While pip installs an extra, it removes coord for a moment. Stages that run side by side therefore install first.
+# Adding an extra removes coord from .venv for a moment. Stages that run side by side therefore install first.
 .PHONY: tools
 tools: $(VENV)/.ui $(VENV)/.site
 
