@@ -60,6 +60,12 @@ RENEWAL_S = 10.0
 """Each idle client renews its session once in this time."""
 CROWD_PAIRS_MAX = 5
 """A pair with thousands of connections takes a minute."""
+CROWD_MIN = 100
+"""If so few idle clients lose a session, an overload is not the reason."""
+
+
+class SessionsLost(RuntimeError):
+    """A side has not held all idle clients, so its CPU time is that of fewer."""
 
 
 @define
@@ -157,7 +163,9 @@ def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sa
         report = process.stdout.read()
     if process.returncode:
         raise RuntimeError(f"{side.name}: the load ended with status {process.returncode}")
-    return evolve(sample, errors=json.loads(report)["errors"])
+    if lost := json.loads(report)["errors"]:
+        raise SessionsLost(f"{side.name} has lost {lost} of {row.clients} sessions")
+    return sample
 
 
 def fill(side: ClusterSide, options: argparse.Namespace) -> Sample:
@@ -239,6 +247,7 @@ class Result:
         return {
             "row": self.row.name,
             "unit": self.row.unit,
+            "clients": self.row.clients,
             "ratio": spread(self.ratios),
             "must": self.row.must,
             "goal": self.row.goal,
@@ -340,7 +349,14 @@ def measure_on_own_clusters(row: Row, directory: Path, options: argparse.Namespa
         stack.enter_context(running(*every))
         if row.is_secure:
             stack.enter_context(secured.with_users(*(side.leader().endpoint for side in every)))
-        return measure(row, every, options)
+        try:
+            return measure(row, every, options)
+        except SessionsLost as lost:
+            if row.clients <= CROWD_MIN:
+                raise
+            print(f"{row.name}: {lost}, so all sides get a quarter fewer clients", flush=True)
+    fewer = row.clients * 3 // 4
+    return measure_on_own_clusters(evolve(row, conns=fewer, clients=fewer), directory / str(fewer), options)
 
 
 # -- output

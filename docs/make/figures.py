@@ -50,7 +50,7 @@ _ROWS: Final = {
     "keys-only": "lists of only their keys",
     "keys-only-writer": "the same beside that writer",
     "k8s-pages": "lists of 100 000 small keys in pages of 500, beside a writer",
-    "idle-clients": "CPU time for 5 000 clients, each with a session and a watch",
+    "idle-clients": "CPU time for {clients} clients, each with a session and a watch",
     "k8s-create": "30 callers create objects of 2 to 10 kB",
 }
 """What is done in each row of the comparison with etcd, in the order of the table."""
@@ -89,7 +89,7 @@ def _comparison(result: dict[str, Any]) -> str:
     lines = [
         (
             f"`{name}`",
-            _ROWS[name],
+            _ROWS[name].format(clients=f"{rows[name]['clients']:,}".replace(",", " ")),
             *(_value(rows[name], side) for side in ("etcd", "coord")),
             _ratio(rows[name], with_spread=True),
             _of_both(rows[name], "server_cpu_s", 3),

@@ -175,6 +175,34 @@ def test_no_row_shares_its_clusters_with_one_that_restarts_or_overloads_them(sid
     assert "lock" in shared
 
 
+@pytest.mark.parametrize(("capacity", "clients"), [(5000, 5000), (3000, 2812), (10, None)])
+def test_the_idle_clients_are_as_many_as_each_side_can_hold(
+    side_by_side: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capacity: int, clients: int | None
+) -> None:
+    directories = []
+
+    def sides_in(directory: Path, _: object) -> list[argparse.Namespace]:
+        directories.append(directory)
+        parts = {"start": bool, "stop": bool, "syncs": dict, "sync_ms_since": bool, "pids": []}
+        return [argparse.Namespace(name=name, **parts) for name in ("etcd", "coord")]
+
+    def command_of(side: argparse.Namespace, row: argparse.Namespace, *_: object) -> list[str]:
+        report = {"errors": max(0, row.conns - capacity) if side.name == "coord" else 0}
+        return ["echo", f"ready\ndone\n{json.dumps(report)}"]
+
+    monkeypatch.setattr(side_by_side, "sides_in", sides_in)
+    monkeypatch.setattr(side_by_side, "command_of", command_of)
+    row = next(row for row in side_by_side.ROWS if row.name == "idle-clients")
+    arguments = row, tmp_path, argparse.Namespace(pairs=9)
+    if clients is None:
+        with pytest.raises(side_by_side.SessionsLost, match="coord has lost 77 of 87 sessions"):
+            side_by_side.measure_on_own_clusters(*arguments)
+    else:
+        found = side_by_side.measure_on_own_clusters(*arguments)
+        assert (found.row.clients, len(found.ours)) == (clients, 5)
+    assert len(set(directories)) == len(directories)
+
+
 def test_with_a_delay_members_know_only_the_relays(module: Callable[[str], ModuleType], tmp_path: Path) -> None:
     side = module("sides").coord_side(tmp_path)
     side.delay_links(4)

@@ -83,6 +83,7 @@ def test_the_comparison_has_etcd_first_and_is_bold_where_coord_is_behind(compari
     assert rows["grpc-put-1-1"][:3] == ["10.0/s", "5.0/s", "**0.50**"]
     assert rows["memory"][:3] == ["300 MiB", "330 MiB", "**0.91**"]
     assert rows["failover"][:4] == ["1 200 ms", "80 ms", "15.00", ""]
+    assert any("CPU time for 5 000 clients" in line for line in lines)
     assert source == f"{SAYS_SOURCE} etcd was 3.7.0."
 
 
