@@ -5,16 +5,23 @@ would both believe that they own its locks. A thread lock is no use to the child
 does not exist there.
 
 uWSGI forks in C, and runs none of Python's hooks. So each entry of a client calls `count`, which compares process ids.
+That system call can take a twentieth of a get, so on Linux `count` first reads a byte that the kernel wipes at a fork.
 """
 
 from __future__ import annotations
 
+import mmap
 import os
+import sys
 import time
 from _thread import get_ident
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Protocol
 from weakref import ref
+
+_MADV_WIPEONFORK: Final = 18
+_UNKNOWN_ADVICE: Final = -1
 
 
 class Inherited(Protocol):
@@ -24,6 +31,22 @@ class Inherited(Protocol):
         """Make it usable in the child: with new thread locks, and without anything that belongs to the parent."""
 
 
+def _page_that_forks_wipe() -> mmap.mmap | None:
+    """Return memory that is all zeros in a forked process, or None if the system has no such memory."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
+            page.madvise(_MADV_WIPEONFORK)
+            try:
+                page.madvise(_UNKNOWN_ADVICE)  # older versions of qemu accept any advice, and ignore it
+            except OSError:
+                page[0] = 1
+                return page
+    return None
+
+
+_page: Final = _page_that_forks_wipe()
+"""Its first byte is 1 while `_pid` is known to be this process's id."""
 _count = 0
 _pid = os.getpid()
 _inherited: Final[set[ref[Inherited]]] = set()
@@ -37,7 +60,7 @@ def count() -> int:
 
     All that was registered has been reset by then.
     """
-    if os.getpid() != _pid:
+    if (_page is None or not _page[0]) and os.getpid() != _pid:
         _notice()
     return _count
 
@@ -83,6 +106,8 @@ def _in_child() -> None:
     for one in registered():
         one.reset_after_fork()
     _pid = os.getpid()
+    if _page is not None:
+        _page[0] = 1
 
 
 def _in_hook() -> None:

@@ -116,11 +116,12 @@ def run_node(
 def _saving_memory() -> Iterator[None]:
     """Import without what a node would keep for good, and never use."""
     # structlog loads rich wherever that is installed, for tracebacks that a node does not render.
-    rich = sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
+    is_loaded = "rich" in sys.modules
+    sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
     try:
         yield
     finally:
-        if rich is None:
+        if not is_loaded:
             del sys.modules["rich"]
     # attrs keeps the source of each method that it generates, for debuggers.
     linecache.clearcache()
