@@ -29,7 +29,7 @@ cluster: $(VENV)/.base ## run three nodes in this terminal, with keys to kill an
 	@exec $(BIN)/coord dev
 
 # Each test has one stage: see `stage_of` in tests/conftest.py.
-test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (seven minutes; ten the first time)
+test: lint ## check every part: ruff, mypy and the quick tests, a real cluster among them (four to seven minutes)
 	@echo '== quick tests'
 	@$(PYTEST) --dist worksteal --stage=test </dev/null
 
@@ -38,7 +38,7 @@ test-slow: $(VENV)/.dev ## run the slow tests of the client, the commands, the m
 	@$(PYTEST) -n 4 --dist worksteal --stage=$@ </dev/null
 
 # The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
-test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (a quarter of an hour)
+test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (ten minutes)
 	@$(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
 
 test-simulated: $(VENV)/.dev ## run the slow tests in virtual time: seeds of each simulator, Raft, the node and its state (ten minutes)
@@ -94,7 +94,7 @@ lint: $(VENV)/.dev ## ruff and mypy
 generate: $(VENV)/.dev ## rewrite the blocking client's methods from the async ones
 	$(BIN)/python -m scripts.unasync
 
-bench: $(VENV)/.dev ## compare with etcd, side by side on this machine; ARGS="--rows lock --pairs 9" (a quarter of an hour)
+bench: $(VENV)/.dev ## compare with etcd, side by side on this machine; ARGS="--rows lock --pairs 9" (half an hour)
 	$(BIN)/python bench/side_by_side.py --python "$$($(BIN)/python bench/interpreter.py)" $(ARGS)
 
 bench-clients: $(VENV)/.dev ## compare Python clients of coord, etcd, ZooKeeper and Redis; ARGS="--rows lock" (a quarter of an hour)

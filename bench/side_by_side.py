@@ -1,6 +1,6 @@
 """Compares coord and etcd: three nodes each on this machine, loaded in turn by their own clients.
 
-    python bench/side_by_side.py                                   every row, nine pairs each; a quarter of an hour
+    python bench/side_by_side.py                                   every row, nine pairs each; half an hour
     python bench/side_by_side.py --rows put-1-1,lock --pairs 19    some rows, longer
     python bench/side_by_side.py --rows failover --pairs 30        the leader killed 30 times on either side
     python bench/side_by_side.py --seconds 1 --pairs 2 --keys 1000 a quick trial
