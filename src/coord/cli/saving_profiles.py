@@ -65,6 +65,8 @@ def _why_refused(settings: Settings, endpoint: str) -> str:
     """Return an empty string if a node lets these settings in, or cannot be asked."""
     try:
         status, text = get_page(settings, endpoint, "/version")
+    except ssl.SSLEOFError:
+        return ""  # a proxy hangs up like this if the member behind it is down, whereas a node sends an alert
     except ssl.SSLError as error:
         return f"the TLS handshake fails: {error.reason}"
     except (OSError, HTTPException, ValueError):

@@ -2,6 +2,8 @@
 
 import json
 import re
+import socketserver
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -357,6 +359,38 @@ def test_refresh_warns_of_each_endpoint_that_would_refuse_the_profile(strict):
         operator = Operator()
         operator.run("profile", "refresh", "c.toml")
     assert f"c.toml would be refused at {urls[1]}: this node wants a certificate" in operator.errors
+
+
+def test_refresh_asks_for_no_password_of_another_user(strict, monkeypatch):
+    other, files, _ = strict
+    asked, port = [], free_port()
+    monkeypatch.setattr("coord.cli.global_flags.ask_password", lambda *words: asked.append(words) or "sesame")
+    urls = [f"https://127.0.0.1:{one}" for one in (port, other.client_port)]
+    with tls_node(files, "asking", f"--advertise-client-urls={','.join(urls)}", port=port):
+        Path("d.toml").write_text(render_profile(Profile((urls[0],), str(files.ca))))
+        status, _, errors = run_here(["profile", "refresh", "d.toml", *PATIENT], clean_environ(COORD_USER="root"))
+    assert (status, asked) == (0, [])
+    assert b"would be refused" in errors
+
+
+def test_a_proxy_before_a_member_that_is_down_causes_no_warning(strict):
+    class HangUp(socketserver.BaseRequestHandler):
+        def handle(self):
+            self.request.recv(65536)
+
+    _, files, _ = strict
+    port = free_port()
+    with socketserver.TCPServer(("127.0.0.1", 0), HangUp) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        urls = [f"https://127.0.0.1:{one}" for one in (port, proxy.server_address[1])]
+        try:
+            with tls_node(files, "proxied", f"--advertise-client-urls={','.join(urls)}", port=port):
+                operator = Operator(f"--endpoints={urls[0]}", f"--cacert={files.ca}")
+                operator.run("user", "add", "e", "--save-profile=e.toml")
+        finally:
+            proxy.shutdown()
+    assert urls[1] in read_profile("e.toml").endpoints
+    assert operator.errors == ""
 
 
 def test_a_node_that_only_lags_causes_no_warning(root, monkeypatch):

@@ -30,15 +30,17 @@ def _refresh(line: Parsed, settings: Settings) -> None:
         saved = read_profile(file)
     given = Profile(settings.given.endpoints, settings.given.cacert)
     known = (*given.endpoints, *saved.endpoints) if settings.follows_members else given.endpoints or saved.endpoints
+    # The environment may name another user, whose password this command must neither ask for nor send.
+    own = settings_for(saved.overridden_by(given), settings)
     try:
-        current = current_profile(settings_for(saved.overridden_by(given), settings), known)
+        current = current_profile(own, known)
     except CommandError as failure:
         if isinstance(failure.__cause__, ConnectionFailed):
             failure.hint = "if its hosts are gone, name a member with --endpoints; if its CA has ended, add --cacert"
         raise
     values = changes(saved, current)
     with file_errors():
-        change_profile(settings, Path(saved.path), values)
+        change_profile(own, Path(saved.path), values)
     ca = ", and the cluster's current CA" * ("cacert" in values)
     show(text_lines([f"{file} has the endpoints {', '.join(current.endpoints)}{ca}"]))
 
