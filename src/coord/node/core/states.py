@@ -74,7 +74,7 @@ below-floor (S55)
 
 no-cluster (S1)
     A founder votes before the first entry has made its cluster, or nobody could commit that entry. `/readyz` must not
-    say yet that it has joined. Such a member is also unconfirmed, which gives the name.
+    say yet that it has joined. Such a member is also replaying or unconfirmed, and reports that name.
 
 The other states follow from what Raft or the state machine decides. A row can take a member's vote away, but only the
 log can give it one.
