@@ -297,9 +297,14 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
     """Such an update often reaches all nodes at once."""
     secured(node, files)
     files.issue("n1", "127.0.0.1", ends=datetime.now(UTC) - timedelta(days=1))
+    # S54: a thread reads the new files. Until it has, the old certificate would pass whatever the node decides.
+    until(
+        lambda: any("n1.crt: it is not valid now" in event["reason"] for event in node.events("tls.files.refused")),
+        15,
+        "the node refuses the new certificate",
+    )
     with coord.connect_sync(node.endpoint, tls=files.tls, timeout=10) as client:
         client.put("k", b"v")
-    assert any("n1.crt: it is not valid now" in event["reason"] for event in node.events("tls.files.refused"))
 
 
 @pytest.mark.nightly
