@@ -100,6 +100,7 @@ def test_back_to_the_last_four_releases_and_up_again(hosts: list[Host], tmp_path
     fourth, third = unpack(FOURTH, tmp_path / "0.4"), unpack(THIRD, tmp_path / "0.3")
     form(*cluster)
     with application(first):
+        assert first.run("upgrade", "lower", "--to=0.6") == 0
         install(cluster, unpack(SIXTH, tmp_path / "0.6"), "0.6")
         assert first.run("upgrade", "lower", "--to=0.5") == 0
         install(cluster, unpack(FIFTH, tmp_path / "0.5"), "0.5")
