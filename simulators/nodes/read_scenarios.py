@@ -94,6 +94,9 @@ async def a_member_receives_but_cannot_send(cluster: Cluster) -> None:
         await cluster.advance(0.1)
         assert node.service.health()["linearizable_read"] is None, "an idle member is not ready"
     assert not any(isinstance(item, WatchEnd) for item in watch.received)
+    # After an older round, the member would be suspended at the next check, and so be not ready for another reason.
+    while node.readiness.since_confirmed_s() > 0.2:
+        await cluster.advance(0.05)
     handlers = node.consensus.handlers
     send, handlers.send = handlers.send, lambda messages: None
     await cluster.advance(2.1)
