@@ -20,6 +20,7 @@ from coord.client.connection.profile import Profile, read_profile, render_profil
 from coord.helpers.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 from coord.tools.profile_file import update_profile
+from coord.transport.tls.socket import HANG_UPS
 
 _REASON_CHARACTERS_MAX: Final = 300
 """A proxy may answer with a whole page."""
@@ -65,7 +66,7 @@ def _why_refused(settings: Settings, endpoint: str) -> str:
     """Return an empty string if a node lets these settings in, or cannot be asked."""
     try:
         status, text = get_page(settings, endpoint, "/version")
-    except ssl.SSLEOFError:
+    except HANG_UPS:
         return ""  # a proxy hangs up like this if the member behind it is down, whereas a node sends an alert
     except ssl.SSLError as error:
         return f"the TLS handshake fails: {error.reason}"

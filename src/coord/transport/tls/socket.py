@@ -64,7 +64,7 @@ _CAUSES: Final = {
     "WRONG_VERSION|RECORD_LAYER|PROTOCOL|NO_SHARED_CIPHER|HANDSHAKE_FAILURE": ConnectionCause.TLS_UNSUPPORTED,
 }
 """By parts of those reasons. Any other may pass, such as the internal error of a proxy that is starting."""
-_CLOSED: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
+HANG_UPS: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
 """A Python that sets `OP_IGNORE_UNEXPECTED_EOF`, as that of Debian 12 does, raises the second for any hang-up."""
 
 
@@ -75,14 +75,14 @@ def explain(error: ssl.SSLError, host: str | None = None) -> str:
             return f"the certificate of the other side is not for {host}: it must have that name, or call another one"
         fault = _VERIFY_ERRORS.get(error.verify_code, f"is not accepted: {error.verify_message}")
         return f"the certificate of the other side {fault}"
-    if isinstance(error, _CLOSED):
+    if isinstance(error, HANG_UPS):
         return "the other side closed the connection instead of speaking TLS"
     reason = error.reason or ""
     return next((words for end, words in _REASONS.items() if reason.endswith(end)), f"TLS failed: {reason or error}")
 
 
 def _failure(error: ssl.SSLError, host: str | None = None, details: str = "") -> ConnectionError:
-    if isinstance(error, _CLOSED):
+    if isinstance(error, HANG_UPS):
         return ConnectionResetError(explain(error))
     reason = error.reason or ""
     cause = next((cause for parts, cause in _CAUSES.items() if re.search(parts, reason)), ConnectionCause.UNREACHABLE)
