@@ -82,4 +82,5 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
         assert state(cluster["n1"].endpoint) == before
         cluster["n1"].kill()
         cluster.wipe("n1", is_planned=True)
-    assert not [path for path in cluster["n1"].directory.iterdir() if path.name.startswith(".")]
+    hidden = [path.name for path in cluster["n1"].directory.iterdir() if path.name.startswith(".")]
+    assert hidden == [".data.coord-floor"], "a restore leaves only the revision that the next one must pass"

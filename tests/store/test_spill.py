@@ -200,7 +200,8 @@ def test_release_0_2_continues_after_a_kill_at_every_step(tmp_path: Path, monkey
         names.update(copies_in(directory))
         killed.append(directory.rename(tmp_path / str(step)))
         with_one_entry(directory).close()
-    assert names == {"data.copy.spill", "data.copy.stand-in"}
+    links = {"data.copy.open.data.mdb", "data.copy.open.data.mdb-lock"}  # they exist while the store is being opened
+    assert names == {"data.copy.spill", "data.copy.stand-in", *links}
     command = [*unpack(SECOND, tmp_path / "release").wrapper, sys.executable, "-c", CONTINUE, *killed]
     found = subprocess.check_output(command, text=True).splitlines()
     assert set(found) == {"1 1", "2 10"}
