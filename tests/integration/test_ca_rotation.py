@@ -173,3 +173,21 @@ def test_a_member_that_was_down_comes_back_and_a_removed_one_gets_nothing(
     two.close()
     with sleeper.client() as client:
         client.put("a", b"1")
+
+
+def test_a_step_ends_only_when_a_busy_node_shows_its_new_certificate(hosts: list[Host]) -> None:  # noqa: F811
+    """A handshake waits for new files only briefly (S54), and each read takes longer here."""
+    busy = """
+import runpy, time
+from coord.server.tls import monitor
+from coord.transport.tls.context import ReloadingContext
+monitor.POLL_S = 3600.0
+usual = ReloadingContext.context
+ReloadingContext.context = lambda self: (usual(self), time.sleep(0.2))[0]
+runpy.run_module("coord", run_name="__main__")
+"""
+    host = hosts[0]
+    host.spawn("-c", busy, "init", *host.flags)
+    host.tokens()
+    assert host.run("ca", "rotate") == 0
+    assert host.run("ca", "rotate", "--yes") == 0

@@ -34,19 +34,22 @@ class Latest(Generic[T]):
         self._read = read
         self._value = first
         self._thread: threading.Thread | None = None
+        self._reading = threading.Lock()
 
     @disk_wait()
     def get(self) -> T:
         """Read again, unless the last read still waits."""
         if self._thread is None or not self._thread.is_alive():
-            self._thread = threading.Thread(target=self._update, name="coord-read", daemon=True)
+            self._thread = threading.Thread(target=self.update, name="coord-read", daemon=True)
             try:
                 self._thread.start()
             except RuntimeError:
-                self._update()  # as in `off_loop`
+                self.update()  # as in `off_loop`
             else:
                 self._thread.join(_WAIT_S)
         return self._value
 
-    def _update(self) -> None:
-        self._value = self._read()
+    def update(self) -> None:
+        """Read again on this thread, however long that takes."""
+        with self._reading:
+            self._value = self._read()

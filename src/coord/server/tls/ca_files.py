@@ -34,6 +34,8 @@ class HostCaFiles:
 
     host: HostFiles
     certificate: SelfSignedCertificate
+    reload: Callable[[], None]
+    """Has the node use its present certificate."""
     _hint: Latest[str] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -71,6 +73,9 @@ class HostCaFiles:
     def _save(self, state: CaState) -> None:
         _write(self.host.ca, self.host.ca_key, state)
         self.certificate.sign()
+        # Clients on this host trust only the new CA now. A handshake waits only briefly for new files, so on a busy
+        # host the command after this step would still meet the old certificate.
+        self.reload()
         if {path.parent for path in self._given} == {self.host.ca.parent}:  # as with `coord init --dir`
             with suppress(OSError):  # `hint` says so
                 _write(*self._given, state)

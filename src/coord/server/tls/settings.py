@@ -30,6 +30,13 @@ class NodeTls:
     settings: dict[str, ServerTls]
     metrics: ReloadingContext | None = None
 
+    def reload(self) -> None:
+        """Return when each new connection gets the present files. This waits for the disk."""
+        of_members = (self.members.accepting, self.members.dialing) if self.members else ()
+        for context in (self.clients, self.metrics, *of_members):
+            if isinstance(context, _ReloadingOffLoop):
+                context.latest.update()
+
     def monitored(self, disconnect_clients: Disconnect) -> list[MonitoredFiles]:
         """Return the files to monitor. `disconnect_clients` ends links of clients."""
         found = []
@@ -50,14 +57,14 @@ class NodeTls:
 class _ReloadingOffLoop(ReloadingContext):
     """Looks at its files on a thread. While they do not answer, connections get the context that it has (S54)."""
 
-    _latest: Latest[ssl.SSLContext] = field(init=False)
+    latest: Latest[ssl.SSLContext] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
-        self._latest = Latest(super().context, self._context)
+        self.latest = Latest(super().context, self._context)
 
     def context(self) -> ssl.SSLContext:
-        return self._latest.get()
+        return self.latest.get()
 
 
 def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) -> NodeTls:
