@@ -74,6 +74,7 @@ MUTANTS: Final = (
         "S47",
         "bulk writes",
         LOCK.text,
+        Patch(_WAITS, "        if rivals.counted is Counted.KEYS:\n", "        if True:\n"),
         Patch(_WAITS, "        if rivals.counted is not Counted.KEYS:\n", "        if False:\n"),
         Patch(_WAITS, "        if applied.auth_changed:\n", "        self.restart()\n        if False:\n"),
     ),
