@@ -36,7 +36,14 @@ from coord.testing.sim.backend import SimState
 from simulators.model.replay import Replay
 from simulators.nodes.quotas import SMALL_QUOTAS
 
-COMMITS: Final = {"0.2": "018c179", "0.3": "5754793", "0.4": "ae44e430", "0.5": "dae00819", "0.6": "8adc7634"}
+COMMITS: Final = {
+    "0.2": "018c179",
+    "0.3": "5754793",
+    "0.4": "ae44e430",
+    "0.5": "dae00819",
+    "0.6": "8adc7634",
+    "0.7": "1c5117a6",
+}
 COMPARED: Final = "stores compared with a real older release"
 _PROGRAM: Final = Path(__file__).with_name("old_release_program.py")
 

@@ -55,8 +55,8 @@ NOT_PROSE = re.compile(
     r"^```.*?^```|^    [^\n]*|`[^`\n]*`|<!-- figures.*?end of figures -->|^#+ coord upgrade.*?(?=^#+ coord )",
     re.MULTILINE | re.DOTALL,
 )
-NUMBER = re.compile(r"(?<![\w.])0\.([1-9])(?:\.\d+)?(?!\d|\s(?:[mµ]?s|[KMG]iB|%|TTL|to [\d.]+ s)(?!\w))")
-"""Matches 0.4, unless a unit follows."""
+NUMBER = re.compile(r"(?<![\w.])0\.([1-9])(?:\.0)?(?!\.?\d|\s(?:[mµ]?s|[KMG]iB|%|TTL|to [\d.]+ s)(?!\w))")
+"""Matches 0.4 and 0.4.0, unless a unit follows. A number such as 0.8.7 is the version of another project."""
 
 
 def named_releases(text: str) -> list[str]:
@@ -67,7 +67,7 @@ def named_releases(text: str) -> list[str]:
 
 def test_a_release_is_told_from_a_measure() -> None:
     assert named_releases("Workers of 0.4, 0.5's clients, and coord 0.3.0.") == ["0.4", "0.5", "0.3.0"]
-    assert not named_releases("0.5 s, 0.3 to 1 s, 0.3 GiB, 0.25, 10.0.0.1, `--cpus 0.2`")
+    assert not named_releases("0.5 s, 0.3 to 1 s, 0.3 GiB, 0.25, 0.8.7, 10.0.0.1, `--cpus 0.2`")
 
 
 def test_releases_are_named_only_in_the_changelog_and_under_upgrades() -> None:
