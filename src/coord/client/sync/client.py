@@ -351,7 +351,8 @@ class BlockingClient(BlockingMethods):
         require_exactly_once(self._driver.exactly_once)
         begin = partial(pool_sync.begin_pooled, integer(ttl, "ttl"))
         terms = lock_state.Terms(templates, wait, in_background, reentrant)
-        return lock_sync.AcquirableLock(self._driver, begin, lock_sync.BlockingLock, terms)
+        remake = partial(self._lock, templates, wait, ttl, in_background, reentrant)
+        return lock_sync.AcquirableLock(self._driver, begin, lock_sync.BlockingLock, terms)._remade_by(remake)
 
     @checked
     def session(self, ttl: int = 10) -> BlockingSession:

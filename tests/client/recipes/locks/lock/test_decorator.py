@@ -1,13 +1,16 @@
 """A lock as the decorator of a function."""
 
 import asyncio
+import dataclasses
 import functools
 import inspect
+import pickle
 import subprocess
 import sys
 from types import SimpleNamespace
-from uuid import UUID
+from uuid import UUID, uuid4
 
+import cloudpickle
 import pytest
 import trio
 
@@ -156,6 +159,136 @@ def test_what_would_run_without_the_lock_is_refused(client):
     client.lock("a/{user}")(lambda user: None)(repr(object()))
     with client.session() as session, pytest.raises(TypeError, match=r"coord\.elected"):
         session.lead("a")(lambda: None)
+
+
+def names():
+    return list(coord.current_lock().fences)
+
+
+def test_a_constant_name_looks_at_no_signature(client):
+    def send(connection, number):
+        return [connection, number, *names()]
+
+    injected = functools.wraps(send)(lambda number: send("database", number))
+    assert client.lock("{{a}}")(injected)(7) == ["database", 7, "{a}"]
+    assert client.lock("a")(max)(1, 2) == 2  # it has no signature
+
+
+def method_decorator(*decorators):
+    """Do what Django's does. `make frameworks` runs the real one."""
+
+    def decorate(method):
+        @functools.wraps(method)
+        def wrapper(self, *args, **kwargs):
+            bound = functools.wraps(method)(functools.partial(method.__get__(self)))
+            for decorator in decorators:
+                bound = decorator(bound)
+            return bound(*args, **kwargs)
+
+        for decorator in decorators:
+            decorator(lambda *args, **kwargs: None)
+        return wrapper
+
+    return decorate
+
+
+def test_fields_work_under_method_decorator(client):
+    def passing(function):
+        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+    class View:
+        shop = 3
+
+        @method_decorator(passing, client.lock("{self.shop}/{request}/{number}"))
+        def post(self, request, number=1):
+            return names()
+
+        @method_decorator(client.lock("a/{number}", "b/{kwargs[number]}"))
+        def dispatch(self, request, *args, **kwargs):
+            return names()
+
+        @method_decorator(client.lock("a/{number}"))
+        async def get(self, number):
+            return names()
+
+        @method_decorator(client.lock("a/{numbr}"))
+        def put(self, number):
+            raise AssertionError
+
+    view = View()
+    assert view.post("r", 7) == view.post("r", number=7) == ["3/r/7"]
+    assert view.post("r") == ["3/r/1"]
+    assert view.dispatch("r", number=7) == ["a/7", "b/7"]
+    assert asyncio.run(view.get(7)) == ["a/7"]
+    with pytest.raises(ValueError, match=r"has \{numbr\}"):
+        view.put(7)
+    with pytest.raises(ValueError, match=r"has \{number\}"):
+        view.dispatch("r", 7)
+
+
+def test_an_annotation_may_name_a_class_that_does_not_exist_yet(client):
+    # Before Python 3.14, only this import defers annotations.
+    future = "from __future__ import annotations\n" * (sys.version_info < (3, 14))
+    module = {"client": client, "names": names}
+    exec(f"{future}@client.lock('a/{{number}}')\ndef merge(number, other: Later) -> Later: return names()", module)
+    assert module["merge"](7, None) == ["a/7"]
+
+
+def test_a_compiled_function_is_a_function(client):
+    class CythonFunction:
+        __code__ = (lambda number: None).__code__
+
+        def __call__(self, number):
+            return names()
+
+    assert client.lock("a/{number}")(CythonFunction())(7) == ["a/7"]
+
+
+def test_a_pickled_function_shares_the_copy_of_its_client_with_its_lock(coord_endpoints):
+    with coord.connect_sync(coord_endpoints, namespace="team/") as client:
+
+        @client.write_lock("a/{number}", wait=0, value=b"worker")
+        def work(number):
+            with client.write_lock(f"a/{number}", wait=0, reentrant=True) as inner:
+                return inner.fence == coord.current_lock().fence, client.get(inner.key).value
+
+        @client.lock("b/{number}", wait=0)
+        def refused(number):
+            raise AssertionError
+
+        with client.lock("b/7"), pytest.raises(coord.LockTaken):
+            pickle.loads(cloudpickle.dumps(refused))(7)
+        assert pickle.loads(cloudpickle.dumps(pickle.loads(cloudpickle.dumps(work))))(7) == (True, b"worker")
+        with client.session() as session, pytest.raises(TypeError, match="belongs to its client's process"):
+            cloudpickle.dumps(session.lock("a")(lambda: None))
+
+
+@dataclasses.dataclass
+class Filters:
+    shown: object
+    hidden: object = dataclasses.field(default_factory=dict, repr=False)
+
+
+class NamedFilters(Filters):
+    def __str__(self):
+        return "named"
+
+
+@pytest.mark.parametrize("value", [{"b": 1, "a": 2}, [{}], (1, [{2}]), Filters({3}), [Filters(({},))]], ids=str)
+def test_a_dict_or_an_inner_set_gets_one_warning_and_keeps_its_name(client, caplog, value):
+    prefix = uuid4()
+    for _ in range(2):
+        assert client.lock(f"{prefix}/{{filters}}")(lambda filters: names())(value) == [f"{prefix}/{value}"]
+    (warning,) = caplog.messages
+    assert warning.startswith("{filters} in the lock's name")
+
+
+def test_a_value_whose_text_has_a_fixed_order_gets_no_warning(client, caplog):
+    cycle = [1]
+    cycle.append(cycle)
+    for value in ((1, ["{}"]), cycle, Filters(1), NamedFilters({})):
+        client.lock("ordered/{filters[0]}")(lambda filters: None)({0: value})
+    assert not caplog.messages
 
 
 TYPED = """

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import sys
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial, wraps
+from functools import lru_cache, partial, wraps
 from string import Formatter
+from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from coord.client.fence import Fence
+from coord.client.program.log import warn
 from coord.client.txn import Key
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -19,6 +23,8 @@ _current: Final[ContextVar[Any]] = ContextVar("lock")
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+>")
 """As in the default text of an object."""
 _PLACE: Final = "write the lock directly above `def`, below other decorators"
+_FUNCTIONS: Final = FunctionType, BuiltinFunctionType, MethodType, partial
+_VARIADIC: Final = frozenset((inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD))
 
 
 class CurrentLock(Fence, Protocol):
@@ -43,21 +49,44 @@ def current_lock() -> CurrentLock:
     return cast("CurrentLock", lock)
 
 
-def decorate(function: Function, names: Sequence[Key], lock_of: Callable[[Sequence[str]], Any]) -> Function:
-    """Return a function that enters `lock_of` the formatted names around `function`."""
+class Locks:
+    """Makes the lock of each call. Unlike a lock, it can be pickled with a function, as joblib and Dask need."""
+
+    def __init__(self, named: Callable[[Sequence[str]], Any], remake: Callable[[], Any] | None = None) -> None:
+        self.named = named
+        self._remake = remake
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The lock is made anew by the copy of its client. The function may use that client too, and enter again.
+        return (_locks_from, (self._remake,)) if self._remake else (Locks, (self.named,))
+
+
+def _locks_from(remake: Callable[[], Any]) -> Locks:
+    return Locks(remake()._with_names, remake)
+
+
+def decorate(function: Function, names: Sequence[Key], locks: Locks) -> Function:
+    """Return a function that holds the lock of the formatted names around `function`."""
     _require_function(function)
-    signature = inspect.signature(function)
     formats = [name if isinstance(name, str) else name.decode() for name in names]
-    for text in formats:
-        _check_fields(text, text, signature)
+    fields = [(text, field) for text in formats for field in _fields_of(text, text)]
+    signature = _signature_of(function) if fields else None
+    # Django's `method_decorator` tries a decorator on such a function, so only a call can show a wrong field there.
+    if signature and not {one.kind for one in signature.parameters.values()} >= _VARIADIC:
+        _check_fields(fields, signature.parameters)
+    instance = _hidden_instance(function)
     is_async = inspect.iscoroutinefunction(function)
-    if not (is_async or hasattr(lock_of(formats), "acquire")):
+    if not (is_async or hasattr(locks.named(formats), "acquire")):
         raise TypeError(f"a lock of the async client decorates only an async function, not {function!r:.60}")
 
     def lock_for(arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
-        bound = signature.bind(*arguments, **options)
-        bound.apply_defaults()
-        return lock_of([_Formatter().vformat(text, (), bound.arguments) for text in formats])
+        values = options
+        if signature:
+            bound = signature.bind(*instance, *arguments, **options)
+            bound.apply_defaults()
+            values = options | bound.arguments
+            _check_fields(fields, values)
+        return locks.named([_Formatter(text).vformat(text, (), values) for text in formats])
 
     async def call_async(*arguments: Any, **options: Any) -> Any:
         async with lock_for(arguments, options) as lock:
@@ -67,7 +96,7 @@ def decorate(function: Function, names: Sequence[Key], lock_of: Callable[[Sequen
     def call(*arguments: Any, **options: Any) -> Any:
         with lock_for(arguments, options) as lock, _as_current(lock):
             result = function(*arguments, **options)
-        if inspect.iscoroutine(result):
+        if isinstance(result, Coroutine):
             result.close()
             raise TypeError(f"{function!r:.80} has returned a coroutine, which would run without the lock: {_PLACE}")
         return result
@@ -86,27 +115,60 @@ def _as_current(lock: object) -> Iterator[None]:
 
 def _require_function(function: object) -> None:
     # A worker of Celery calls the function inside its task object, and would pass a lock around that object by.
-    if not (inspect.isfunction(function) or inspect.ismethod(function) or isinstance(function, partial)):
+    # Cython's functions have a class of their own, with `__code__`.
+    if not (isinstance(function, _FUNCTIONS) or hasattr(type(function), "__code__")):
         raise TypeError(f"a lock decorates a function, not {function!r:.60}: {_PLACE}")
     inner = inspect.unwrap(function)
     if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
         raise TypeError(f"{function!r:.80} yields, so it would run after the release: enter the lock inside it")
 
 
-def _check_fields(name: str, text: str, signature: inspect.Signature) -> None:
-    """Raise `ValueError` unless each field in `text` begins with a parameter."""
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return the parameters without their annotations, which may name classes that do not exist yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+    else:
+        signature = inspect.signature(function)
+    return inspect.Signature([one.replace(annotation=one.empty) for one in signature.parameters.values()])
+
+
+def _hidden_instance(function: Callable[..., Any]) -> tuple[object, ...]:
+    """Return `self` under Django's `method_decorator`, which passes a bound method with the unbound one's signature."""
+    inner = inspect.unwrap(function, stop=lambda one: isinstance(one, partial))
+    method = inner.func if isinstance(inner, partial) else None
+    if inspect.ismethod(method) and method.__func__ is getattr(inner, "__wrapped__", None):
+        return (method.__self__,)
+    return ()
+
+
+def _fields_of(name: str, text: str) -> Iterator[str]:
+    """Yield the fields in `text`, which is the name or a format specification in it."""
     try:
-        fields = [parts[1:] for parts in Formatter().parse(text) if parts[1] is not None]
+        parts = list(Formatter().parse(text))
+        for *_, conversion in parts:
+            Formatter().convert_field("", conversion)
     except ValueError as error:
         raise ValueError(f"the lock's name {name!r} is no format string ({error}): double a brace to keep it") from None
-    for field, spec, conversion in fields:
-        if re.split(r"[.\[]", field or "")[0] not in signature.parameters or conversion not in (None, "s", "r", "a"):
-            known = ", ".join(signature.parameters) or "it has none"
+    for _, field, spec, _ in parts:
+        if field is not None:
+            yield field
+            yield from _fields_of(name, spec or "")
+
+
+def _check_fields(fields: Sequence[tuple[str, str]], parameters: Collection[str]) -> None:
+    """Raise `ValueError` unless each field begins with a parameter."""
+    for name, field in fields:
+        if re.split(r"[.\[]", field)[0] not in parameters:
+            known = ", ".join(parameters) or "it has none"
             raise ValueError(f"the lock's name {name!r} has {{{field}}}: name a parameter of the function ({known})")
-        _check_fields(name, spec or "", signature)
 
 
 class _Formatter(Formatter):
+    def __init__(self, name: str) -> None:
+        self._name = name
+
     def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         value, key = super().get_field(field_name, args, kwargs)
         if isinstance(value, bytes):
@@ -117,4 +179,31 @@ class _Formatter(Formatter):
         if not isinstance(value, str) and _ADDRESS.search(format(value)):
             kind = type(value).__name__
             raise TypeError(f"{{{field_name}}} is of the class {kind}, which has no text for a lock's name: use its id")
+        # Not refused, and not sorted: processes of earlier releases must take the same lock.
+        if _shows_dict_or_set(value, set()):
+            _warn_once(self._name, field_name)
         return value, key
+
+
+def _shows_dict_or_set(value: object, seen: set[int]) -> bool:
+    if isinstance(value, Mapping | Set):
+        return True
+    if isinstance(value, list | tuple):
+        parts = value
+    elif dataclasses.is_dataclass(type(value)) and (seen or type(value).__str__ is object.__str__):
+        parts = [getattr(value, one.name, None) for one in dataclasses.fields(cast("Any", value)) if one.repr]
+    else:
+        return False
+    if id(value) in seen:
+        return False
+    seen.add(id(value))
+    return any(_shows_dict_or_set(part, seen) for part in parts)
+
+
+@lru_cache(maxsize=1024)
+def _warn_once(name: str, field: str) -> None:
+    """Warn once for a process, and not for a function: Django's `method_decorator` decorates anew for each call."""
+    warn(
+        f"{{{field}}} in the lock's name {name!r} has a dict or a set in it, "
+        "so equal values in another order take another lock: use single items of it, or sort it"
+    )
