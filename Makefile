@@ -136,6 +136,10 @@ lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages an
 frameworks: $(VENV)/.dev build/frameworks/.installed ## run the manual's recipes for Django, Celery and others through kills of the leader; STEPS="uwsgi" (three minutes)
 	@$(BIN)/python -m tests.frameworks.run $(STEPS)
 
+.PHONY: old-manuals
+old-manuals: $(VENV)/.dev build/frameworks/.installed ## run the example programs of earlier releases' manuals on today's code; RELEASES="0.7" (a quarter of an hour)
+	@$(BIN)/python -m tests.docs.old_manuals $(RELEASES) </dev/null
+
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (up to an hour); STEPS="…"
 	@command -v debootstrap >/dev/null && command -v qemu-system-x86_64 >/dev/null && [ "$$(id -u)" = 0 ] || \
 		{ echo 'needs root, debootstrap and qemu: apt-get install debootstrap qemu-system-x86'; exit 1; }

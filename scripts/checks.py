@@ -40,6 +40,7 @@ STAGES: Final = {
     "torture": ("ps", "strace", "fsfreeze", "mke2fs", "mount"),
     "lifecycle": ("ps", "nginx", "postgres"),
     "frameworks": ("ps", "cc", "postgres", "redis-server"),
+    "old-manuals": (*_OF_TESTS, "cc", "postgres", "redis-server"),
     "model": (),
     "mutants": (),
     "sim": ("ps",),
