@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -20,6 +21,7 @@ from bench.launcher import free_port, until
 from .test_examples import Access, examples
 
 SOON_S = 60.0
+SHOP, EXPORT = (code for _, code in examples("python", "docs/fastapi.md"))
 
 
 @contextmanager
@@ -46,8 +48,7 @@ wait_until = partial(until, timeout_s=SOON_S)
 
 @pytest.mark.slow
 def test_the_example_service_serves_and_follows_its_settings_in_two_processes(tmp_path: Path, access: Access) -> None:
-    ((_, code),) = examples("python", "docs/fastapi.md")
-    tmp_path.joinpath("shop.py").write_text(code, encoding="utf-8")
+    tmp_path.joinpath("shop.py").write_text(SHOP, encoding="utf-8")
     with (
         coord.connect_sync(access.get("COORD_ENDPOINTS"), profile=access.get("COORD_PROFILE")) as client,
         client.discover("shop") as shop,
@@ -72,3 +73,23 @@ def test_the_example_service_serves_and_follows_its_settings_in_two_processes(tm
         processes[leader].wait(SOON_S)
         wait_until(lambda: [its.address for its in shop] == [other])
         assert next(owner.value.decode() for owner in leaders if owner) == other
+
+
+@pytest.mark.slow
+def test_a_stream_holds_its_lock_until_its_reader_disconnects(tmp_path: Path, access: Access) -> None:
+    tmp_path.joinpath("shop.py").write_text(EXPORT, encoding="utf-8")
+    with (
+        coord.connect_sync(access.get("COORD_ENDPOINTS"), profile=access.get("COORD_PROFILE")) as client,
+        serving(tmp_path, access) as (address, _),
+    ):
+        wait_until(lambda: listens(address))
+        with urllib.request.urlopen(f"http://{address}/export") as stream:
+            assert [stream.readline(), stream.readline()] == [b"row 0\n", b"row 1\n"]
+            assert client.holder("export") is not None
+        wait_until(lambda: client.holder("export") is None)
+
+
+def listens(address: str) -> bool:
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0

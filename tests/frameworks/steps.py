@@ -35,9 +35,13 @@ class Web:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self._port)) == 0
 
+    def send(self, path: str) -> HTTPConnection:
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=WAIT_S)
+        connection.request("POST", path)
+        return connection
+
     def post(self, path: str) -> int:
-        with closing(HTTPConnection("127.0.0.1", self._port, timeout=WAIT_S)) as connection:
-            connection.request("POST", path)
+        with closing(self.send(path)) as connection:
             return connection.getresponse().status
 
     def post_together(self, *paths: str) -> list[int]:
@@ -91,19 +95,20 @@ class Web:
             self._site.wait_until(lambda view=view: self.post(f"{view}/3") == 200, "requests are served again")
 
 
-def _django(site: Site, name: str, command: str) -> None:
+def _django(site: Site, name: str, command: str) -> Web:
     site.run("python manage.py migrate --run-syncdb", **DJANGO)
     site.sql("TRUNCATE shop_account; INSERT INTO shop_account (id, balance, fence) VALUES (1, 0, 0)")
     web = Web(site, name, command, **DJANGO)
-    served = web.load_through_failover("/invoice/7", "/async/7", "/deposit/1")
-    site.check_turns("invoice7", served["/invoice/7"] + served["/async/7"])
+    served = web.load_through_failover("/invoice/7", "/async/7", "/thread/7", "/class/7", "/deposit/1")
+    site.check_turns("invoice7", served.total() - served["/deposit/1"])
     assert web.post("/nested/1") == 500, "a lock inside the transaction of a request is accepted"
     assert web.post(f"/deposit/{2**63}") == 500
     assert web.post("/deposit/0") == 200, "a rollback leaves the lock held"
     site.sql(f"UPDATE shop_account SET fence = {2**62}")
     assert web.post("/deposit/1") == 500, "a stale token is accepted"
     assert site.sql("SELECT balance FROM shop_account") == [served["/deposit/1"]]
-    web.check_refusals("/invoice", "/async")
+    web.check_refusals("/invoice", "/async", "/thread", "/class")
+    return web
 
 
 def django_wsgi(site: Site) -> None:
@@ -113,8 +118,15 @@ def django_wsgi(site: Site) -> None:
 
 
 def django_asgi(site: Site) -> None:
-    """The same under uvicorn, where the async views of a process share one event loop."""
-    _django(site, "asgi", "uvicorn --port 8000 --workers 2 --factory django.core.asgi:get_asgi_application")
+    """The same under uvicorn, where the async views of a process share one event loop, and a request is dropped."""
+    web = _django(site, "asgi", "uvicorn --port 8000 --workers 2 --factory django.core.asgi:get_asgi_application")
+    with closing(web.send("/thread/9")):
+        site.wait_until(lambda: site.noted("gated", "begin"), "the work begins")
+    site.wait_until(lambda: site.noted("request", "dropped"), "the view is cancelled")
+    assert web.post("/thread/9") == 409, "a dropped request frees the lock while its thread works"
+    (site.notes / "gate").touch()
+    assert web.post("/thread/9") == 200, "a dropped request keeps the lock"
+    assert len(site.noted("invoice9", "end")) == 2
 
 
 def command(site: Site) -> None:

@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 WORK_S = 0.03
+GATED_INVOICE = 9
+"""The first call for this invoice waits at the gate."""
 
 
 def note(name, event):
@@ -27,6 +29,8 @@ def counted(name):
 
 def send_invoice(number):
     with counted(f"invoice{number}"):
+        if number == GATED_INVOICE and not Path("notes", "gated").exists():
+            wait_at_gate("gated")
         time.sleep(WORK_S)
 
 
