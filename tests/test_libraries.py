@@ -45,6 +45,7 @@ PROJECTS = {"dns": "dnspython", "attr": "attrs", "trio_websocket": "trio-websock
 """Projects whose name differs from their module's."""
 OF_TESTS = {"pytest", "hypothesis"}
 OF_TYPES = {"_typeshed"}
+OF_LATER_PYTHONS = {"annotationlib"}
 
 
 TREES = [ast.parse(path.read_text(encoding="utf-8")) for path in ROOT.joinpath("src").rglob("*.py")]
@@ -57,7 +58,7 @@ def modules_of_others(tree: ast.Module) -> set[str]:
             found |= {alias.name.partition(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
             found.add(node.module.partition(".")[0])
-    return found - sys.stdlib_module_names - OF_TYPES - {"coord"}
+    return found - sys.stdlib_module_names - OF_LATER_PYTHONS - OF_TYPES - {"coord"}
 
 
 @pytest.mark.slow
