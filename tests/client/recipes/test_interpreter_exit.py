@@ -71,6 +71,32 @@ def test_nothing_waits_forever_while_a_program_ends(when: str) -> None:
     assert len(results) == 10
 
 
+LEFT_BY_DESTRUCTOR = """
+import sys
+import coord
+
+class Late:
+    def __del__(self):
+        self.inner.__exit__(None, None, None)
+
+_late = Late()  # the first to go
+client = coord.connect_sync(sys.argv[1], timeout=5)
+outer = client.lock("a")
+if sys.argv[2] == "reentrant":
+    outer.__enter__()
+_late.inner = client.lock("a", reentrant=True)
+_late.inner.__enter__()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("block", "keys_left"), [("only", 0), ("reentrant", 1)])
+def test_a_destructor_frees_a_lock_only_with_its_outermost_block(block: str, keys_left: int) -> None:
+    with served() as (node, listener):
+        subprocess.run([sys.executable, "-c", LEFT_BY_DESTRUCTOR, listener.endpoint, block], check=True, timeout=30)
+        assert len(node.keys_below(b"a/")) == keys_left
+
+
 SLOW_START = """
 import atexit, threading, time
 started = []

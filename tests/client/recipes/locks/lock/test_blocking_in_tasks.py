@@ -163,3 +163,23 @@ def test_closing_the_client_ends_a_wait(listener, client):
 def test_a_claim_needs_a_plain_block(client):
     with client.session() as session, pytest.raises(TypeError, match="plain `with`"):
         asyncio.run(client.queue("jobs").claim(session).__aenter__())
+
+
+def test_a_loss_before_the_task_has_resumed_cancels_the_block(listener, client):
+    async def hold():
+        async with client.lock("a"):
+            await asyncio.Event().wait()
+
+    async def main():
+        client.put("k", b"")
+        holding = asyncio.ensure_future(hold())
+        await asyncio.sleep(0)
+        # The event loop is blocked from before the answer until after the loss.
+        wait_until(lambda: client.counters.locks_acquired)
+        client.delete("a/", prefix=True)
+        wait_until(lambda: client.counters.locks_lost)
+        assert (await asyncio.wait([holding], timeout=5))[0]
+        with pytest.raises(LockLost):
+            await holding
+
+    asyncio.run(main())
