@@ -9,7 +9,7 @@ import ast
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -412,6 +412,39 @@ def commands_with(pattern: str) -> set[str]:
 def test_commands_do_not_reach_into_the_driver_of_a_client() -> None:
     """What they need beyond its public methods is in `client/sync/for_commands.py`."""
     assert not commands_with(r"\b_driver\b")
+
+
+def test_only_a_held_lock_writes_its_own_fields() -> None:
+    """Each change of its state is a method of `Held` or of a subclass, so a reader finds all changes there."""
+    kinds = {
+        node.name: node
+        for module in MODULES
+        if module.name.startswith("client.recipes.")
+        for node in module.nodes
+        if isinstance(node, ast.ClassDef)
+    }
+
+    def is_held(kind: ast.ClassDef) -> bool:
+        bases = [kinds[name] for name in map(ast.unparse, kind.bases) if name in kinds]
+        return kind.name == "Held" or any(map(is_held, bases))
+
+    def written(nodes: Iterable[ast.AST]) -> Iterator[ast.Attribute]:
+        for node in nodes:
+            if isinstance(node, ast.Attribute) and not isinstance(node.ctx, ast.Load):
+                yield node
+            elif isinstance(node, ast.Attribute) and node.attr in {"append", "remove", "clear"}:
+                yield from [node.value] if isinstance(node.value, ast.Attribute) else []
+
+    of_held = {node.attr for kind in kinds.values() if is_held(kind) for node in written(ast.walk(kind))}
+    assert {"_why_lost", "_entered", "_is_overdue"} <= of_held
+    wrong = [
+        f"{module.at(node)}: {ast.unparse(node)}"
+        for module in MODULES
+        if module.package in {"client", "cli", "tools"}
+        for node in written(module.nodes)
+        if node.attr in of_held and re.match("_[a-z]", node.attr) and ast.unparse(node.value) != "self"
+    ]
+    assert not wrong, "\n".join(wrong)
 
 
 def test_commands_share_one_way_to_wait_and_one_to_ask() -> None:

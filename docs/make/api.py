@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from textwrap import dedent
+from types import FunctionType
 from typing import Any, Final, NewType, ParamSpec, TypeVar
 
 WIDTH: Final = 100
@@ -91,8 +92,19 @@ def members(kind: type) -> dict[str, Any]:
             for name, value in vars(base).items():
                 is_public = not name.startswith("_") and INTERNAL.isdisjoint((name, f"{kind.__name__}.{name}"))
                 if is_public and (isinstance(value, property) or inspect.isfunction(value)):
-                    found[name] = value
+                    found[name] = _with_context_of(kind, value)
     return found
+
+
+def _with_context_of(kind: Any, member: Any) -> Any:
+    """Return a method that both clients share with the type that it returns in this class."""
+    if getattr(member, "__annotations__", {}).get("return") != "Context":
+        return member
+    copy = FunctionType(member.__code__, kind._lock.__globals__)
+    copy.__doc__ = member.__doc__
+    copy.__kwdefaults__ = member.__kwdefaults__
+    copy.__annotations__ = member.__annotations__ | {"return": kind._lock.__annotations__["return"]}
+    return copy
 
 
 def fields(kind: type) -> Iterator[tuple[str, str]]:

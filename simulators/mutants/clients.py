@@ -202,7 +202,7 @@ MUTANTS: Final = (
     _mutant(
         "adopt a released key at an older node",
         "S26",
-        (_LOCK_STEPS, "while may_be_released and ", "while False and "),
+        ("coord.client.recipes.locks.lock.before_0_3", "while may_be_released and ", "while False and "),
         setting="a_late_release_frees_no_holder_at_older_nodes",
         seeds_max=5,
     ),

@@ -36,9 +36,9 @@ MUTANTS: Final = (
         "remove the key at the end of an inner block",
         "S25",
         Patch(
-            _REENTRY,
-            "inner._scope.leave()\n",
-            "inner._scope.leave()\n        await outer._session.leave(contenders[0])\n",
+            _LOCKS + "lock.ownership",
+            "self._scope.leave()\n            return False",
+            "self._scope.leave()\n            return await session.leave(self._contender)",
         ),
         "a key is gone",
     ),
@@ -115,7 +115,7 @@ MUTANTS: Final = (
     _mutant(
         "count a release as a loss",
         "S24",
-        Patch(_ACQUISITION, "held._why_lost != RELEASED and ", ""),
+        Patch(_ACQUISITION, "held._is_released or ", ""),
         "locks_lost is not",
     ),
 )

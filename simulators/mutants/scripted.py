@@ -27,14 +27,14 @@ MUTANTS: Final = (
         "S25",
         "tests/client/recipes/locks/lock/test_contender.py::test_a_contender_that_gives_up_is_skipped",
         (
-            "coord.client.recipes.locks.lock.steps",
+            "coord.client.recipes.locks.lock.before_0_3",
             "            yield self._change_to_await(ahead, revision + 1)\n",
             "            yield self._change_to_await(ahead, revision + 1)\n            break\n",
         ),
         (
-            "coord.client.recipes.locks.lock.steps",
+            "coord.client.recipes.locks.lock.before_0_3",
             "reply.answer.header.revision + 1)\n        return (",
-            "reply.answer.header.revision + 1)\n                return self.create_revision\n        return (",
+            "reply.answer.header.revision + 1)\n                return own.create_revision\n        return (",
         ),
     ),
     _mutant(
@@ -65,7 +65,7 @@ MUTANTS: Final = (
         "own by a recorded answer at an older node",
         "S20",
         "tests/client/recipes/locks/lock/test_contender.py::test_a_retried_write_proves_no_ownership",
-        ("coord.client.recipes.locks.lock.steps", " and reply.was_sent_once", ""),
+        ("coord.client.recipes.locks.lock.before_0_3", " and reply.was_sent_once", ""),
     ),
     _mutant(
         "count a loss that is held back on asyncio",

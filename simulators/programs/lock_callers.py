@@ -175,7 +175,7 @@ class LockCaller:
         draw = self.randomness
         self.checks.enter(use, lock)
         ended = self._loop.event()
-        lock._on_end.append(ended.set)
+        lock._add_end_callback(ended.set)
         try:
             if not use.is_acquire:
                 await draw.choice((self._enter_again, self._ask_for_own_name))(use, lock)

@@ -79,7 +79,7 @@ def _held(item: BlockingItem) -> Item:
 def _note_exit(item: BlockingItem, exit_code: int) -> None:
     """Fix the result, so that neither the time limit nor a stop repeats the item for what its command has left."""
     if not _held(item).is_lost:
-        _held(item)._has_finished = True
+        _held(item)._mark_finished()
         if exit_code == 0:
             item._consumer.note_outcome(None)
 

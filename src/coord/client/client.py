@@ -22,19 +22,18 @@ from coord.client.core.retry import TIMEOUT_DEFAULT_S, unreachable
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.layout.records import RunRecord, last_runs
+from coord.client.lock_methods import ClientLocks
 from coord.client.methods import Methods
 from coord.client.pages import Cursor, Pages
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import load_all
 from coord.client.program.misuse import EnteredAsync, require_exactly_once
 from coord.client.recipes.locks.barrier.aio import Barrier
-from coord.client.recipes.locks.lease.keepalive import TTL_S_DEFAULT, KeepAlive
+from coord.client.recipes.locks.lease.keepalive import KeepAlive
 from coord.client.recipes.locks.lock.aio import ClientLockContext, Lock, LockContext
-from coord.client.recipes.locks.lock.several import locks_of
 from coord.client.recipes.locks.lock.state import Terms
-from coord.client.recipes.locks.lock.steps import Contender, read_lock_of, semaphore_of, write_lock_of
+from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.locks.session_pool.aio import PooledAcquisition, SessionPool
-from coord.client.recipes.locks.session_pool.state import NO_LEASE
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.views.discovery.aio import Discovery
@@ -48,6 +47,7 @@ from coord.client.requests import RangeOptions
 from coord.client.txn import Key, integer, interval
 from coord.client.watch import Watch
 from coord.errors import CoordError, PermissionDenied
+from coord.limits import SESSION_TTL_S_DEFAULT
 from coord.runtime import forks
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Event, Nursery
@@ -178,7 +178,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         await self._nursery_manager.__aexit__(None, None, None)
 
 
-class Client(Methods):
+class Client(ClientLocks[LockContext[Lock]], Methods):
     """A client of the cluster for any number of tasks; `connect` opens it.
 
     Reads are linearizable. With `serializable`, a node answers from its own state, which is faster and may be old.
@@ -279,77 +279,6 @@ class Client(Methods):
 
     # -- recipes
 
-    def lock(
-        self,
-        name: Key,
-        *names: Key,
-        wait: float | None = None,
-        ttl: int = TTL_S_DEFAULT,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Hold a [lock](../locks.md) while the block runs: `async with client.lock("report", wait=30) as lock: ...`.
-
-        - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
-        - `wait`: how many seconds to wait in all before `LockTimeout` is raised. None waits forever, 0 tries once.
-        - `ttl`: the lock is free so many seconds after this process has died.
-        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
-        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
-          find the lock taken for a moment longer.
-        - `reentrant`: inside a block that holds the lock, the same task enters again, with the same token.
-
-        The client keeps a session for its locks. Tasks take turns, as processes do. Without `reentrant`, a
-        task that asks for a name that it holds gets `ValueError`.
-
-        After `wait`, it raises `LockTaken` if somebody has the lock, and `LockUnreachable` in an outage.
-
-        The result also decorates a function: `@client.lock("account/{account_id}")`.
-
-        If the lock is lost, the block is cancelled, and raises `LockLost`.
-        """
-        return self._lock(locks_of(NO_LEASE, (name, *names), value), wait, ttl, release_in_background, reentrant)
-
-    def read_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        ttl: int = TTL_S_DEFAULT,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
-        return self._lock([read_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant)
-
-    def write_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        ttl: int = TTL_S_DEFAULT,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Hold the read-write lock `name` alone; otherwise as `lock`."""
-        return self._lock([write_lock_of(NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant)
-
-    def semaphore(
-        self,
-        name: Key,
-        permits: int,
-        *,
-        wait: float | None = None,
-        ttl: int = TTL_S_DEFAULT,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
-        return self._lock([semaphore_of(NO_LEASE, name, permits, value)], wait, ttl, release_in_background, reentrant)
-
     def _lock(
         self, templates: Sequence[Contender], wait: float | None, ttl: int, in_background: bool, reentrant: bool
     ) -> LockContext[Lock]:
@@ -358,7 +287,7 @@ class Client(Methods):
         return ClientLockContext(self._driver, begin, Terms(templates, wait, in_background, reentrant))
 
     @checked
-    def session(self, ttl: int = TTL_S_DEFAULT) -> Session:
+    def session(self, ttl: int = SESSION_TTL_S_DEFAULT) -> Session:
         """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `async with`.
 
         With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
@@ -419,7 +348,7 @@ class Client(Methods):
         return Queue(self._driver, name, self._core.rotation.random)
 
     @checked
-    def supervisor(self, *, ttl: int = TTL_S_DEFAULT, grace: float = GRACE_S) -> Supervisor:
+    def supervisor(self, *, ttl: int = SESSION_TTL_S_DEFAULT, grace: float = GRACE_S) -> Supervisor:
         """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
 
         `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.

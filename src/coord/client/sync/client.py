@@ -21,6 +21,7 @@ from coord.client.connection.profile_file import ProfileFile, with_profile
 from coord.client.core.credentials import Credentials
 from coord.client.core.retry import TIMEOUT_DEFAULT_S
 from coord.client.core.watch_state import WatchState
+from coord.client.lock_methods import ClientLocks
 from coord.client.pages import PAGE_KEYS_MAX, Cursor, pages
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
@@ -31,17 +32,16 @@ from coord.client.sync.methods import BlockingMethods
 from coord.client.sync.watch import BlockingWatch
 from coord.client.txn import Key, integer, interval
 from coord.errors import CoordError, PermissionDenied
+from coord.limits import SESSION_TTL_S_DEFAULT
 from coord.types import KeyValue
 
 if TYPE_CHECKING:
     from coord.client.layout.records import RunRecord
     from coord.client.recipes.locks.barrier.sync import BlockingBarrier
-    from coord.client.recipes.locks.lock import several
     from coord.client.recipes.locks.lock import state as lock_state
-    from coord.client.recipes.locks.lock import steps as lock_steps
     from coord.client.recipes.locks.lock import sync as lock_sync
+    from coord.client.recipes.locks.lock.steps import Contender
     from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock
-    from coord.client.recipes.locks.session_pool import state as pool_state
     from coord.client.recipes.locks.session_pool import sync as pool_sync
     from coord.client.recipes.session.sync import BlockingSession
     from coord.client.recipes.views.discovery.sync import BlockingDiscovery
@@ -52,11 +52,8 @@ if TYPE_CHECKING:
     from coord.client.recipes.workers.supervisor.sync import BlockingSupervisor
     from coord.transport.tls.context import Tls
 else:
-    several = LazyModule("coord.client.recipes.locks.lock.several")
     lock_state = LazyModule("coord.client.recipes.locks.lock.state")
     lock_sync = LazyModule("coord.client.recipes.locks.lock.sync")
-    lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
-    pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
     pool_sync = LazyModule("coord.client.recipes.locks.session_pool.sync")
 
 
@@ -116,7 +113,7 @@ def _copy(first: tuple[Any, ...], last: tuple[Any, ...]) -> BlockingClient:
     return BlockingClient(*arguments)
 
 
-class BlockingClient(BlockingMethods):
+class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethods):
     """A client whose calls block; `connect_sync` makes it.
 
     Reads are linearizable. With `serializable`, a node answers from its own state, which is faster and may be old.
@@ -253,96 +250,9 @@ class BlockingClient(BlockingMethods):
 
     # -- recipes
 
-    def lock(
-        self,
-        name: Key,
-        *names: Key,
-        wait: float | None = None,
-        ttl: int = 10,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Hold a [lock](../locks.md) while the block runs: `with client.lock("report", wait=30) as lock: ...`.
-
-        - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
-        - `wait`: how many seconds to wait in all before `LockTimeout` is raised. None waits forever, 0 tries once.
-        - `ttl`: the lock is free so many seconds after this process has died.
-        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
-        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
-          find the lock taken for a moment longer.
-        - `reentrant`: inside a block that holds the lock, the same thread enters again, with the same token.
-
-        The client keeps a session for its locks. Threads take turns, as processes do. Without `reentrant`, a
-        thread that asks for a name that it holds gets `ValueError`.
-
-        After `wait`, it raises `LockTaken` if somebody has the lock, and `LockUnreachable` in an outage.
-
-        The result also decorates a function: `@client.lock("account/{account_id}")`.
-
-        If the lock is lost, `lock.lost` is set. Writes with its fence raise `LockLost`, and so does the block's end.
-
-        To hold it without a block, call `acquire()` of the returned object, and later `release()`.
-
-        A task of Trio or asyncio enters it by `async with`. The event loop goes on, and a loss cancels the block.
-        """
-        return self._lock(
-            several.locks_of(pool_state.NO_LEASE, (name, *names), value), wait, ttl, release_in_background, reentrant
-        )
-
-    def read_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        ttl: int = 10,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
-        return self._lock(
-            [lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
-        )
-
-    def write_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        ttl: int = 10,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Hold the read-write lock `name` alone; otherwise as `lock`."""
-        return self._lock(
-            [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
-        )
-
-    def semaphore(
-        self,
-        name: Key,
-        permits: int,
-        *,
-        wait: float | None = None,
-        ttl: int = 10,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
-        return self._lock(
-            [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)],
-            wait,
-            ttl,
-            release_in_background,
-            reentrant,
-        )
-
     def _lock(
         self,
-        templates: Sequence[lock_steps.Contender],
+        templates: Sequence[Contender],
         wait: float | None,
         ttl: int,
         in_background: bool,
@@ -355,7 +265,7 @@ class BlockingClient(BlockingMethods):
         return lock_sync.AcquirableLock(self._driver, begin, lock_sync.BlockingLock, terms)._remade_by(remake)
 
     @checked
-    def session(self, ttl: int = 10) -> BlockingSession:
+    def session(self, ttl: int = SESSION_TTL_S_DEFAULT) -> BlockingSession:
         """Return a session: a lease of at least `ttl` seconds that is kept alive. Use it with `with`.
 
         With a short TTL, others take over sooner after a crash, but a short interruption can end the session. From 5 s
@@ -429,7 +339,7 @@ class BlockingClient(BlockingMethods):
         return BlockingQueue(self._driver, name)
 
     @checked
-    def supervisor(self, *, ttl: int = 10, grace: float = 20.0) -> BlockingSupervisor:
+    def supervisor(self, *, ttl: int = SESSION_TTL_S_DEFAULT, grace: float = 20.0) -> BlockingSupervisor:
         """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
 
         `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.

@@ -24,11 +24,8 @@ from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import (
     Contender,
     election_of,
-    lock_of,
-    read_lock_of,
-    semaphore_of,
-    write_lock_of,
 )
+from coord.client.recipes.session.lock_methods import SessionLocks
 from coord.client.recipes.views.registration.aio import Registration
 from coord.client.recipes.views.registration.checks import CheckFunction, Health, schedule_of
 from coord.client.recipes.views.registration.defaults import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
@@ -43,7 +40,7 @@ from coord.client.txn import Key
 from coord.runtime.loop import Nursery
 
 
-class Session(LeaseHolder):
+class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     """A lease that is kept alive, with the locks that depend on it; made by `Client.session`.
 
         async with client.session(ttl=10) as session:
@@ -93,89 +90,8 @@ class Session(LeaseHolder):
         begin = partial(SessionAcquisition, self, self._key_watchers, kind)
         return context(self.driver, begin, Terms([template], wait, in_background, reentrant))
 
-    # -- locks
-
-    def lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Hold the lock `name` while the block runs: `async with session.lock("jobs/nightly", wait=30) as lock: ...`.
-
-        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
-          tries once.
-        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
-        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
-          find the lock taken for a moment longer.
-        - `reentrant`: inside a block that holds the lock, the same task enters again, with the same token.
-
-        If the lock is lost, the block is cancelled, and raises `LockLost`.
-
-        Tasks that want the same name take turns. Entering raises `SessionLost` if the session is lost.
-        """
-        return self._context(
-            LockContext, Lock, lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
-        )
-
-    def read_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
-
-        Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
-        fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
-        """
-        return self._context(
-            LockContext, Lock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
-        )
-
-    def write_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return self._context(
-            LockContext, Lock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
-        )
-
-    def semaphore(
-        self,
-        name: Key,
-        permits: int,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> LockContext[Lock]:
-        """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
-
-        All users of the name must give the same number, because each client counts for itself. Holders at the same time
-        are not ordered by their fences.
-        """
-        return self._context(
-            LockContext,
-            Lock,
-            semaphore_of(self.lease_deadline, name, permits, value),
-            wait,
-            release_in_background,
-            reentrant,
-        )
+    def _lock(self, template: Contender, wait: float | None, in_background: bool, reentrant: bool) -> LockContext[Lock]:
+        return self._context(LockContext, Lock, template, wait, in_background, reentrant)
 
     # -- elections
 

@@ -19,12 +19,9 @@ from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import (
     Contender,
     election_of,
-    lock_of,
-    read_lock_of,
-    semaphore_of,
-    write_lock_of,
 )
-from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock, Owned
+from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingLock
+from coord.client.recipes.session.lock_methods import SessionLocks
 from coord.client.recipes.views.registration.defaults import CHECK_INTERVAL_S, FAIL_AFTER, PASS_AFTER
 from coord.client.recipes.workers.once.sync import BlockingRun
 from coord.client.txn import Key
@@ -53,7 +50,7 @@ else:
     work_sync = LazyModule("coord.client.recipes.workers.work.sync")
 
 
-class BlockingSession(BlockingLeaseHolder):
+class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseHolder):
     """A lease that is kept alive, with the locks that depend on it; made by `BlockingClient.session`.
 
         with client.session(ttl=10) as session:
@@ -77,99 +74,10 @@ class BlockingSession(BlockingLeaseHolder):
         """Return a new session like this one, to be entered; it gets a lease of its own."""
         return BlockingSession(self.driver, self._requested_ttl_s)
 
-    def _context(
-        self,
-        kind: type[Owned],
-        template: Contender,
-        wait: float | None,
-        in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[Owned]:
-        return AcquirableLock(self.driver, self._begin, kind, Terms([template], wait, in_background, reentrant))
-
-    # -- locks
-
-    def lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
+    def _lock(
+        self, template: Contender, wait: float | None, in_background: bool, reentrant: bool
     ) -> AcquirableLock[BlockingLock]:
-        """Hold the lock `name` while the block runs: `with session.lock("jobs/nightly", wait=30) as lock: ...`.
-
-        - `wait`: how many seconds to wait for earlier contenders before `LockTimeout` is raised. None waits forever, 0
-          tries once.
-        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
-        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
-          find the lock taken for a moment longer.
-        - `reentrant`: inside a block that holds the lock, the same thread enters again, with the same token.
-
-        If the lock is lost, `lock.lost` is set. Calls that depend on the lock raise `LockLost`, and so does the end of
-        the block.
-
-        Threads that want the same name take turns. Entering raises `SessionLost` if the session is lost.
-        """
-        return self._context(
-            BlockingLock, lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
-        )
-
-    def read_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Share the read-write lock `name` with other readers while the block runs; otherwise as `lock`.
-
-        Contenders are served in the order of their arrival: a reader waits only for the writers before it. A reader's
-        fence is higher than that of every earlier writer. Readers at the same time are not ordered by their fences.
-        """
-        return self._context(
-            BlockingLock, read_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
-        )
-
-    def write_lock(
-        self,
-        name: Key,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Hold the read-write lock `name` alone while the block runs; otherwise as `lock`."""
-        return self._context(
-            BlockingLock, write_lock_of(self.lease_deadline, name, value), wait, release_in_background, reentrant
-        )
-
-    def semaphore(
-        self,
-        name: Key,
-        permits: int,
-        *,
-        wait: float | None = None,
-        value: bytes = b"",
-        release_in_background: bool = False,
-        reentrant: bool = False,
-    ) -> AcquirableLock[BlockingLock]:
-        """Hold one of the `permits` of the semaphore `name` while the block runs; otherwise as `lock`.
-
-        All users of the name must give the same number, because each client counts for itself. Holders at the same time
-        are not ordered by their fences.
-        """
-        return self._context(
-            BlockingLock,
-            semaphore_of(self.lease_deadline, name, permits, value),
-            wait,
-            release_in_background,
-            reentrant,
-        )
+        return AcquirableLock(self.driver, self._begin, BlockingLock, Terms([template], wait, in_background, reentrant))
 
     @checked
     def double_barrier(self, name: Key, parties: int) -> barrier_sync.BlockingDoubleBarrier:
@@ -196,7 +104,8 @@ class BlockingSession(BlockingLeaseHolder):
         If the leadership is lost, `leadership.lost` is set. Calls that depend on it raise `LeadershipLost`, and so does
         the end of the block.
         """
-        return self._context(BlockingLeadership, election_of(self.lease_deadline, name, value), wait)
+        terms = Terms([election_of(self.lease_deadline, name, value)], wait)
+        return AcquirableLock(self.driver, self._begin, BlockingLeadership, terms)
 
     # -- jobs
 

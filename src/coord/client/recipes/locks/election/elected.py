@@ -8,9 +8,9 @@ from functools import wraps
 from inspect import iscoroutinefunction
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from coord.client.recipes.locks.lease.keepalive import TTL_S_DEFAULT
 from coord.client.recipes.outages import PAUSE_S, raise_unless_transient
 from coord.client.txn import Key
+from coord.limits import SESSION_TTL_S_DEFAULT
 
 Client = TypeVar("Client")
 Leadership = TypeVar("Leadership")
@@ -19,7 +19,7 @@ Result = TypeVar("Result")
 
 
 def elected(
-    name: Key, value: bytes = b"", *, ttl: int = TTL_S_DEFAULT
+    name: Key, value: bytes = b"", *, ttl: int = SESSION_TTL_S_DEFAULT
 ) -> Callable[[Callable[Concatenate[Client, Leadership, Rest], Result]], Callable[Concatenate[Client, Rest], Result]]:
     """Run a function on one process of many.
 

@@ -61,7 +61,7 @@ class LeaseHolder(LeaseState):
         self._ended = self._loop.event()
         self._claims = Claims()
         self._holders: Holders = {}
-        self._on_end: Callable[[], object] = lambda: None
+        self._report_end: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Self:
         self.driver.require_own_run()
@@ -158,7 +158,7 @@ class LeaseHolder(LeaseState):
     def end(self) -> None:
         """Cancel what depends on the session, because its lease is lost."""
         self._ended.set()
-        self._on_end()
+        self._report_end()
         for dependent in tuple(self.dependents):
             dependent.end(self.why_lost)
         self._claims.wake_all()

@@ -21,8 +21,6 @@ from coord.client.recipes.runner.aio import run
 from coord.client.steps import call
 from coord.runtime.loop import Nursery
 
-TTL_S_DEFAULT: Final = 10
-"""A session outlasts a failover, and others take over soon after a crash."""
 CLIENT_CLOSED: Final = "the client was closed"
 BATCH_DIVISOR: Final = 12
 """A request also renews the leases that are due within their TTL divided by this."""

@@ -35,7 +35,7 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
 
     def _new_holder(self, portal: Portal) -> LeaseHolder:
         holder = pool_of(portal).new_session(self._requested_ttl_s)
-        holder._on_end = self.end
+        holder._report_end = self.end
         return holder
 
     def _adopt(self, value: LeaseHolder) -> None:

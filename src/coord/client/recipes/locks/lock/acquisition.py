@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Generic, cast
 
 from coord.client.clock import boot_time
@@ -25,7 +25,7 @@ from coord.client.recipes.locks.lock.reentry import (
     remove_holder,
 )
 from coord.client.recipes.locks.lock.several import confirm, enter_if_free
-from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
+from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.locks.lock.unreachable import as_unreachable
 from coord.client.recipes.outages import why_unanswered
@@ -35,7 +35,7 @@ from coord.errors import CoordError, LockTaken, LockTimeout, LockUnreachable
 from coord.runtime.loop import Event, Nursery, Scope
 from coord.types import LeaseId
 
-Kind = Callable[[LeaseHolder, Contender], Owned]
+Kind = Callable[[LeaseHolder, Sequence[Contender]], Owned]
 REFUSED_S: Final = 1.2
 """A single try ends after this time if every endpoint refuses. A node that restarts may be back by then."""
 
@@ -93,17 +93,16 @@ class Acquisition(ABC, Generic[Owned]):
             self._counters.lock_wait_s += (now := self._driver.now()) - self._began_at
         self._counters.locks_acquired += 1
         self._began_at = now
-        held._release = self._release
-        held._on_end.append(self._note_end)
+        held._add_end_callback(self._note_end)
         add_holder(self._holders, self.asker, held)
         return held
 
-    async def _release(self) -> None:
+    async def release(self) -> None:
         """Release the lock, also if the caller is cancelled. A second call does nothing."""
         if self.held is not None and not self._is_released:
             self._is_released = True
             try:
-                await _leave(self.held, self.terms.releases_in_background)
+                await self.held._release(self.terms.releases_in_background)
             finally:
                 self._finish()
 
@@ -114,7 +113,7 @@ class Acquisition(ABC, Generic[Owned]):
         return owned
 
     async def __aexit__(self, *_: object) -> None:
-        await cast("Owned", self.held)._release()
+        await self.release()
 
     @property
     def is_in_outage(self) -> bool:
@@ -143,9 +142,9 @@ class Acquisition(ABC, Generic[Owned]):
 
     def _note_end(self) -> None:
         held = cast("Owned", self.held)
-        held._on_end.remove(self._note_end)
+        held._remove_end_callback(self._note_end)
         self._counters.lock_held_s += self._driver.now() - self._began_at
-        self._counters.locks_lost += held._why_lost != RELEASED and not held._is_resigned
+        self._counters.locks_lost += not (held._is_released or held._is_resigned)
         if self.asker.is_acquire and not self._is_released:
             # It has no block whose end would let the next thread have the name.
             self._finish()
@@ -155,7 +154,7 @@ class Acquisition(ABC, Generic[Owned]):
         if session.is_lost:
             # S24: the release may revoke the lease, and the lock's thread needs this margin to stop.
             await self._driver.loop.sleep(margin_s(session.ttl_s))
-        await self._release()
+        await self.release()
 
     # -- waiting
 
@@ -165,8 +164,7 @@ class Acquisition(ABC, Generic[Owned]):
         self._contender = contenders[0]
         if not await self._claim(session, shared):
             raise await self._timeout_behind(session)
-        owned = self._kind(session, contenders[0])
-        owned._contenders = contenders
+        owned = self._kind(session, contenders)
         session.dependents[owned] = None
         is_owner = error = None
         try:
@@ -181,13 +179,11 @@ class Acquisition(ABC, Generic[Owned]):
         except BaseException as raised:
             error = owned._scope.leave_with(raised)
         if error is not None:
-            await _leave(owned, timeout_s=self._withdraw_s)
+            await owned._release(timeout_s=self._withdraw_s)
             raise error
         if not is_owner:
             raise await self._withdraw(owned, was_behind=is_owner is not None)
-        owned._why_lost = ""
-        for contender in contenders:
-            contender.is_owner = True
+        owned._mark_held()
         self._key_watchers.add(owned)
         return owned
 
@@ -224,7 +220,7 @@ class Acquisition(ABC, Generic[Owned]):
             for contender in others:
                 session.unclaim(contender)
         for contender in owned._contenders:
-            owned._contender = self._contender = contender
+            self._contender = contender
             if contender is not first and not await self._claim(session, TAKES_TURNS):
                 return False
             if not await run(driver, contender.enter(tries_once=self._tries_once, on_node=driver.core.has_lock_wait)):
@@ -283,7 +279,7 @@ class Acquisition(ABC, Generic[Owned]):
             if has_turn and not session.is_lost
             else None
         )
-        is_removed = await _leave(owned, timeout_s=self._withdraw_s)
+        is_removed = await owned._release(timeout_s=self._withdraw_s)
         if not has_turn and not session.is_lost:
             return await self._timeout_behind(session)
         owner = None if question is None else await question.answer()
@@ -344,25 +340,3 @@ class SessionAcquisition(Acquisition[Owned]):
 
     def _acquire(self) -> Awaitable[Owned]:
         return self._acquire_in(self._session, TAKES_TURNS if self._contender.is_exclusive else self.terms.origin)
-
-
-async def _leave(owned: Ownership, in_background: bool = False, timeout_s: float = 0.0) -> bool:
-    """Release the lock, and return whether the cluster has removed the key."""
-    session = owned._session
-    # Code that kept the object must see it as released before anybody else can hold the lock.
-    owned.mark_released()
-    session.dependents.pop(owned)
-    is_removed = False
-    try:
-        if in_background and not session.is_lost:
-            for contender in filter(session._claims.has_key, owned._contenders):
-                session._release_in_background(contender, contender.release())
-        else:
-            is_removed = await session._leave_all(owned._contenders, owned._scope.leave, timeout_s)
-    finally:
-        owned._scope.leave()
-        if owned._left is not None:
-            owned._left.set()
-    if owned._scope.misuse is not None:
-        raise owned._scope.misuse
-    return is_removed

@@ -11,7 +11,7 @@ from coord.client.driver import Driver
 from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.locks.lock.acquisition import Acquisition
 from coord.client.recipes.locks.lock.ownership import Owned, Ownership
-from coord.client.recipes.locks.lock.state import Asker, HeldLock, Reusable, Terms
+from coord.client.recipes.locks.lock.state import Asker, Block, HeldLock, Reusable, Terms
 
 
 class Lock(Ownership, HeldLock):
@@ -37,20 +37,24 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
 
     async def __aenter__(self) -> Owned:
         self._driver.require_own_run()
-        block = self._new_block(self._driver.loop.task(), sys._getframe(1))
-        block.held = await self._begin(self._terms, Asker(block.task)).acquire()
-        self._blocks[block] = None
-        return block.held
+        self._note_entry()
+        task = self._driver.loop.task()
+        frame = sys._getframe(1)
+        acquisition = self._begin(self._terms, Asker(task))
+        owned = await acquisition.acquire()
+        self._blocks[Block(task, frame, owned, acquisition.release)] = None
+        return owned
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         block = self._block_of(self._driver.loop.task(), sys._getframe(1))
-        if block is None or (owned := block.held) is None:
+        if block is None:
             return False
+        owned = block.held
         owned._scope.require_own_task(owned.name)
         del self._blocks[block]
-        return await owned._scope.end_block(owned, error, owned._release)
+        return await owned._scope.end_block(owned, error, block.release)
 
 
 class ClientLockContext(LockContext[Lock], EnteredAsync):

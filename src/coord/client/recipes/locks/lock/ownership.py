@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
+from coord.client import requests
 from coord.client.program.misuse import Unpicklable
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lock.block_scope import BlockScope
@@ -13,6 +14,7 @@ from coord.client.recipes.locks.lock.several import confirm
 from coord.client.recipes.locks.lock.state import RELEASED, Held
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.runner.aio import run
+from coord.client.requests import Request
 from coord.client.steps import RETRY_S
 from coord.errors import ClientClosed, CoordError, LockLost
 from coord.runtime.loop import Event, Loop, Nursery, Scope
@@ -27,19 +29,31 @@ class Ownership(Held):
     If it is lost, or may be lost, its block is cancelled, and raises `LockLost` or `LeadershipLost`.
     """
 
-    _release: Callable[[], Awaitable[object]]
-    """Ends its acquisition."""
-    _is_reentry = False
-    """True if its keys belong to a block around its own."""
-
-    def __init__(self, session: LeaseHolder, contender: Contender) -> None:
-        super().__init__(contender)
+    def __init__(self, session: LeaseHolder, contenders: Sequence[Contender]) -> None:
+        super().__init__(contenders)
         self._session = session
         self._loop = session.driver.loop
         self._scope = BlockScope(self._loop, self._loop.task())
         self._watching: Scope | None = None
         self._left: Event | None = None
         """Set when its block has ended. It is made only if a task waits for that."""
+        self._outer: Ownership | None = None
+        """The lock of a block around its own, if its keys belong to that block."""
+
+    def _mark_held(self) -> None:
+        super()._mark_held()
+        for contender in self._contenders:
+            contender.is_owner = True
+
+    def _mark_reentered(self, outer: Ownership) -> None:
+        """Hold it with the keys of a block around its own, and lose it with that block's lock."""
+        self._outer = outer
+        self._mark_held()
+        outer._add_end_callback(self._end_with_outer)
+        self._scope.enter()
+
+    def _end_with_outer(self) -> None:
+        self.end(cast("Ownership", self._outer)._why_lost)
 
     @property
     def has_failed(self) -> bool:
@@ -62,18 +76,43 @@ class Ownership(Held):
 
     async def _resign(self, why: str) -> None:
         """End it without an error, and return when its block has ended."""
-        self._is_resigned = True
         self._left = self._loop.event()
-        self.end(why)
+        self._mark_resigned(why)
         await self._left.wait()
 
     async def _remove_keys(self, why: str) -> bool:
         """End it without an error, and let the next one have it although its block goes on."""
-        self._is_resigned = True
-        self.end(why)
-        if self._is_reentry:
+        self._mark_resigned(why)
+        return self._outer is None and await self._session._leave_all(self._contenders, None)
+
+    def _deletion(self) -> Request[Any]:
+        """Return the request that releases it where no event loop runs any more."""
+        return requests.delete_keys([one.owner_key for one in self._contenders if self._outer is None])
+
+    async def _release(self, in_background: bool = False, timeout_s: float = 0.0) -> bool:
+        """End its block or its wait, and return whether the cluster has removed its keys."""
+        session = self._session
+        # Code that kept the object must see it as released before anybody else can hold the lock.
+        self.mark_released()
+        if self._outer is not None:
+            self._outer._remove_end_callback(self._end_with_outer)
+            self._scope.leave()
             return False
-        return await self._session._leave_all(self._contenders, None)
+        session.dependents.pop(self)
+        is_removed = False
+        try:
+            if in_background and not session.is_lost:
+                for contender in filter(session._claims.has_key, self._contenders):
+                    session._release_in_background(contender, contender.release())
+            else:
+                is_removed = await session._leave_all(self._contenders, self._scope.leave, timeout_s)
+        finally:
+            self._scope.leave()
+            if self._left is not None:
+                self._left.set()
+        if self._scope.misuse is not None:
+            raise self._scope.misuse
+        return is_removed
 
     def mark_released(self) -> None:
         """Mark it as released, because its block has ended."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import reentry_error
 from coord.client.recipes.locks.lock.ownership import Owned, Ownership
-from coord.client.recipes.locks.lock.state import RELEASED, Asker, Terms
+from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.errors import LockTaken
 from coord.protocol.locks import SIDES, name_of, prefix_of
@@ -86,7 +86,7 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
         # Two tasks in one thread are two owners, also if both write a plain `with`.
         is_own_block = not (other.is_acquire or asker.is_acquire) and {*other[:2]} == {*asker[:2]}
         # After Ctrl-C during its release, a block stays here until its key is gone.
-        is_own_block &= held._why_lost != RELEASED
+        is_own_block &= not held._is_released
         if terms.is_reentrant and is_own_block and all(_covers(held, one) for one in terms.templates):
             return held
     for other, held in (one for one in holdings if one.is_held):
@@ -109,25 +109,10 @@ def _covers(held: Ownership, template: Contender) -> bool:
     )
 
 
-def reenter(outer: Ownership, kind: Callable[[LeaseHolder, Contender], Owned], terms: Terms) -> Owned:
+def reenter(outer: Ownership, kind: Callable[[LeaseHolder, Sequence[Contender]], Owned], terms: Terms) -> Owned:
     """Return the lock of an inner block, which has the keys of the outer block. Raises `LockLost`."""
     outer.check()
     names = set(map(_name_of, terms.templates))
-    contenders = [one for one in outer._contenders if _name_of(one) in names]
-    inner = kind(outer._session, contenders[0])
-    inner._contenders = contenders
-    inner._why_lost = ""
-    inner._is_reentry = True
-
-    def end_with_outer() -> None:
-        inner.end(outer._why_lost)
-
-    async def release() -> None:
-        outer._on_end.remove(end_with_outer)
-        inner.mark_released()
-        inner._scope.leave()
-
-    outer._on_end.append(end_with_outer)
-    inner._release = release
-    inner._scope.enter()
+    inner = kind(outer._session, [one for one in outer._contenders if _name_of(one) in names])
+    inner._mark_reentered(outer)
     return inner

@@ -71,5 +71,5 @@ def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bo
 def confirm(contenders: Sequence[Contender], tries_once: bool) -> Steps[None]:
     """Raise `LockLost` unless all keys still exist. Nobody has watched the first ones during the wait for the last."""
     request = requests.txn([create_revision(one.key) == one.create_revision for one in contenders], [], [])
-    if not (yield from contenders[0]._call(request, tries_once)).answer.succeeded:
+    if not (yield from contenders[0].send(request, tries_once)).answer.succeeded:
         raise LockLost("the key of one lock was deleted during the wait for another")

@@ -1,7 +1,7 @@
 """The steps of locks, read-write locks, semaphores and elections. Pure.
 
 A contender is a key with its session's lease. The create revisions of the keys say who came first. The node answers a
-contender when it owns the name. With a node before 0.3, each contender watches one other, and then reads again.
+contender when it owns the name. `before_0_3.py` has the steps for nodes that cannot do that.
 
 | kind | key | owns the name when |
 | --- | --- | --- |
@@ -28,12 +28,12 @@ from coord.client.program.arguments import wrong_type
 from coord.client.program.lazy import LazyModule
 from coord.client.recipes.locks.lease.claims import remove_key
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, call_until_lost, call_with_lease
+from coord.client.recipes.locks.lock.before_0_3 import WaitByWatches
 from coord.client.requests import Answer, LockStatus, RangeOptions, Request
-from coord.client.responses import PutResponse, RangeResponse, TxnResponse
+from coord.client.responses import RangeResponse
 from coord.client.steps import AwaitChange, Reply, Steps, call
 from coord.client.txn import Key, Operation, create_revision, integer, key_bytes, value_bytes
 from coord.errors import (
-    AnswerGone,
     ApiError,
     ClientError,
     CoordError,
@@ -65,7 +65,6 @@ if TYPE_CHECKING:
 else:
     admin_locks = LazyModule("coord.client.admin.locks")
 
-_NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
 _PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
 """If keys that are no contenders fill a read, the next read is larger by this factor."""
@@ -142,26 +141,21 @@ class Contender:
         """The prefixes of the contenders that go first if they came first."""
         return rivals_of(self.prefix, self.kind)
 
-    @property
-    def _ahead_needed(self) -> int:
-        """How many contenders ahead it must know to choose what to wait for."""
-        return self.permits if self.permits == 1 else self.permits + 1
-
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
         """Queue, and wait until it owns the name. With `tries_once`, return False if it does not own it at once.
 
         `on_node` says that the node probably can wait. Raises `SessionLost`, or the error in `lost`, if it cannot own
         the name any more. In any case, `leave` removes the key.
         """
-        revision = yield from (self._enter_on_node if on_node else self._enter_by_watching)(tries_once)
+        revision = yield from (self._enter_on_node(tries_once) if on_node else WaitByWatches(self, tries_once).enter())
         # Another contender that read after this one's put may have seen it waiting.
         if revision > self.create_revision and self.permits > 1:
-            # This shows those who watch behind it that they have moved up; see `_change_to_await`.
+            # This shows those who watch behind it that they have moved up; see `WaitByWatches._change_to_await`.
             touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
             try:
-                yield from self._call(touch, tries_once)
+                yield from self.send(touch, tries_once)
             except FenceLost:
-                raise self._key_deleted() from None
+                raise self.key_deleted() from None
         return revision > 0
 
     def leave(self) -> Steps[object]:
@@ -206,8 +200,8 @@ class Contender:
     def find_owner(self) -> Steps[KeyValue | None]:
         """Return the first contender, if the others leave no room for this one."""
         options: RangeOptions = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
-        _, _, found = yield from self._contenders(options, self.permits, keys_only=False)
-        ahead = list(takewhile(lambda kv: kv.key != self.key, sorted(found, key=_by_creation)))
+        _, _, found = yield from self.read_contenders(options, self.permits, keys_only=False)
+        ahead = list(takewhile(lambda kv: kv.key != self.key, sorted(found, key=lambda kv: kv.create_revision)))
         return ahead[0] if len(ahead) >= self.permits else None
 
     def describe_owner(self) -> Steps[str]:
@@ -217,7 +211,7 @@ class Contender:
         key = owner.key.decode("utf-8", "backslashreplace")
         text = f"{key} has it{f', {owner.value[:100]!r}' if owner.value else ''}"
         with suppress(ApiError, ClientError):
-            reply = yield from self._call(requests.lease_time_to_live(owner.lease, False), tries_once=True)
+            reply = yield from self.send(requests.lease_time_to_live(owner.lease, False), tries_once=True)
             if reply.answer.holder is not None:
                 return f"{text}; its holder is {printable(str(reply.answer.holder))}"
         return text
@@ -226,7 +220,7 @@ class Contender:
         """Only the node tells the kinds of a name apart."""
         with suppress(ApiError):
             question = admin_locks.holder(name_of(self.prefix, self.kind)[:-1])
-            first = (yield from self._call(question, tries_once=True)).answer
+            first = (yield from self.send(question, tries_once=True)).answer
             if first is not None and first.key != self.key:
                 holder = f"; its holder is {printable(str(first.lease.holder))}" if first.lease.holder else ""
                 return f"{first.key.decode('utf-8', 'backslashreplace')} has it as another kind of lock{holder}"
@@ -246,14 +240,14 @@ class Contender:
             self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
         )
         self._node_wait = put.lock_wait
-        status: LockStatus = (yield from self._put(put, tries_once)).answer
+        status: LockStatus = (yield from self.put(put, tries_once)).answer
         while status.state in (None, LockState.ABSENT):
             # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
             # that this put has created is safe from that, and an older node does not say so.
-            yield from self._remove_up_to(status.revision, tries_once)
+            yield from self.remove_up_to(status.revision, tries_once)
             if status.state is None:
-                return (yield from self._enter_by_watching(tries_once))
-            status = (yield from self._put(put, tries_once)).answer
+                return (yield from WaitByWatches(self, tries_once).enter())
+            status = (yield from self.put(put, tries_once)).answer
         self.create_revision = status.create_revision
         while status.state == LockState.QUEUED:
             # The wait has ended without an answer, for example with its connection. The key keeps its place.
@@ -261,108 +255,31 @@ class Contender:
             self._node_wait = again.lock_wait
             self._has_waited = True
             try:
-                status = (yield from self._call(again, tries_once)).answer
+                status = (yield from self.send(again, tries_once)).answer
             except Unimplemented:
-                return (yield from self._watch_until_owned(tries_once))
+                return (yield from WaitByWatches(self, tries_once).until_owned())
         if status.state == LockState.OWNED:
             return status.revision
         if status.state == LockState.BEHIND:
             self._has_waited = True
             return 0
-        raise self._key_deleted()
+        raise self.key_deleted()
 
-    def _remove_up_to(self, revision: int, tries_once: bool) -> Steps[None]:
+    def remove_up_to(self, revision: int, tries_once: bool) -> Steps[None]:
         """Delete the key unless it is newer than `revision`. If the caller gives up, this delete may come late too."""
         is_old = create_revision(self.key) < revision + 1
-        yield from self._call(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
+        yield from self.send(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
 
-    # -- waiting by watches, with older nodes
+    # -- reads and writes, also for other ways to wait
 
-    def _enter_by_watching(self, tries_once: bool) -> Steps[int]:
-        """Return the revision at which it owned the name, or 0."""
-        reply = yield from self._enqueue(tries_once)
-        may_be_released = self.lease_deadline.has_released_early
-        while may_be_released and reply is not None and self.create_revision < reply.answer.header.revision:
-            # S26: the put has found a key, and the delete of that may still be on its way.
-            yield from self._remove_up_to(self.create_revision, tries_once)
-            reply = yield from self._enqueue(tries_once)
-        # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
-        # then the key may have been deleted, and others may have come.
-        if reply is not None and reply.answer.succeeded and reply.was_sent_once:
-            return self.create_revision
-        if reply is not None and not reply.answer.succeeded and not tries_once:
-            # Even a recorded answer can say whom to wait for, because the watch shows what has happened since. It
-            # cannot say that nobody is ahead: keys that are no contenders may have filled it.
-            ahead = self._ahead_in(reply.answer)
-            if len(ahead) >= self.permits:
-                yield self._change_to_await(ahead, reply.answer.header.revision + 1)
-        return (yield from self._watch_until_owned(tries_once))
-
-    def _watch_until_owned(self, tries_once: bool) -> Steps[int]:
-        while True:
-            revision, ahead = yield from self._read_ahead(tries_once)
-            if len(ahead) < self.permits:
-                break
-            if tries_once:
-                return 0
-            yield self._change_to_await(ahead, revision + 1)
-        return revision
-
-    def _enqueue(self, tries_once: bool) -> Steps[Reply[TxnResponse] | None]:
-        # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
-        # ahead.
-        request = requests.contend(
-            self.key, self.value, self.lease_deadline.lease, map(interval_of, self.rivals), self._ahead_needed
-        )
-        try:
-            reply = yield from self._put(request, tries_once)
-        except AnswerGone as error:
-            # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
-            # S26: if an older key may be a released one, only a key of this write counts.
-            self.create_revision = error.details[0] if self.lease_deadline.has_released_early else 0
-            return None
-        own = reply.answer.responses[-1]
-        assert isinstance(own, PutResponse)
-        self.create_revision = reply.answer.header.revision if own.prev_kv is None else own.prev_kv.create_revision
-        return reply
-
-    def _ahead_in(self, queued: TxnResponse) -> list[KeyValue]:
-        """Return the contenders that were ahead according to the answer to `_enqueue`, nearest first."""
-        pages = [one for one in queued.responses if isinstance(one, RangeResponse)]
-        found = [
-            kv
-            for prefix, page in zip(self.rivals, pages, strict=True)
-            for kv in page.kvs
-            # The own key may be left over from an earlier try, and so be ahead of some of these.
-            if is_contender(prefix, kv) and kv.create_revision < self.create_revision
-        ]
-        return sorted(found, key=_by_creation, reverse=True)[: self._ahead_needed]
-
-    def _read_ahead(self, tries_once: bool) -> Steps[tuple[int, list[KeyValue]]]:
-        """Return the revision of a read, and the contenders that were ahead then, nearest first.
-
-        S20: the read is linearizable, and also proves that the own key exists. Without it, the wait is useless.
-        """
-        if not self.create_revision:
-            reply = yield from self._call(requests.range_(self.key, {"keys_only": True}, 0), tries_once)
-            if reply.answer.kvs:
-                self.create_revision = reply.answer.kvs[0].create_revision
-        needed = self._ahead_needed
-        # S25: only keys that were created before the own key are ahead.
-        options: RangeOptions = {**_NEAREST_FIRST, "max_create_revision": max(self.create_revision - 1, 1)}
-        revision, own, ahead = yield from self._contenders(options, needed, keys_only=True, tries_once=tries_once)
-        if not self._is_own(own):
-            raise self._key_deleted()
-        return revision, sorted(ahead, key=_by_creation, reverse=True)[:needed]
-
-    def _contenders(
+    def read_contenders(
         self, options: RangeOptions, needed: int, *, keys_only: bool, tries_once: bool = True
     ) -> Steps[tuple[int, RangeResponse, list[KeyValue]]]:
         """Read the own key, and the first `needed` contenders below each rival prefix, at one revision."""
         limit = needed
         while True:
             gets = [op.get(self.key, keys_only=True), *self._gets(options, limit, keys_only=keys_only)]
-            reply = yield from self._call(requests.txn([], gets, []), tries_once)
+            reply = yield from self.send(requests.txn([], gets, []), tries_once)
             own, *pages = [one for one in reply.answer.responses if isinstance(one, RangeResponse)]
             found = [
                 [kv for kv in page.kvs if is_contender(prefix, kv)]
@@ -380,44 +297,24 @@ class Contender:
             gets.append(op.get(start, **options))
         return gets
 
-    def _change_to_await(self, ahead: list[KeyValue], since: int) -> AwaitChange:
-        """Return what to wait for. Each contender that leaves wakes one waiter at most.
-
-        For a semaphore, the first waiter waits until any owner leaves. Each other one waits until its predecessor
-        leaves or becomes an owner. The predecessor shows the latter by touching its key.
-        """
-        if self.permits == 1:
-            return AwaitChange(ahead[0].key, since, only_deletes=True)
-        if len(ahead) == self.permits:
-            start, end = interval_of(self.prefix)
-            return AwaitChange(start, since, end, only_deletes=True)
-        return AwaitChange(ahead[0].key, since)
-
-    def _key_deleted(self) -> OwnershipLost:
+    def key_deleted(self) -> OwnershipLost:
+        """Return the error of a contender that has lost its place."""
         return self.lost(f"{self.name} cannot be acquired: the key of this contender was deleted while it waited")
 
-    def _is_own(self, found: RangeResponse) -> bool:
-        kvs = found.kvs
-        return (
-            bool(kvs) and kvs[0].create_revision == self.create_revision and kvs[0].lease == self.lease_deadline.lease
-        )
-
-    def _put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+    def put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        """Send a write that needs the lease. Raises `SessionLost` if the cluster has ended the lease."""
         try:
-            return (yield from self._call(request, tries_once))
+            return (yield from self.send(request, tries_once))
         except NotFound:
             self.lease_deadline.lose("the cluster has ended its lease")
             self.lease_deadline.check()
             raise
 
-    def _call(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+    def send(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
+        """Send a request. Unless it tries once, an outage only delays the answer."""
         if tries_once:
             return call_with_lease(self.lease_deadline, request, waits_out_outage=False)
         return call_until_lost(self, request)
-
-
-def _by_creation(kv: KeyValue) -> int:
-    return kv.create_revision
 
 
 def _prefix_of(name: Key) -> bytes:

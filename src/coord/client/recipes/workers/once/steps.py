@@ -186,7 +186,7 @@ class Caller(Work):
             revision = yield from self._check_due(skew, tries_once)
             yield from self._begin(revision, skew, tries_once)
         except FenceLost:
-            raise self._key_deleted() from None
+            raise self.key_deleted() from None
         return True
 
     def withdraw(self) -> None:
@@ -208,13 +208,13 @@ class Caller(Work):
         return self._puts()
 
     def _ask(self, tries_once: bool, request: Request[Answer]) -> Steps[Answer]:
-        return (yield from self._call(request, tries_once)).answer
+        return (yield from self.send(request, tries_once)).answer
 
     def _skew(self, tries_once: bool) -> Steps[Skew]:
         if schedule := self.job.schedule:
             now_s = self.job.unix_time()
             with suppress(Unimplemented, PermissionDenied):
-                of_leader = yield from self._call(locks.locks(self.job.prefix), tries_once)
+                of_leader = yield from self.send(locks.locks(self.job.prefix), tries_once)
                 ahead_s, took_s = now_s - of_leader.answer.now_ms / 1000, self.job.unix_time() - now_s
                 return skew_of(ahead_s, took_s, (yield from self._overview(tries_once)), schedule.length_s(now_s))
         return Skew()
@@ -224,10 +224,10 @@ class Caller(Work):
         request = overview.request(with_series=False)
         while True:
             try:
-                return (yield from self._call(request, tries_once=True)).answer
+                return (yield from self.send(request, tries_once=True)).answer
             except CoordError as error:
                 if not (isinstance(error, ResourceExhausted) and is_outage(error)):
-                    return (yield from self._call(request, tries_once)).answer
+                    return (yield from self.send(request, tries_once)).answer
             yield Pause(_BUSY_PAUSE_S)
 
     def _warn(self, text: str) -> None:
@@ -312,7 +312,7 @@ class Caller(Work):
     def _read_mark(self, skew: Skew, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
         """Return the mark and its revision. Raises `AlreadyDone`."""
         job = self.job
-        found = (yield from self._call(requests.range_(job.mark, {}, 0), tries_once)).answer.kvs
+        found = (yield from self.send(requests.range_(job.mark, {}, 0), tries_once)).answer.kvs
         last = next(iter(records.decode(found)), None)
         if last is not None and self._has_succeeded(last, skew):
             if job.fits_no_firing(last):
@@ -381,7 +381,7 @@ class Caller(Work):
             overdue_ms = int(schedule.overdue_at(job.unix_time() - skew.ahead_s + skew.behind_s) * 1000)
             due = evolve(due, overdue_ms=max(due.overdue_ms, overdue_ms))
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
-        yield from self._call(requests.txn([], writes, [], fence=self.guard), tries_once)
+        yield from self.send(requests.txn([], writes, [], fence=self.guard), tries_once)
 
     def _begin(self, mark_revision: int, skew: Skew, tries_once: bool) -> Steps[None]:
         job = self.job
@@ -421,7 +421,7 @@ class Caller(Work):
         # Without the compare, a late copy of this write could replace the record of the success.
         is_first = mod_revision(job.mark) < mark_revision + 1
         self.withdraw()  # in case it is cancelled before the answer
-        reply = yield from self._call(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
+        reply = yield from self.send(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
         self.completion.began = reply.answer.header
         self.unrecorded = None
         self._began_at = self.lease_deadline.clock()
@@ -485,7 +485,7 @@ class Caller(Work):
         )
 
     def _read(self, gets: list[Operation], tries_once: bool) -> Steps[list[RangeResponse]]:
-        return ranges_of((yield from self._call(requests.txn([], gets, []), tries_once)).answer)
+        return ranges_of((yield from self.send(requests.txn([], gets, []), tries_once)).answer)
 
     def _puts(self) -> list[Operation]:
         job, runs = self.job, self._runs

@@ -25,7 +25,8 @@ class Partition(HeldName):
     """
 
     def __init__(self, contender: Contender, scope: Scope) -> None:
-        super().__init__(contender)
+        super().__init__([contender])
+        self._mark_held()
         self._scope = scope
 
     def end(self, why: str) -> None:

@@ -72,9 +72,9 @@ class Worker(Contender):
         """Join the group."""
         lease = self.lease_deadline.lease
         puts = [op.put(self.key, self.value, lease=lease), op.put(self._list_key, self._own_list, lease=lease)]
-        yield from self._put(requests.txn([], puts, []), False)
+        yield from self.put(requests.txn([], puts, []), False)
         if not (own := (yield from call_until_lost(self, requests.range_(self.key, {}, 0))).answer.kvs):
-            raise self._key_deleted()
+            raise self.key_deleted()
         self.create_revision = own[0].create_revision
         return True
 
@@ -188,10 +188,6 @@ class Worker(Contender):
 
 class HeldName(Held):
     """What the partitions of both clients have in common."""
-
-    def __init__(self, contender: Contender) -> None:
-        super().__init__(contender)
-        self._why_lost = ""
 
     @property
     def name(self) -> str:

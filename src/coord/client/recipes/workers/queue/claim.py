@@ -234,7 +234,7 @@ class Consumer(Work):
         """Wait until it is the first in the line, and return whether it has waited."""
         if not self._is_in_line:
             self._is_in_line = True
-            yield from self._put(requests.txn([], [op.put(self.key, lease=self.lease_deadline.lease)], []), False)
+            yield from self.put(requests.txn([], [op.put(self.key, lease=self.lease_deadline.lease)], []), False)
         has_waited = False
         while own := (yield from self._ask(requests.range_(self.key, {}, 0))).kvs:
             options: RangeOptions = {**_NEWEST, "max_create_revision": own[0].create_revision - 1}
@@ -247,7 +247,7 @@ class Consumer(Work):
             else:
                 # S51: a copy would never leave.
                 yield from self._ask(requests.txn([lease_of(other.key) == 0], [op.delete(other.key)], []))
-        raise self._key_deleted()
+        raise self.key_deleted()
 
     def _leave_line(self) -> Steps[None]:
         yield from self._ask(requests.delete_key(self.key, None))
@@ -522,7 +522,7 @@ class Consumer(Work):
         yield from self._ask(requests.txn([lease_of(aside + item_id) == lease], [move], []))
 
     def _ask(self, request: Request[Answer]) -> Steps[Answer]:
-        return (yield from self._call(request, self._tries_once)).answer
+        return (yield from self.send(request, self._tries_once)).answer
 
 
 def _as_held(item: Stored) -> Record:

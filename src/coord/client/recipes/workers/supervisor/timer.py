@@ -69,7 +69,7 @@ class Timer:
         began_at, limit_s = self._loop.now(), durations.limit_s
         due_at = began_at + (max(LONG_S, 2 * durations.longest_s) if limit_s is None else limit_s)
         if limit_s is not None:
-            held._limit = due_at, limit_s
+            held._set_limit((due_at, limit_s))
         timed = self._timed[held] = _Timed(began_at, limit_s, due_at)
         self._sleep.deadline = min(self._sleep.deadline, due_at)
         try:
@@ -78,7 +78,7 @@ class Timer:
             # Work that blocks the event loop also blocks the timer.
             if limit_s is not None and self._loop.now() >= timed.due_at and not held._has_finished:
                 self._end(held, limit_s)
-            held._limit = None
+            held._set_limit(None)
             del self._timed[held]
         if held._is_overdue and limit_s is not None:
             raise TimeLimitExceeded(limit_s)
@@ -111,6 +111,5 @@ class Timer:
 
     def _end(self, held: HeldWork, limit_s: float) -> None:
         if not held._is_overdue:
-            held._is_overdue = True
             LOG.error("the work on %s has failed: it has passed its time limit of %g s", held.name, limit_s)
-            held.end("it has passed its time limit")
+            held._mark_overdue()

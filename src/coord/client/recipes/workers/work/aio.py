@@ -31,6 +31,16 @@ class HeldWork(Lock):
             self._why_lost = str(error)
         return bool(self._why_lost)
 
+    def _set_limit(self, limit: tuple[float, float] | None) -> None:
+        self._limit = limit
+
+    def _mark_overdue(self) -> None:
+        self._is_overdue = True
+        self.end("it has passed its time limit")
+
+    def _mark_finished(self) -> None:
+        self._has_finished = True
+
 
 class WorkContext(LockContext[Owned]):
     """Holds a `Work`. Its block ends without an error only if the cluster has recorded the success."""

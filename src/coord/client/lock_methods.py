@@ -1,0 +1,122 @@
+"""The locks of a client itself, for both clients. A command loads the recipe only if it takes a lock."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from coord.client.program.lazy import LazyModule
+from coord.client.txn import Key
+from coord.limits import SESSION_TTL_S_DEFAULT
+
+if TYPE_CHECKING:
+    from coord.client.recipes.locks.lock import several
+    from coord.client.recipes.locks.lock import steps as lock_steps
+    from coord.client.recipes.locks.session_pool import state as pool_state
+else:
+    several = LazyModule("coord.client.recipes.locks.lock.several")
+    lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
+    pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
+
+Context = TypeVar("Context")
+
+
+class ClientLocks(Generic[Context]):
+    """The four kinds of locks. `Context` is what the program enters."""
+
+    def lock(
+        self,
+        name: Key,
+        *names: Key,
+        wait: float | None = None,
+        ttl: int = SESSION_TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Hold a [lock](../locks.md) while the block runs: `with client.lock("report", wait=30) as lock: ...`.
+
+        - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
+        - `wait`: how many seconds to wait in all before `LockTimeout` is raised. None waits forever, 0 tries once.
+        - `ttl`: the lock is free so many seconds after this process has died.
+        - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
+        - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
+          find the lock taken for a moment longer.
+        - `reentrant`: inside a block that holds the lock, the same task or thread enters again, with the same token.
+
+        The client keeps a session for its locks. Tasks and threads take turns, as processes do. Without `reentrant`,
+        one that asks for a name that it holds gets `ValueError`.
+
+        After `wait`, it raises `LockTaken` if somebody has the lock, and `LockUnreachable` in an outage.
+
+        The result also decorates a function: `@client.lock("account/{account_id}")`.
+
+        If the lock is lost, an `async with` block is cancelled. In a plain `with` block, `lock.lost` is set, and writes
+        with its fence raise. Either block ends with `LockLost`.
+
+        The async client's locks need `async with`. The blocking client's take either statement, and also have
+        `acquire()` and `release()`, which hold the lock without a block.
+        """
+        return self._lock(
+            several.locks_of(pool_state.NO_LEASE, (name, *names), value), wait, ttl, release_in_background, reentrant
+        )
+
+    def read_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        ttl: int = SESSION_TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
+        return self._lock(
+            [lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
+        )
+
+    def write_lock(
+        self,
+        name: Key,
+        *,
+        wait: float | None = None,
+        ttl: int = SESSION_TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Hold the read-write lock `name` alone; otherwise as `lock`."""
+        return self._lock(
+            [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
+        )
+
+    def semaphore(
+        self,
+        name: Key,
+        permits: int,
+        *,
+        wait: float | None = None,
+        ttl: int = SESSION_TTL_S_DEFAULT,
+        value: bytes = b"",
+        release_in_background: bool = False,
+        reentrant: bool = False,
+    ) -> Context:
+        """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
+        return self._lock(
+            [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)],
+            wait,
+            ttl,
+            release_in_background,
+            reentrant,
+        )
+
+    def _lock(
+        self,
+        templates: Sequence[lock_steps.Contender],
+        wait: float | None,
+        ttl: int,
+        in_background: bool,
+        reentrant: bool,
+    ) -> Context:
+        raise NotImplementedError
