@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from typing import Final, Protocol
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop
@@ -87,14 +87,16 @@ class LinkTimer:
             self._is_running = False
 
 
-_TIMERS: Final[WeakKeyDictionary[object, LinkTimer]] = WeakKeyDictionary()
+_TIMERS: Final[WeakKeyDictionary[object, ref[LinkTimer]]] = WeakKeyDictionary()
+"""A timer refers to its event loop, so a strong value would keep its key for good. Its links and its task keep it."""
 
 
 def current_link_timer() -> LinkTimer:
     """Return the timer of this run of the event loop, and create it if needed."""
     loop = current_loop()
     run = loop.run()
-    timer = _TIMERS.get(run)
-    if timer is None:
-        timer = _TIMERS[run] = LinkTimer(loop)
+    known = _TIMERS.get(run)
+    if known is None or (timer := known()) is None:
+        timer = LinkTimer(loop)
+        _TIMERS[run] = ref(timer)
     return timer

@@ -78,6 +78,7 @@ class BlockingDriver(Unpicklable):
     is_of_module: bool = field(factory=is_importing, init=False)
     """True if an import has made it. coord's fixtures redirect such a client, and cannot tell that afterwards."""
     is_closed: bool = field(default=False, init=False)
+    recipe_states: dict[type, Any] = field(factory=dict, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
     _portal_lock: threading.RLock = field(factory=threads.rlock, init=False)

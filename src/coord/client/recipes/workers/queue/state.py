@@ -7,8 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random
-from typing import Any, Final
-from weakref import WeakKeyDictionary
+from typing import Any, Final, Protocol
 
 from attrs import define, field
 
@@ -119,9 +118,12 @@ class QueueState:
         return (self.random.randrange(16 ** min(tries, 6)) for tries in count())
 
 
-_states: Final[WeakKeyDictionary[object, QueueState]] = WeakKeyDictionary()
+class _Driver(Protocol):
+    # Not a weak dictionary of drivers: a state's clock refers to the event loop, which would keep its driver for good.
+    recipe_states: dict[type, Any]
 
 
-def state_of(driver: object, clock: Clock, random: Random, user: str) -> QueueState:
+def state_of(driver: _Driver, clock: Clock, random: Random, user: str) -> QueueState:
     """Return the state of a client. Programs often make a new queue object for each item."""
-    return _states.get(driver) or _states.setdefault(driver, QueueState(clock, random, time.time, user))
+    states: dict[type, QueueState] = driver.recipe_states
+    return states.get(QueueState) or states.setdefault(QueueState, QueueState(clock, random, time.time, user))
