@@ -87,7 +87,7 @@ def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(trans
 
 def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(monkeypatch):
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.timer.WIND_DOWN_S", 0.01)
-    monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 2)
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 1)
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # the failure replaces it
     with served() as (_, listener), a_client(listener) as client:
         queue, supervisor, held, may_end = client.queue("q"), client.supervisor(), [], threading.Event()
@@ -107,13 +107,32 @@ def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(m
             may_end.set()
 
 
+def test_the_bound_on_stuck_threads_counts_beside_the_slots(monkeypatch):
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.timer.WIND_DOWN_S", 0.01)
+    monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 2)
+    monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # the failure replaces it
+    may_end = threading.Event()
+    with served() as (_, listener), a_client(listener) as client:
+        for _ in range(20):
+            client.queue("q").put(b"")
+        supervisor = client.supervisor(grace=0)
+        supervisor.queue("q", lambda _: may_end.wait(), concurrency=5, attempts=1, time_limit=0.01)
+        thread, raised = in_thread(supervisor.run)
+        try:
+            ended(thread)
+            assert str(raised[0]).startswith("7 threads hang")
+        finally:
+            supervisor.stop(0)
+            may_end.set()
+
+
 HANGS_IN_AN_EXECUTOR = """
 import concurrent.futures, sys, time
 
 import coord
 from coord.client.recipes.workers.supervisor import sync
 
-sync.STUCK_THREADS_MAX = 1
+sync.STUCK_THREADS_MAX = 0
 executor = concurrent.futures.ThreadPoolExecutor()
 supervisor = coord.connect_sync(sys.argv[1], timeout=60).supervisor()
 supervisor.job("j", lambda run: executor.submit(time.sleep, 600).result(), every="1d", time_limit=0.01)

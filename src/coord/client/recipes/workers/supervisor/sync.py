@@ -34,7 +34,7 @@ from coord.client.sync.portal import Portal
 from coord.client.txn import Key
 
 STUCK_THREADS_MAX: Final = 32
-"""The supervisor fails once so many threads of one queue or job go on after their time limit."""
+"""The supervisor fails once so many threads of a queue or job, and one for each of its slots, outlast their limit."""
 
 
 class ThreadsStuck(RuntimeError):
@@ -78,7 +78,7 @@ class BlockingSupervisor:
         Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
         `Queue.claim`.
         """
-        handler = self._in_thread(work, partial(BlockingItem, self._driver))
+        handler = self._in_thread(work, partial(BlockingItem, self._driver), concurrency)
         self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays, time_limit))
 
     @checked
@@ -158,7 +158,7 @@ class BlockingSupervisor:
             Session(portal.driver, portal.nursery, pool.keepalive, pool.key_watchers, portal.clock, self._ttl_s)
         )
 
-    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held]) -> Handler:
+    def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held], slots: int = 1) -> Handler:
         """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
         require_plain(work)
         require_one_argument(work)
@@ -176,7 +176,7 @@ class BlockingSupervisor:
                 # Until its thread has ended, a name must not move, and a slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
                     await ended.wait()
-                    self._leave_running(held, outcome, stuck)
+                    self._leave_running(held, outcome, stuck, slots)
                 raise
             twin.end("its work has ended")
             if isinstance(outcome.exception(), NotRun):
@@ -185,11 +185,11 @@ class BlockingSupervisor:
 
         return handle
 
-    def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]]) -> None:
-        """Count a thread until it ends, and fail at the bound."""
+    def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]], slots: int) -> None:
+        """Count a thread until it ends, and fail at the bound. One stall of a database may hit all slots at once."""
         stuck.add(outcome)
         outcome.add_done_callback(stuck.discard)
-        if (count := len(stuck)) >= STUCK_THREADS_MAX:
+        if (count := len(stuck)) >= STUCK_THREADS_MAX + slots:
             text = f"{count} threads hang beyond their time limit, the last one on {held.name}: restart the worker"
             self._slots.fail(ThreadsStuck(text))
 
