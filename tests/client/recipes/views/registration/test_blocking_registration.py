@@ -130,3 +130,28 @@ def test_a_check_function_that_blocks_delays_nothing_else() -> None:
             client.put("k", b"v")
             wait_until(lambda: "no answer within 0.05 s" in registration.why_not)
             is_over.set()
+
+
+def test_at_most_four_threads_of_a_check_hang_and_the_rest_of_them_keep_no_instance_out() -> None:
+    hanging: list[threading.Event] = []
+    is_well = threading.Event()
+
+    def check() -> None:
+        if not is_well.is_set():
+            hanging.append(may_end := threading.Event())
+            may_end.wait(60)
+
+    with served() as (_, listener), a_client(listener) as client, client.session() as session:
+        registration = session.register("api", ADDRESS, check=check, check_interval=0.01, check_timeout=0.05)
+        try:
+            for _ in range(2):  # the threads of an earlier block count too
+                with registration:
+                    wait_until(lambda: "4 earlier runs have not ended" in registration.why_not and len(hanging) >= 4)
+            assert len(hanging) == 4
+            is_well.set()
+            with registration:
+                hanging[0].set()
+                registration.wait_registered(5)
+        finally:
+            for may_end in hanging:
+                may_end.set()

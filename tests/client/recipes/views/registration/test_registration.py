@@ -358,3 +358,27 @@ def test_closing_the_session_ends_its_registrations() -> None:
                 await registration.wait_registered()
 
     run_scenario(scenario)
+
+
+def test_a_check_that_outlasts_its_cancellation_fails_in_time_and_hangs_at_most_four_times() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        hanging: list[trio.Event] = []
+        is_well = True
+
+        async def check() -> None:
+            if not is_well:
+                hanging.append(may_end := trio.Event())
+                with trio.move_on_after(100, shield=True):
+                    await may_end.wait()
+
+        async with opened[0].session() as session, session.register("api", ADDRESS, check=check) as registration:
+            await registration.wait_registered()
+            is_well = False
+            await trio.sleep(30)
+            assert (len(hanging), registration.why_not) == (4, "check: 4 earlier runs have not ended")
+            is_well = True
+            hanging[0].set()
+            await trio.sleep(5)
+            assert registration.is_registered
+
+    run_scenario(scenario)

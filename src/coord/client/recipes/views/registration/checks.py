@@ -13,12 +13,16 @@ from urllib.parse import urlsplit
 from attrs import define, field, frozen
 
 from coord.runtime.current import current_loop
+from coord.runtime.loop import Event
 from coord.transport.tcp import connect, write_all
 
 Result = TypeVar("Result")
 
 HEAD_BYTES_MAX: Final = 8 * 1024
 """How much of the answer to an HTTP check is read."""
+HUNG_RUNS_MAX: Final = 4
+"""With so many runs that have not ended, a check fails without another. One alone must not keep an instance out."""
+HUNG: Final = f"{HUNG_RUNS_MAX} earlier runs have not ended"
 
 
 @frozen
@@ -192,13 +196,17 @@ async def run_check(check: Check, timeout: float) -> str:
                 with await connect(check.host, check.port) as sock:
                     return check.failure_in(await _first_line(sock, check))
             return await _call(check)
-        return f"{_name_of(check)}: no answer within {timeout:g} s"
+        return _no_answer(check, timeout)
     except (BrokenPipeError, ConnectionResetError):
         return f"{_name_of(check)}: the connection was closed"
     except ssl.SSLCertVerificationError as error:
         return f"{_name_of(check)}: its certificate is refused: {error.verify_message} (SSL_CERT_FILE names the CAs)"
     except OSError as error:
         return f"{_name_of(check)}: {error.strerror or error}"
+
+
+def _no_answer(check: Check, timeout: float) -> str:
+    return f"{_name_of(check)}: no answer within {timeout:g} s"
 
 
 async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
@@ -255,8 +263,25 @@ async def watch_health(
     check: Check, health: Health, interval: float, timeout: float, on_change: Callable[[], None]
 ) -> None:
     """Run a check every `interval` seconds, and call `on_change` when `health` changes."""
-    while True:
-        due = current_loop().now() + interval
-        if health.record(await run_check(check, timeout)):
-            on_change()
-        await current_loop().sleep_until(due)
+    loop = current_loop()
+    running: set[Event] = set()
+
+    async def run(ended: Event, results: list[str]) -> None:
+        results.append(await run_check(check, timeout))
+        running.remove(ended)
+        ended.set()
+
+    async with loop.nursery() as nursery:
+        while True:
+            due = loop.now() + interval
+            results = [f"{_name_of(check)}: {HUNG}"]
+            if len(running) < HUNG_RUNS_MAX:
+                # Each run has a task, because it may outlast its cancellation, as Trio's wait for a thread does.
+                results = [_no_answer(check, timeout)]
+                running.add(ended := loop.event())
+                nursery.start_soon(run, ended, results)
+                with loop.within(timeout):
+                    await ended.wait()
+            if health.record(results[-1]):
+                on_change()
+            await loop.sleep_until(due)

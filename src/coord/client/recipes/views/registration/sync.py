@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from functools import partial, wraps
 from typing import Any
@@ -14,9 +15,9 @@ from coord.client.clock import ends_at
 from coord.client.driver import Driver
 from coord.client.program.arguments import checked
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
-from coord.client.recipes.runner.bridge import Bridged, Entered, in_thread
+from coord.client.recipes.runner.bridge import Bridged, Entered, result_of, start_thread
 from coord.client.recipes.views.registration.aio import Registration
-from coord.client.recipes.views.registration.checks import CheckSchedule, Health
+from coord.client.recipes.views.registration.checks import HUNG, HUNG_RUNS_MAX, CheckSchedule, Health
 from coord.client.recipes.views.registration.steps import Registrar, RegistrationState
 from coord.client.sync import threads
 from coord.client.sync.portal import Portal
@@ -43,6 +44,7 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         self._session = session
         self._health = health
         self._schedule = schedule
+        self._checking: set[Future[object]] = set()
         self._inner: Registration | None = None
         """The registration itself, which the client's thread keeps."""
         forks.register(self)
@@ -58,8 +60,16 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
     def _new_registration(self, task: object, portal: Portal) -> Registration:
         schedule = self._schedule
         if schedule is not None and callable(check := schedule.check):
-            schedule = evolve(schedule, check=wraps(check)(lambda: in_thread(check, "coord check")))
+            schedule = evolve(schedule, check=wraps(check)(lambda: self._check_in_thread(check)))
         return Registration(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
+
+    async def _check_in_thread(self, check: Callable[[], object]) -> object:
+        """Run a check. Its timeout ends only the wait, so the thread counts until it has ended."""
+        if len(self._checking) >= HUNG_RUNS_MAX:
+            raise TimeoutError(HUNG)
+        self._checking.add(outcome := start_thread(check, "coord check"))
+        outcome.add_done_callback(self._checking.discard)
+        return await result_of(outcome)
 
     def _adopt(self, value: Registration) -> None:
         self._inner = value
