@@ -74,8 +74,8 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
       The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
     - `namespace`: goes before [every key and name](../teams.md#namespace), and is taken off every answer. By default
       it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
-    - `follow_members`: if False, a client with a profile learns no endpoints from the cluster. By default it is
-      `COORD_FOLLOW_MEMBERS`, or True.
+    - `follow_members`: whether the client learns further endpoints from the cluster. By default it does so only if its
+      endpoints come from a profile, and `COORD_FOLLOW_MEMBERS` is not false.
     - `lazy`: if True, entering the block does not wait for a connection. So a program can start during an outage.
     - `random`, `dial` and `clock`: for tests.
 
@@ -109,7 +109,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
             profile, endpoints, tls, Credentials(user, password), follow_members, namespace
         )
         self._core = ClientCore(Rotation(parsed, random or Random()), exactly_once, credentials=credentials)
-        self._core.rotation.lacks_profile = profile is None and self._profile is None
+        self._core.rotation.lacks_profile = profile is None and not (self._profile and self._profile.profile.path)
         self._core.namespace = Namespace(namespace) if namespace else None
         self._timeout = self._connect_timeout = timeout
         self._name = name

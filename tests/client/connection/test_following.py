@@ -48,7 +48,7 @@ class App:
             return await routed(to, timeout)
 
         options |= {"dial": swallowing, "random": Random(1), "clock": trio.current_time}
-        async with coord.connect(endpoints or None, profile=self.path, **options) as client:
+        async with coord.connect(endpoints or None, **{"profile": self.path} | options) as client:
             yield client
 
 
@@ -168,6 +168,40 @@ def test_a_client_may_stay_with_the_endpoints_that_it_was_given(scene, monkeypat
             assert set(app.dialed) == {"n1"}
 
     scene(scenario, "n1")
+
+
+PLAIN = {"profile": "", "user": "ann", "password": "old"}
+
+
+@pytest.mark.parametrize("options", [PLAIN, {}], ids=["alone", "beside a profile"])
+def test_a_client_with_plain_endpoints_follows_the_members_if_it_is_told_to(scene, options):
+    async def scenario(cluster, root, app):
+        async with app.connect("n1", follow_members=True, **options) as client, client.lock("app/lock") as lock:
+            await add(cluster)
+            await remove(cluster, "n1")
+            await cluster.advance(15)
+            await client.put("app/a", b"1", fence=lock)
+            assert sorted(client.endpoints) == ["n2:7379", "n3:7379", "n4:7379"]
+
+    scene(scenario, "n1")
+
+
+def test_a_client_without_a_file_does_not_wait_for_a_new_password(scene):
+    async def scenario(cluster, root, app):
+        async with app.connect("n1", follow_members=True, timeout=60, **PLAIN) as client:
+            await set_password(root, "ann", "new")
+            began = trio.current_time()
+            with pytest.raises((Unauthenticated, InvalidArgument)):
+                await client.get("app/a")
+            assert trio.current_time() - began < profile_tracker.LOGIN_GRACE_S / 2
+
+    scene(scenario, "n1")
+
+
+def test_plain_endpoints_are_followed_only_on_request_and_never_from_tls_to_plain_text():
+    assert coord.connect_sync("https://n1")._driver.profile is None
+    assert coord.connect_sync("http://n1", follow_members=True)._driver.profile.tls is None
+    assert coord.connect_sync("https://n1", follow_members=True)._driver.profile.tls is not None
 
 
 def test_members_behind_a_balancer_cost_no_time(scene):

@@ -151,16 +151,27 @@ def with_profile(
         check_namespace(namespace)
     path = os.environ.get(VARIABLE, "").strip() if path is None else path
     if not path:
-        return parse_endpoints(endpoints), tls, credentials, namespace or "", None
+        parsed = parse_endpoints(endpoints)
+        file = _without_file(parsed, tls, credentials, namespace) if follow_members else None
+        return parsed, tls, file.credentials if file else credentials, namespace or "", file
     found, texts = read_profile(path), []
     if endpoints is not None or os.environ.get(ENDPOINTS_VARIABLE, "").strip():
         texts = [endpoint.text for endpoint in parse_endpoints(endpoints)]
     files = ("", "", "") if tls is None else (tls.ca_file, tls.cert_file, tls.key_file)
     cacert, cert, key = (os.fspath(file or "") for file in files)
     given = Profile(tuple(texts), cacert, cert, key, credentials.user, credentials.password, namespace=namespace)
-    follows = not texts and (_follows_by_default() if follow_members is None else follow_members)
+    follows = (not texts and _follows_by_default()) if follow_members is None else follow_members
     file = ProfileFile(found.overridden_by(given), given, tls is None or tls.verify, follows)
     return file.endpoints.in_use, file.tls or tls, file.credentials, file.profile.namespace or "", file
+
+
+def _without_file(endpoints: list[Endpoint], tls: Tls | None, login: Credentials, namespace: str | None) -> ProfileFile:
+    """Return a profile that has only a client's arguments, so that the client can follow the members."""
+    texts = tuple(endpoint.text for endpoint in endpoints)
+    # A learned `http://` address must not get the password in plain text. A given `tls` sees to that by itself.
+    requires_tls = tls is None and all(endpoint.is_tls for endpoint in endpoints)
+    given = Profile(texts, user=login.user, password=login.password, namespace=namespace, requires_tls=requires_tls)
+    return ProfileFile(given, given, verify=True, follows_members=True)
 
 
 def _follows_by_default() -> bool:

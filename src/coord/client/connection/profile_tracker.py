@@ -187,7 +187,8 @@ class ProfileTracker:
     @property
     def is_patient(self) -> bool:
         """True while calls wait for a login, although the password may be refused."""
-        return self._refusal is None or self.driver.now() < self._refusal.since + LOGIN_GRACE_S
+        grace_s = LOGIN_GRACE_S if self.file.profile.path else 0.0  # only a file can bring a new password
+        return self._refusal is None or self.driver.now() < self._refusal.since + grace_s
 
     def log_in(self, connection: Connection) -> bool:
         """Log in on a connection whose login has ended. Return whether calls should wait for that."""

@@ -168,7 +168,7 @@ class Reconnector:
             self.nursery.start_soon(warn_of_expiry, self.driver.loop, self._tls)
 
     def _tls(self) -> object:
-        return getattr(self.dial, "keywords", {}).get("tls") if self.profile is None else self.profile.tls
+        return (self.profile and self.profile.tls) or getattr(self.dial, "keywords", {}).get("tls")
 
     def _start_standby(self) -> None:
         if not self._has_standby_task and len(self.driver.core.rotation.targets) > 1:

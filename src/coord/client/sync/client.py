@@ -92,8 +92,8 @@ def connect_sync(
       The client [follows](../client.md#the-client-follows-its-cluster) changes of that file.
     - `namespace`: goes before [every key and name](../teams.md#namespace), and is taken off every answer. By default
       it is `COORD_NAMESPACE`, or that of the profile; `""` means none.
-    - `follow_members`: if False, a client with a profile learns no endpoints from the cluster. By default it is
-      `COORD_FOLLOW_MEMBERS`, or True.
+    - `follow_members`: whether the client learns further endpoints from the cluster. By default it does so only if its
+      endpoints come from a profile, and `COORD_FOLLOW_MEMBERS` is not false.
     - `random` and `clock`: for tests.
 
     Raises `ValueError` if an endpoint, the namespace or the profile is malformed.
@@ -103,7 +103,7 @@ def connect_sync(
     client = BlockingClient(
         parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials, file, namespace
     )
-    client._driver.rotation.lacks_profile = profile is None and file is None
+    client._driver.rotation.lacks_profile = profile is None and not (file and file.profile.path)
     return client
 
 
@@ -171,7 +171,7 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
     def close(self) -> None:
         """Close the client. Its holders learn of their loss, and then all its sessions end at once.
 
-        Waiting threads and later calls get `ClientClosed`.
+        Waiting threads and later calls get `ClientClosed`. For a write that was sent, it is an `OutcomeUnknown` too.
         """
         self._driver.close()
 
