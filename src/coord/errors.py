@@ -584,6 +584,10 @@ class ClientClosed(ClientError):
     """The client, or the object that waited, was closed."""
 
 
+class ClosedBeforeAnswer(ClientClosed, OutcomeUnknown):
+    """The client was closed after it had sent the write. This is an `OutcomeUnknown` too: the write may be applied."""
+
+
 class PutsFailed(ClientError):
     """Some puts of a `put_many` failed; the others were applied.
 

@@ -10,6 +10,7 @@ import trio
 import trio.lowlevel
 
 import coord
+from coord.client.core.retry import is_outage
 from coord.codec import encode
 from coord.errors import (
     ApiError,
@@ -523,6 +524,41 @@ def test_closing_fails_pending_calls_and_refuses_new_ones() -> None:
         for late in (client.get("k"), client.watch("k").__aenter__()):
             with pytest.raises(ClientClosed):
                 await late
+
+    run(test)
+
+
+@pytest.mark.parametrize(
+    ("fate", "is_in_doubt"),
+    [("sent", True), ("sent and cut off", True), ("refused", False), ("not sent", False), ("unregistered", False)],
+)
+def test_closing_says_whether_a_write_may_be_applied(fate: str, is_in_doubt: bool) -> None:
+    async def test(nursery: trio.Nursery) -> None:
+        network = a_network(nursery, ONE)
+        node = network.nodes[ONE]
+        raised: list[ClientClosed] = []
+
+        async def end(call: Callable[[], Awaitable[object]]) -> None:
+            with pytest.raises(ClientClosed) as caught:
+                await call()
+            raised.append(caught.value)
+
+        async with trio.open_nursery() as callers, a_client(network) as client:
+            if fate != "unregistered":
+                await client.put("first", b"")
+            node.is_silent = fate != "refused"
+            if fate == "refused":
+                node.refusals += [no_leader()] * 10
+            if fate == "not sent":
+                network.cut(ONE)
+                await run_until_idle()
+            callers.start_soon(end, lambda: client.put("k", b"v"))
+            await run_until_idle()
+            if fate in ("sent and cut off", "unregistered"):
+                network.cut(ONE)
+                await run_until_idle()
+        assert isinstance(raised[0], OutcomeUnknown) is is_in_doubt
+        assert not is_outage(raised[0]), "nothing may try again on a closed client"
 
     run(test)
 

@@ -13,6 +13,7 @@ import trio
 
 import coord
 from coord.client.sync import threads
+from coord.errors import ClosedBeforeAnswer
 from coord.protocol.ops import Op
 from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
@@ -51,6 +52,56 @@ def test_a_thread_that_waits_gets_client_closed_and_leaves_no_key(is_session):
             assert node.keys_below(b"a/") == [lock.key]
             ended(thread)
             assert [type(error) for error in raised] == [coord.ClientClosed]
+
+
+def test_threads_whose_writes_were_sent_learn_that_they_may_be_applied():
+    with served() as (node, listener), a_client(listener) as client:
+        queue = client.queue("q")
+        queue.put(b"first")
+        node.is_silent = True
+        calls = [
+            lambda: client.put("k", b""),
+            lambda: queue.put(b""),
+            lambda: client.put_many({"m": b""}),
+            lambda: client.get("k"),
+        ]
+        callers = [in_thread(call) for call in calls]
+        wait_until(lambda: len(client._driver.core.active.pending) == len(calls))
+        client.close()
+        for thread, _ in callers:
+            ended(thread)
+    put, added, many, read = (raised[0] for _, raised in callers)
+    assert [type(error) for error in (put, added, *many.outcomes)] == [ClosedBeforeAnswer] * 3
+    assert type(read) is coord.ClientClosed
+
+
+def test_a_thread_that_is_slow_to_wait_gets_the_error_of_its_own_write(monkeypatch):
+    with served() as (node, listener), a_client(listener) as client:
+        client.put("first", b"")
+        node.is_silent = True
+        scheduler = client._driver.portal._scheduler
+
+        def post_and_be_late(start):
+            monkeypatch.undo()
+            scheduler.post(start)
+            wait_until(lambda: node.keys_below(b"k"))
+            client.close()
+
+        monkeypatch.setattr(scheduler, "post", post_and_be_late)
+        with pytest.raises(ClosedBeforeAnswer):
+            client.put("k", b"")
+
+
+def test_an_elected_function_does_not_begin_again_on_a_closed_client():
+    with served() as (_, listener), a_client(listener) as client:
+
+        @coord.elected("seat")
+        def lead(client, leadership):
+            client.close()
+            raise ClosedBeforeAnswer("of a write")
+
+        with pytest.raises(coord.ClientClosed):
+            lead(client)
 
 
 def test_partitions_end_only_after_their_work():

@@ -91,6 +91,12 @@ class Call:
         return bool(self.doubt)
 
     @property
+    def may_be_applied(self) -> bool:
+        """True for a caller's change that was sent, and has neither an answer nor a clear refusal (S14)."""
+        is_unanswered = self.is_change and self.connection is not None and self.reply is None
+        return (is_unanswered or self.is_in_doubt) and not self.is_register
+
+    @property
     def is_change(self) -> bool:
         """True if it may take effect although no answer comes (S14)."""
         return self.is_write or self.code in CLUSTER_CHANGES

@@ -25,6 +25,7 @@ from coord.client.core.progress import LONG_FRAME_BYTES, note_sending, prolong_a
 from coord.client.core.retry import (
     Verdict,
     classify,
+    closed_before_answer,
     error_of,
     expired_in_doubt,
     has_no_leader,
@@ -524,8 +525,7 @@ class ClientCore:
             call.connection.mark_failed()
         elif call.is_write and not call.sends:
             refusal = refusal or self.sequencer.refusal()
-        is_in_doubt = call.is_in_doubt or (call.is_change and is_sent)
-        error: Exception = timed_out(timeout, is_in_doubt, refusal, call.doubt)
+        error: Exception = timed_out(timeout, call.may_be_applied, refusal, call.doubt)
         if not is_sent and not call.is_in_doubt and self.active is None and refusal is None:
             error = unreachable(timeout, self.rotation)
         self._withdraw(call)
@@ -568,10 +568,10 @@ class ClientCore:
             self._finish(call, error)
 
     def close(self, error: Exception) -> None:
-        """End all open calls and watches with `error`."""
+        """End all open calls and watches with `error`, or with `ClosedBeforeAnswer`."""
         self.rotation.is_closed = True
         for call in list(self._open_calls()):
-            self._finish(call, error)
+            self._finish(call, closed_before_answer() if call.may_be_applied else error)
         for connection in self.connections:
             for subscription in tuple(connection.subscriptions.values()):
                 self.watches.fail(subscription, error)

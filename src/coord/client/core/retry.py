@@ -8,7 +8,9 @@ from typing import Any, Final
 from coord.client.connection.endpoints import Rotation
 from coord.errors import (
     ApiError,
+    ClientClosed,
     ClientExpired,
+    ClosedBeforeAnswer,
     ConnectionCause,
     ConnectionFailed,
     CoordError,
@@ -123,6 +125,11 @@ def lost_after_sending(endpoint: object, why: object) -> OutcomeUnknown:
     return OutcomeUnknown(f"{unanswered(endpoint, why)}: the change may still be applied")
 
 
+def closed_before_answer() -> ClosedBeforeAnswer:
+    """Return the error of a change whose client was closed before the answer."""
+    return ClosedBeforeAnswer("the client was closed before the answer came: the change may still be applied")
+
+
 def expired_in_doubt() -> OutcomeUnknown:
     """Return the error of a write that may have been applied, but whose record is gone (S17)."""
     return OutcomeUnknown("the write may have been applied: the cluster no longer has this client's record")
@@ -181,4 +188,4 @@ def is_outage(error: BaseException) -> bool:
         return error.kind in TRANSIENT_LIMITS
     if isinstance(error, ConnectionFailed):
         return error.may_pass
-    return isinstance(error, Unavailable | DeadlineExceeded)
+    return isinstance(error, Unavailable | DeadlineExceeded) and not isinstance(error, ClientClosed)

@@ -147,7 +147,7 @@ class Portal:
             wake()
 
         try:
-            self._start(lambda: self._scheduler.start(function(*arguments), scope, end))
+            self._start(waiting, lambda: self._scheduler.start(function(*arguments), scope, end))
             await has_ended.wait()
         except BaseException:
             self._scheduler.post(scope.cancel)
@@ -195,7 +195,7 @@ class Portal:
     def _wait(self, waiting: _Waiter, start: Callable[[], object], cancel: Callable[[], object]) -> None:
         """Have the client's thread call `start`, and wait for the end. Any exception here makes it call `cancel`."""
         try:
-            self._start(start)
+            self._start(waiting, start)
             while not self._wait_briefly(waiting):
                 if not self.is_running and not waiting.has_ended.acquire(timeout=POLL_S):
                     raise self._closed()
@@ -205,13 +205,14 @@ class Portal:
         if isinstance(waiting.error, Exception):
             raise waiting.error
 
-    def _start(self, start: Callable[[], object]) -> None:
+    def _start(self, waiting: _Waiter, start: Callable[[], object]) -> None:
         if self.has_thread and not self._thread and self.is_running:
             # Ctrl-C may have prevented an earlier start. Of several threads, one serves.
             threads.start(self._run, name="coord client")
         self._scheduler.post(start)
-        # The thread looks for posted functions once more after its end was noted.
-        if not self.is_running:
+        # The thread looks for posted functions once more after its end was noted. It may also have sent a write
+        # and ended since the last line, and then only the call's own error tells the truth.
+        if not self.is_running and waiting.has_ended.locked():
             raise self._closed()
 
     def _wait_briefly(self, waiting: _Waiter) -> bool:
