@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from coord.cli.stdio import show_message
 from coord.client.connection.profile_file import PROFILE_LOG
+from coord.client.program.log import LOG
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
 from coord.client.recipes.session.sync import BlockingSession
 from coord.client.sync import for_commands
@@ -53,6 +54,9 @@ def holding(
     outage = None
     with showing_warnings(WAIT_LOG), showing_warnings(PROFILE_LOG), ExitStack() as attempt:
         while True:
+            # A command reports an unreachable lock itself. Without a handler, the client would do so too.
+            LOG.addHandler(quiet := logging.NullHandler())
+            attempt.callback(LOG.removeHandler, quiet)
             try:
                 session = attempt.enter_context(client.session(ttl_s))
                 held = attempt.enter_context(recipe(session, wait_s))

@@ -1,6 +1,6 @@
 """The logger `coord.client`. It logs nothing above `INFO` while all is well.
 
-A program that sets up `logging` sees it. In one that does not, clients are silent.
+A program that sets up `logging` sees it. In one that does not, clients show only what would else go unnoticed.
 """
 
 from __future__ import annotations
@@ -18,5 +18,17 @@ SENT_AGAIN: Final = "a call is sent again: %s"
 def warn(text: str) -> None:
     """Report a mistake of the program: in the log, or as a Python warning if the program has not set up `logging`."""
     LOG.warning("%s", text)
-    if len(LOG.handlers) == 1 and not logging.getLogger("coord").hasHandlers():
+    if not _is_set_up():
         warnings.warn(text, RuntimeWarning, stacklevel=1)
+
+
+def show(text: str) -> None:
+    """Log a warning, which goes to standard error if the program has not set up `logging`."""
+    LOG.warning("%s", text)
+    # Not a Python warning: that would be shown only once, and `-W error` would raise it in place of the call's error.
+    if not _is_set_up() and LOG.isEnabledFor(logging.WARNING) and logging.lastResort is not None:
+        logging.lastResort.handle(LOG.makeRecord(LOG.name, logging.WARNING, "", 0, "coord: %s", (text,), None))
+
+
+def _is_set_up() -> bool:
+    return len(LOG.handlers) != 1 or logging.getLogger("coord").hasHandlers()

@@ -60,7 +60,7 @@ def polling_at_limit() -> Iterator[None]:
 
 
 def _is_transient(error: BaseException) -> bool:
-    return isinstance(error, errors.SessionLost | errors.OwnershipLost) or is_outage(error)
+    return isinstance(error, errors.SessionLost | errors.OwnershipLost | errors.LockUnreachable) or is_outage(error)
 
 
 def raise_unless_transient(name: str, error: BaseException, before: BaseException | None) -> BaseException:

@@ -81,7 +81,28 @@ def test_after_a_loss_or_an_outage_the_function_begins_again() -> None:
     run_scenario(scenario)
 
 
-@pytest.mark.parametrize("kind", [NotFound, KeyError])
+def test_the_function_begins_again_after_an_unreachable_lock() -> None:
+    async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
+        fences: list[int] = []
+
+        @coord.elected("cleaner", ttl=60)
+        async def clean(client: Client, leadership: Leadership) -> None:
+            fences.append(leadership.fence)
+            if len(fences) == 1:
+                network.stop(ONE)
+            try:
+                async with client.lock("report", wait=2):
+                    pass
+            finally:
+                network.resume(ONE)
+
+        await clean(opened[0])
+        assert len(fences) == 2
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("kind", [NotFound, KeyError, coord.LockTaken])
 def test_an_error_of_the_function_propagates(kind: type[Exception]) -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
         @coord.elected("cleaner")

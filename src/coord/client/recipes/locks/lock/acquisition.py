@@ -27,7 +27,7 @@ from coord.client.recipes.locks.lock.reentry import (
 from coord.client.recipes.locks.lock.several import confirm, enter_if_free
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
-from coord.client.recipes.locks.lock.unreachable import as_unreachable
+from coord.client.recipes.locks.lock.unreachable import as_unreachable, warn_of_unreachable
 from coord.client.recipes.outages import why_unanswered
 from coord.client.recipes.runner.aio import run
 from coord.client.steps import RETRY_S
@@ -84,7 +84,10 @@ class Acquisition(ABC, Generic[Owned]):
             # To a claim or a run, a `LockTimeout` of a single try means that there is nothing to do.
             if isinstance(error, CoordError) and is_outage(error) and type(self._contender) is Contender:
                 self._counters.lock_timeouts += 1
+                warn_of_unreachable(error)
                 raise as_unreachable(error) from error
+            if isinstance(error, LockUnreachable):
+                warn_of_unreachable(error)
             self._counters.lock_timeouts += isinstance(error, LockTimeout)
             raise
         finally:

@@ -5,10 +5,16 @@ The classes are written out, because another process could not unpickle one that
 
 from __future__ import annotations
 
+import math
+from time import monotonic
 from typing import Final
 
 from coord import errors
+from coord.client.program.log import show
 from coord.errors import CoordError, LockUnreachable
+
+_WARNING_PAUSE_S: Final = 60.0
+_next_warning_at = -math.inf
 
 
 class LockConnectionFailed(LockUnreachable, errors.ConnectionFailed):
@@ -56,3 +62,11 @@ def as_unreachable(outage: CoordError) -> LockUnreachable:
     error = kind(str(outage))
     vars(error).update(vars(outage))
     return error
+
+
+def warn_of_unreachable(error: BaseException) -> None:
+    """Warn at most once a minute. A program that catches `LockTimeout` would else skip its work in silence."""
+    global _next_warning_at  # noqa: PLW0603  # for the whole process, which may open a client for each task
+    if (now := monotonic()) >= _next_warning_at:
+        _next_warning_at = now + _WARNING_PAUSE_S
+        show(f"a lock is unreachable, so it may be free: {error}")
