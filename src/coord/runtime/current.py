@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import copyreg
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Final
+from typing import Any, Final
 
 from coord.runtime.loop import Loop
 
@@ -40,14 +41,25 @@ def current_loop() -> Loop:
     return current()
 
 
-def running_task() -> object:
-    """Return the task of Trio or asyncio that runs this code, or None."""
+def weak_task(task: object) -> weakref.ref[Any]:
+    """Return what stands for a task in tables.
+
+    A failed task keeps its traceback, and with it the generators of its frames. Their locks are released only once
+    nothing refers to the task any more.
+    """
+    reference = weakref.ref(task)
+    hash(reference)  # only a reference that was hashed during the task's life can be hashed afterwards
+    return reference
+
+
+def running_task() -> weakref.ref[Any] | None:
+    """Return the `weak_task` of Trio or asyncio that runs this code, or None."""
     # asyncio raises the first error without a running loop. Another thread may still be importing the module.
     with suppress(RuntimeError, AttributeError):
         if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
-            return trio.lowlevel.current_task()
-        if (asyncio := sys.modules.get("asyncio")) is not None:
-            return asyncio.current_task()
+            return weak_task(trio.lowlevel.current_task())
+        if (asyncio := sys.modules.get("asyncio")) is not None and (task := asyncio.current_task()) is not None:
+            return weak_task(task)
     return None
 
 

@@ -158,6 +158,10 @@ class Loop:
 
     Under Trio, each is. Under asyncio, a program's work can cancel its own task, or await a cancelled one.
     """
+    closed_check: Callable[[], Callable[[], bool]] = lambda: bool
+    """Returns a function by which any thread asks whether this run has ended for good."""
+    forget: Callable[[Any], None] = lambda task: None
+    """Drops coord's references to a task that will never run again."""
     check_sockets: Callable[[], None] = lambda: None
     """Raises `RuntimeError` if the running loop cannot wait for sockets."""
 

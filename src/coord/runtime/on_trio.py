@@ -49,6 +49,14 @@ async def _finish(work: Awaitable[object]) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
 
 
+def _is_closed(token: trio.lowlevel.TrioToken) -> bool:
+    try:
+        token.run_sync_soon(bool, idempotent=True)
+    except trio.RunFinishedError:
+        return True
+    return False
+
+
 TRIO: Final = Loop(
     event=trio.Event,
     lock=trio.StrictFIFOLock,
@@ -82,4 +90,5 @@ TRIO: Final = Loop(
     closed=trio.ClosedResourceError,
     busy=trio.BusyResourceError,
     finish=_finish,
+    closed_check=lambda: partial(_is_closed, trio.lowlevel.current_trio_token()),
 )

@@ -99,6 +99,8 @@ class Portal:
         """The `SessionPool`. The first session sets it, so that other scripts load no recipe."""
         self.kept_open: object = None
         """The client's driver, once the program has forgotten a lock. The client has to renew that for good."""
+        self._polled: dict[Callable[[], object], None] = {}
+        self._is_polling = False
         self._thread = 0
         self._has_ended = threading.Event()
         self._failure: BaseException | None = None
@@ -262,6 +264,24 @@ class Portal:
         self._scheduler.close()
 
     # ---- in the thread
+
+    def poll(self, call: Callable[[], object]) -> None:
+        """Call a function every `POLL_S` until `stop_polling`. All such functions share one timer."""
+        self._polled[call] = None
+        if not self._is_polling:
+            self._is_polling = True
+            self._loop.spawn(self._run_polled)
+
+    def stop_polling(self, call: Callable[[], object]) -> None:
+        """Stop calling a function, if it is polled."""
+        self._polled.pop(call, None)
+
+    async def _run_polled(self) -> None:
+        while self._polled:
+            await self._loop.sleep(POLL_S)
+            for call in tuple(self._polled):
+                call()
+        self._is_polling = False
 
     def _run(self) -> None:
         if not self._owner.acquire(blocking=False):

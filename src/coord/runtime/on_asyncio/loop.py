@@ -11,7 +11,7 @@ from typing import Any, Final
 from coord.runtime.loop import Loop
 from coord.runtime.on_asyncio.files import AsyncioPoller, notify_closing, wait_readable, wait_writable
 from coord.runtime.on_asyncio.nursery import Nursery, is_cancelled
-from coord.runtime.on_asyncio.scopes import Scope, current_task, is_cancel_pending, wait, wake
+from coord.runtime.on_asyncio.scopes import Scope, current_task, forget, is_cancel_pending, wait, wake
 from coord.runtime.primitives import (
     ABORT_FAILED,
     ABORT_SUCCEEDED,
@@ -143,6 +143,8 @@ ASYNCIO: Final[Loop] = Loop(
     nests_scopes=False,
     finish=finish,
     is_cancelled=is_cancelled,
+    closed_check=lambda: asyncio.get_running_loop().is_closed,
+    forget=forget,
     check_sockets=check_sockets,
 )
 

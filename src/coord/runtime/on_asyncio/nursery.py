@@ -26,7 +26,7 @@ class _NurseryScope(Scope):
     @property
     def ends_tasks(self) -> bool:
         """True if its tasks are cancelled, or will be. `asyncio.run` cancels them together with the block's task."""
-        return self._has_cancelled_tasks or self._task.cancelling() > self._cancelling
+        return self._has_cancelled_tasks or (self._task is not None and self._task.cancelling() > self._cancelling)
 
     def cancel(self) -> None:
         """Cancel the block and its tasks."""
@@ -38,7 +38,7 @@ class _NurseryScope(Scope):
         if (task := asyncio.current_task()) is None or task in self.tasks:
             super().deliver()
         elif self._is_active:
-            self._task.get_loop().call_soon(self.deliver)
+            task.get_loop().call_soon(self.deliver)
 
     def end_block(self) -> None:
         """Do not cancel the task that entered the block, if another one leaves it."""

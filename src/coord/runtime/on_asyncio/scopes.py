@@ -162,6 +162,15 @@ def _redeliver_foreign(task: Task[Any]) -> None:
 # ---- scopes
 
 
+def forget(task: Task[Any]) -> None:
+    """Let go of a task that will never run again. A suspended generator may still have scopes of it open."""
+    _parked.pop(task, None)
+    scope = _innermost.pop(task, None)
+    while scope is not None:
+        scope.detach()
+        scope = scope.outer
+
+
 class Scope:
     """A block that can be cancelled like `asyncio.timeout`, or that is protected from outside cancellation."""
 
@@ -188,11 +197,15 @@ class Scope:
         self.outer: Scope | None = None
         self._is_active = self._is_delivered = False
         self._cancelling = 0
+        self._task: Task[Any] | None = None
+        """None once the block or its task has ended."""
         self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
         task = self._task = current_task()
         self.outer = _innermost.get(task)
+        if self.outer is None:
+            task.add_done_callback(forget)
         _innermost[task] = self
         self._cancelling = task.cancelling()
         self._is_active = True
@@ -206,9 +219,11 @@ class Scope:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
         task = self._task
-        self._is_active = False
+        self.detach()
         if self._timer is not None:
             self._timer.cancel()
+        if task is None:
+            return False
         self._unlink(task)
         if self.is_shield:
             _redeliver(task)
@@ -218,11 +233,17 @@ class Scope:
             self.cancelled_caught = True
         return self.cancelled_caught
 
+    def detach(self) -> None:
+        """Have no more effect, and do not keep the task alive."""
+        self._is_active = False
+        self._task = None
+
     def _unlink(self, task: Task[Any]) -> None:
         inner = _innermost.get(task)
         if inner is self:
             if self.outer is None:
                 del _innermost[task]
+                task.remove_done_callback(forget)
             else:
                 _innermost[task] = self.outer
             return
@@ -239,7 +260,7 @@ class Scope:
     @deadline.setter
     def deadline(self, deadline: float) -> None:
         self._deadline = deadline
-        if self._is_active:
+        if self._is_active and self._task is not None:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._task.get_loop().call_at(deadline, self.cancel) if deadline != math.inf else None
@@ -261,11 +282,11 @@ class Scope:
         A later timeout would count it among those from before its start, and take the error for its own.
         """
         self._is_delivered = False
-        self._task.uncancel()
+        current_task().uncancel()
 
     def deliver(self) -> None:
         """Cancel the task, unless this scope has done that already."""
-        if not self._is_active or self._is_delivered:
+        if not self._is_active or self._is_delivered or self._task is None:
             return
         if self._task is asyncio.current_task():
             # If the error were delivered now, the task would get it at its next wait, possibly after the end of the

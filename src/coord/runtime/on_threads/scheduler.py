@@ -52,7 +52,18 @@ class CancelStatus:
 class Task:
     """A coroutine that runs until it waits."""
 
-    __slots__ = ("abort", "context", "coroutine", "error", "has_ended", "is_waiting", "name", "on_end", "scope")
+    __slots__ = (
+        "__weakref__",
+        "abort",
+        "context",
+        "coroutine",
+        "error",
+        "has_ended",
+        "is_waiting",
+        "name",
+        "on_end",
+        "scope",
+    )
 
     def __init__(
         self,

@@ -26,7 +26,8 @@ from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed, CoordError
 from coord.runtime import forks
-from coord.runtime.current import current_loop, from_any_thread
+from coord.runtime.current import current_loop, from_any_thread, weak_task
+from coord.runtime.loop import Scope
 
 Value = TypeVar("Value")
 
@@ -54,6 +55,33 @@ class Entered(Generic[Value]):
         """Makes the exit wait for an entry that is being cancelled."""
         self._open: tuple[AbstractAsyncContextManager[Value], Value] | None = None
         self._at_end: object = None
+        self.is_loop_closed: Callable[[], bool] = bool
+        self._abandon: Callable[[Value | None], object] | None = None
+        self._entering: Scope | None = None
+
+    def end_with_event_loop(self, report: Callable[[Value | None], object]) -> None:
+        """Leave the block, or stop entering it, if the caller's event loop is closed. Call this before entering.
+
+        The client's thread calls `report` first, with the block's value if it is entered.
+        """
+        loop = current_loop()
+        task = weak_task(loop.task())
+
+        def abandon(value: Value | None) -> None:
+            report(value)
+            if (abandoned := task()) is not None:
+                loop.forget(abandoned)
+
+        self.is_loop_closed = loop.closed_check()
+        self._abandon = abandon
+
+    def _check_event_loop(self) -> None:
+        # No event loop announces its closing.
+        if self._abandon is not None and self._entering is not None and self.is_loop_closed():
+            self.portal.stop_polling(self._check_event_loop)
+            self._abandon(None if self._open is None else self._open[1])
+            self._entering.cancel()
+            self.leave_soon()
 
     def if_not_left_by(self, statement: Statement | None, clean_up: Callable[[], object]) -> None:
         """Have a function called if the program's `with` statement ends without leaving the block."""
@@ -106,13 +134,22 @@ class Entered(Generic[Value]):
 
     async def _enter(self) -> Value:
         async with self._turn:
-            manager = self._make(self.portal)
-            value = await manager.__aenter__()
-            self._open = manager, value
-            return value
+            if self._abandon is None:
+                return await self._open_block()
+            self.portal.poll(self._check_event_loop)
+            with self.portal.driver.loop.scope() as self._entering:
+                return await self._open_block()
+            raise RuntimeError("the event loop is closed")
+
+    async def _open_block(self) -> Value:
+        manager = self._make(self.portal)
+        value = await manager.__aenter__()
+        self._open = manager, value
+        return value
 
     async def _leave(self, has_failed: bool) -> None:
         async with self._turn:
+            self.portal.stop_polling(self._check_event_loop)
             if self._open is not None:
                 manager, _ = self._open
                 self._open = None

@@ -12,6 +12,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
 from opcode import opmap
 from types import FrameType, MethodType
 from typing import Final, TypeVar, cast
@@ -26,6 +27,11 @@ class Statement(partial[None]):
     """The `__exit__` of one `with` statement. Python would drop a bound method before calling it."""
 
     frame: FrameType
+
+    @property
+    def is_in_coroutine(self) -> bool:
+        """True if the statement stands in an `async def`, and so needs its event loop to reach its end."""
+        return bool(self.frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR))
 
     def at_end(self, clean_up: Callable[[], object]) -> object:
         """Have a function called at the end of the statement, unless the result is dropped before."""

@@ -1,14 +1,15 @@
 """`acquire` and `release`: a lock without a block, which may be handed on, lost or forgotten."""
 
-# ruff: noqa: PT012  # the statements are those of a program
+# the statements are those of a program
 
 import asyncio
 import logging
+import pickle
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 
 import pytest
 
@@ -134,145 +135,121 @@ def test_a_block_whose_release_was_interrupted_is_not_entered_again(client, monk
         assert second.fence > first.fence
 
 
-def test_a_thread_whose_acquire_has_failed_frees_no_lock(client, pool):
+def in_finally(shared):
+    try:
+        shared.acquire()
+    finally:
+        shared.release()
+
+
+def in_except(shared):
+    try:
+        shared.acquire()
+    except LockTaken:
+        shared.release()
+
+
+def after_another_error(shared):
+    try:
+        try:
+            shared.acquire()
+        except LockTaken:
+            raise KeyError(409) from None
+    finally:
+        shared.release()
+
+
+def in_a_group(shared):
+    with pytest.raises(LockTaken) as caught:
+        shared.acquire()
+    try:
+        raise ExceptionGroup("tasks", [caught.value])
+    finally:
+        shared.release()
+
+
+def in_an_exit_stack(shared):
+    with ExitStack() as stack:
+        stack.callback(shared.release)
+        shared.acquire()
+
+
+@pytest.mark.parametrize("request_", [in_finally, in_except, after_another_error, in_a_group, in_an_exit_stack])
+def test_a_thread_that_handles_its_failed_acquire_frees_no_lock(client, pool, request_):
+    shared = client.lock("a", wait=0)
+    held = shared.acquire()
+    assert "its acquire() has failed" in str(pool.submit(request_, shared).exception())
+    client.put("k", b"", fence=held)
+
+
+def test_a_thread_frees_a_lock_again_once_it_has_handled_its_failure(client, pool):
     shared = client.lock("a", wait=0)
 
     def request():
         with suppress(LockTaken):
             shared.acquire()
-        shared.release()
-
-    held = shared.acquire()
-    assert "has not taken" in str(pool.submit(request).exception())
-    with pytest.raises(RuntimeError, match="has not taken"):
-        try:
-            shared.acquire()
-        finally:
-            shared.release()
-    client.put("k", b"", fence=held)
-    # The lock can still be handed to that thread.
-    pool.submit(shared.release).result()
-    assert held.is_lost
-
-
-def test_a_thread_that_has_handed_its_lock_on_does_not_free_it_after_a_timeout(client):
-    shared = client.lock("a", wait=0)
-    held = shared.acquire()
-    with suppress(LockTaken):
-        shared.acquire()
-    with pytest.raises(RuntimeError, match=r"call release\(\) on what acquire\(\) has returned"):
-        shared.release()
-    client.put("k", b"", fence=held)
-
-
-def test_a_thread_that_was_told_to_release_first_can_do_so(client):
-    shared = client.lock("a")
-    held = shared.acquire()
-    with pytest.raises(RuntimeError, match="has not taken"):
-        try:
-            shared.acquire()
-        finally:
-            shared.release()
-    with pytest.raises(ValueError, match="release it first"):
-        shared.acquire()
-    with pytest.raises(KeyError):
         try:
             raise KeyError
-        finally:
+        except KeyError:
             shared.release()
+
+    held = shared.acquire()
+    pool.submit(request).result()
     assert held.is_lost
 
 
-def test_a_failure_forbids_a_later_lock_only_within_the_same_job(client, pool):
+def test_only_the_failure_of_this_thread_and_object_forbids_a_release(client, pool):
     shared = client.lock("a", wait=0)
-
-    def fail_and_let_it_change_hands():
-        with pytest.raises(LockTaken):
-            shared.acquire()
-        with ThreadPoolExecutor(1) as other:
-            other.submit(shared.release).result()
-            return other.submit(shared.acquire).result()
-
-    shared.acquire()
-    refusal = pool.submit(lambda: (fail_and_let_it_change_hands(), shared.release())).exception()
-    assert "has not taken" in str(refusal)
-    assert isinstance(pool.submit(shared.acquire).exception(), LockTaken)
-    assert "has not taken" in str(pool.submit(shared.release).exception())
-    held = pool.submit(fail_and_let_it_change_hands).result()
-    pool.submit(shared.release).result()
-    assert held.is_lost
-
-
-def test_a_hook_that_cleans_up_after_another_frees_no_later_lock(client, pool):
-    shared = client.lock("a", wait=0)
-
-    def before_request():
-        with pytest.raises(LockTaken):
-            shared.acquire()
-        pool.submit(shared.release).result()
-        pool.submit(shared.acquire).result()
-
-    def after_request():
-        with pytest.raises(RuntimeError, match="has not taken"):
-            shared.release()
-
-    pool.submit(shared.acquire).result()
-    for hook in (before_request, after_request):
-        hook()
-    assert list(client.range("a/", prefix=True))
-
-
-def test_a_wrapper_that_hides_the_failure_frees_no_later_lock(client, pool):
-    shared = client.lock("a", wait=0)
-
-    class Wrapper:
-        def __enter__(self):
-            with suppress(LockTaken):
-                shared.acquire()
-
-        def __exit__(self, *_):
-            shared.release()
-
-    first = pool.submit(shared.acquire).result()
-    with pytest.raises(RuntimeError, match="has not taken"), Wrapper():
-        first.release()
-        second = pool.submit(shared.acquire).result()
-    client.put("k", b"", fence=second)
-
-
-def test_a_generator_that_another_job_resumes_frees_no_later_lock(client, pool):
-    """FastAPI runs the two halves of a dependency as two jobs."""
-    shared = client.lock("a", wait=0)
-
-    def dependency():
-        with suppress(LockTaken):
-            shared.acquire()
-        first.release()
-        yield pool.submit(shared.acquire).result()
+    held = pool.submit(shared.acquire).result()
+    try:
+        client.lock("a", wait=0).acquire()
+    except LockTaken:
         shared.release()
+    assert held.is_lost
+    held = pool.submit(shared.acquire).result()
+    try:
+        pool.submit(shared.acquire).result()
+    except LockTaken:
+        shared.release()
+    assert held.is_lost
 
-    first = pool.submit(shared.acquire).result()
-    halves = dependency()
-    with pytest.raises(RuntimeError, match="has not taken"):
-        for job in (lambda: next(halves), lambda: next(halves, None)):
-            job()
-    assert list(client.range("a/", prefix=True))
+
+def test_the_holder_releases_also_after_its_second_acquire_has_failed(client):
+    shared = client.lock("a")
+    held = shared.acquire()
+    with pytest.raises(ValueError, match="release it first"):
+        in_finally(shared)
+    assert held.is_lost
 
 
-def test_a_later_lock_can_be_handed_to_a_pool_whose_jobs_have_one_function(client, pool):
+def test_the_error_of_a_failed_acquire_is_pickled(client, pool):
     shared = client.lock("a", wait=0)
+    shared.acquire()
+    error = pool.submit(shared.acquire).exception()
+    assert type(pickle.loads(pickle.dumps(error))) is LockTaken
+    shared.release()
 
-    def job(takes):
-        if takes:
-            shared.acquire()
-        else:
+
+def test_an_error_that_is_its_own_context_delays_no_release(client, pool):
+    shared = client.lock("a")
+    held = pool.submit(shared.acquire).result()
+    try:
+        raise KeyError
+    except KeyError as error:
+        error.__context__ = error
+        shared.release()
+    assert held.is_lost
+
+
+def test_a_stranger_does_not_choose_among_several_holders(client, pool):
+    shared = client.semaphore("a", 2)
+    with ThreadPoolExecutor(1) as other:
+        first = pool.submit(shared.acquire).result()
+        second = other.submit(shared.acquire).result()
+        with pytest.raises(RuntimeError, match=r"several others have: call release\(\) on what acquire"):
             shared.release()
-
-    first = shared.acquire()
-    assert isinstance(pool.submit(job, takes=True).exception(), LockTaken)
     first.release()
-    second = shared.acquire()
-    pool.submit(job, takes=False).result()
+    shared.release()
     assert second.is_lost
 
 
@@ -314,13 +291,12 @@ def test_release_frees_no_block_and_nothing_after_any_other_failure(client, pool
     with shared as held:
         with pytest.raises(RuntimeError, match="has not taken"):
             shared.release()
+        assert "has not taken" in str(pool.submit(shared.release).exception())
         assert not held.is_lost
     held = pool.submit(shared.acquire).result()
     monkeypatch.setattr(shared, "_enter", lambda frame: sys.exit())
-    with suppress(SystemExit):
-        shared.acquire()
     with pytest.raises(RuntimeError, match="has not taken"):
-        shared.release()
+        in_finally(shared)
     assert not held.is_lost
 
 

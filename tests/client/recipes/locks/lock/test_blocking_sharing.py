@@ -157,25 +157,24 @@ def test_a_thread_may_leave_a_block_that_another_entered(make: Make) -> None:
 
 
 @ownings
-def test_a_thread_does_not_end_the_running_block_of_another(make: Make) -> None:
-    """For example, a thread whose attempt to enter failed calls `__exit__` all the same, or a thread calls it twice."""
-    with a_session() as (_, _, session):
+def test_a_thread_leaves_the_only_block_while_the_entering_thread_works_on(make: Make) -> None:
+    """A thread of a pool stays in the function that has entered the block, and runs other jobs from there."""
+    with a_session() as (node, _, session):
         shared: Any = make(session)
-        with shared:
-            pass
-        is_held, may_end = threading.Event(), threading.Event()
+        is_held = threading.Event()
+        may_end = threading.Event()
 
-        def hold() -> None:
-            with shared as held:
-                is_held.set()
-                may_end.wait(5)
-                held.check()
+        def serve() -> None:
+            for job in (shared.__enter__, is_held.set, may_end.wait):
+                job()
 
-        thread, raised = in_thread(hold)
+        thread, raised = in_thread(serve)
         assert is_held.wait(5)
-        with pytest.warns(RuntimeWarning, match="another thread holds .* and has to leave it"):
+        try:
             shared.__exit__(None, None, None)
-        may_end.set()
+        finally:
+            may_end.set()
+        assert node.keys_below(b"a/") == []
         ended(thread)
         assert raised == []
 

@@ -29,6 +29,7 @@ from coord.client.recipes.runner.aio import run
 from coord.client.requests import Request
 from coord.client.steps import RETRY_S, Steps, StepsTimeout, call
 from coord.errors import ClientClosed, CoordError, FenceLost, LockTimeout, OutcomeUnknown
+from coord.runtime.current import weak_task
 from coord.runtime.loop import Loop, Nursery
 from coord.types import LEASE_ID_MAX, LeaseId
 
@@ -170,7 +171,7 @@ class LeaseHolder(LeaseState):
         deadline, and `ValueError` if the key was claimed through another object than `shared`.
         """
         self.driver.require_own_run()
-        claim = Claim(claimant, shared, task or self._loop.task())
+        claim = Claim(claimant, shared, task or weak_task(self._loop.task()))
         try:
             has_key = self._claims.join(claim)
         except ValueError:

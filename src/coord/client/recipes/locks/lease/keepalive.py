@@ -149,7 +149,9 @@ class KeepAlive:
         """True once the client is ending its sessions."""
         self._stalls = Stalls(clock)
         # A thread cannot follow a simulated clock.
-        self._watchdog = Watchdog(self._stalls) if shares_loop and clock is boot_time else None
+        self._watchdog = (
+            Watchdog(self._stalls, self._loop.closed_check()) if shares_loop and clock is boot_time else None
+        )
         driver.lease_remaining_s = self._renewals.remaining_s
         driver.core.on_restored = self._lose_all
 

@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from inspect import CO_COROUTINE
 from types import FrameType
@@ -13,7 +14,7 @@ from typing import Final
 
 from attrs import define, field
 
-from coord.client.program.log import LOG
+from coord.client.program.log import LOG, warn
 from coord.client.recipes.locks.lease.stalls import Sleep, Stalls
 
 TICK_S: Final = 0.25
@@ -25,6 +26,7 @@ class Watchdog:
     """It renews nothing: a program that hangs must lose its locks."""
 
     stalls: Stalls
+    _is_loop_closed: Callable[[], bool]
     _warn_after_s: float | None = None
     _loop_thread: int = field(factory=threading.get_ident)
     _has_thread: bool = False
@@ -51,6 +53,10 @@ class Watchdog:
                 if (warn_after_s := self._warn_after_s) is None:
                     self._has_thread = False
                     return
+            # A client that ends in order stops the watchdog before its event loop is closed.
+            if self._is_loop_closed() and self._warn_after_s is not None:
+                warn("an event loop was closed before its client, whose locks and waits now end with their TTL")
+                return
             self._check(self.stalls.sleeps[-1], warn_after_s)
 
     def _check(self, sleep: Sleep, warn_after_s: float) -> None:

@@ -12,6 +12,7 @@ from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.locks.lock.acquisition import Acquisition
 from coord.client.recipes.locks.lock.ownership import Owned, Ownership
 from coord.client.recipes.locks.lock.state import Asker, Block, HeldLock, Reusable, Terms
+from coord.runtime.current import weak_task
 
 
 class Lock(Ownership, HeldLock):
@@ -38,7 +39,7 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
     async def __aenter__(self) -> Owned:
         self._driver.require_own_run()
         self._note_entry()
-        task = self._driver.loop.task()
+        task = weak_task(self._driver.loop.task())
         frame = sys._getframe(1)
         acquisition = self._begin(self._terms, Asker(task))
         owned = await acquisition.acquire()
@@ -48,7 +49,7 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        block = self._block_of(self._driver.loop.task(), sys._getframe(1))
+        block = self._block_of(weak_task(self._driver.loop.task()), sys._getframe(1))
         if block is None:
             return False
         owned = block.held

@@ -8,6 +8,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 
 from coord.client.recipes.locks.lock.state import Held
+from coord.runtime.current import weak_task
 from coord.runtime.loop import Loop
 
 _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)
@@ -24,12 +25,12 @@ class BlockScope:
 
     __slots__ = ("_has_ended", "_is_open", "_loop", "_outer", "_task", "misuse", "scope")
 
-    def __init__(self, loop: Loop, task: object) -> None:
+    def __init__(self, loop: Loop) -> None:
         self.scope = loop.scope()
         self._loop = loop
         self.misuse: RuntimeError | None = None
         """The event loop's error if the program did not leave one of its own scopes or nurseries before."""
-        self._task = task
+        self._task = weak_task(loop.task())
         self._outer: BlockScope | None = None
         self._has_ended = self._is_open = False
 
@@ -50,11 +51,11 @@ class BlockScope:
 
     def require_own_task(self, name: str) -> None:
         """Raise `RuntimeError` if another task runs the block. A task that ended without leaving it does not count."""
-        if self._task is self._loop.task() or self._loop.has_ended(self._task):
+        if (task := self._task()) is None or task is self._loop.task() or self._loop.has_ended(task):
             return
         # asyncio closes a dropped generator in a task of its own.
         if not is_in_async_generator():
-            holder = self._loop.name_of(self._task)
+            holder = self._loop.name_of(task)
             raise RuntimeError(f"{name} is held by {holder}: the task that entered it has to leave it")
         self._has_ended = True
         # Trio refuses this. It does not allow a generator to yield inside a scope either.
@@ -74,7 +75,7 @@ class BlockScope:
         self._has_ended = True
         if not self._loop.nests_scopes:
             self._exit()
-        while (inner := _innermost.get()) is not None and inner._has_ended and inner._task is self._task:
+        while (inner := _innermost.get()) is not None and inner._has_ended and inner._task == self._task:
             _innermost.set(inner._outer)
             try:
                 inner._exit()
@@ -83,7 +84,7 @@ class BlockScope:
 
     def leave_with(self, error: BaseException) -> BaseException | None:
         """Leave the scope with an error, and return what remains of the error."""
-        if not self._is_open or self._task is not self._loop.task():
+        if not self._is_open or self._task() is not self._loop.task():
             return error
         if self._loop.nests_scopes:
             inner = _innermost.get()

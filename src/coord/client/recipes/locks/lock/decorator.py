@@ -7,7 +7,7 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import lru_cache, partial, wraps
 from string import Formatter
@@ -110,7 +110,9 @@ def _as_current(lock: object) -> Iterator[None]:
     try:
         yield
     finally:
-        _current.reset(token)
+        # The garbage collector destroys an abandoned coroutine in another context.
+        with suppress(ValueError):
+            _current.reset(token)
 
 
 def _require_function(function: object) -> None:
@@ -118,7 +120,7 @@ def _require_function(function: object) -> None:
     # Cython's functions have a class of their own, with `__code__`.
     if not (isinstance(function, _FUNCTIONS) or hasattr(type(function), "__code__")):
         raise TypeError(f"a lock decorates a function, not {function!r:.60}: {_PLACE}")
-    inner = inspect.unwrap(function)
+    inner = inspect.unwrap(cast("Any", function))
     if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
         raise TypeError(f"{function!r:.80} yields, so it would run after the release: enter the lock inside it")
 

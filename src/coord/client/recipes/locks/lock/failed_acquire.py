@@ -1,34 +1,39 @@
-"""Tells the `release` after a thread's failed `acquire` from that of a lock which was handed to the thread."""
+"""Tells whether a `release` comes from the `finally` or the `except` of the caller's own failed `acquire`.
+
+The error itself carries that fact, so nothing remembers the failure once the program has handled it.
+"""
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Iterable
-from types import FrameType
+import threading
+from typing import Final
 
-from coord.errors import LockTimeout
-
-
-class FailedAcquire:
-    """The last `acquire` of a thread, on an object that threads share. `held` has the blocks of that moment."""
-
-    def __init__(self, error: BaseException, held: Iterable[object]) -> None:
-        self._is_misuse = isinstance(error, ValueError) and not isinstance(error, LockTimeout)
-        self._held = list(held)
-        self._job = _current_job()
-
-    def forbids(self, block: object) -> bool:
-        """Return True if the `release` that the thread calls now may be the `finally` of this `acquire`."""
-        if self._is_misuse:
-            # The thread was told that it holds the lock, and to release it first.
-            return isinstance(sys.exception(), ValueError)
-        # The lock may have changed hands since the failure. So only another job of a thread pool is beyond doubt.
-        return block in self._held or self._job is _current_job()
+_MARKS: Final = "_failed_acquires"
 
 
-def _current_job() -> FrameType | None:
-    """Return the frame in which a `ThreadPoolExecutor` runs the caller, or None."""
-    frame = sys._getframe().f_back
-    while frame is not None and frame.f_code.co_qualname != "_WorkItem.run":
-        frame = frame.f_back
-    return frame
+def mark_failure(error: BaseException, lock: object) -> None:
+    """Note on an error that this thread's `acquire` of `lock` raises it. Several threads may get the same error."""
+    vars(error).setdefault(_MARKS, set()).add(_mark(lock))
+
+
+def handles_failure(lock: object) -> bool:
+    """Return whether this thread raises or handles such an error, or another error that it has raised meanwhile."""
+    errors = [sys.exception()]
+    seen = set[int]()
+    while errors:
+        if (error := errors.pop()) is None or id(error) in seen:
+            continue
+        if _mark(lock) in vars(error).get(_MARKS, ()):
+            return True
+        seen.add(id(error))
+        errors.append(error.__context__)
+        if isinstance(error, BaseExceptionGroup):
+            errors += error.exceptions
+    return False
+
+
+def _mark(lock: object) -> tuple[int, int, int]:
+    # Only numbers, because programs pickle errors. The error's traceback keeps the lock alive, and so its id unique.
+    return os.getpid(), threading.get_ident(), id(lock)

@@ -33,7 +33,7 @@ class Ownership(Held):
         super().__init__(contenders)
         self._session = session
         self._loop = session.driver.loop
-        self._scope = BlockScope(self._loop, self._loop.task())
+        self._scope = BlockScope(self._loop)
         self._watching: Scope | None = None
         self._left: Event | None = None
         """Set when its block has ended. It is made only if a task waits for that."""

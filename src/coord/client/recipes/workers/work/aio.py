@@ -9,6 +9,7 @@ from coord.client.recipes.locks.lock.aio import Lock, LockContext
 from coord.client.recipes.locks.lock.ownership import Owned
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
+from coord.runtime.current import weak_task
 
 
 class HeldWork(Lock):
@@ -48,7 +49,7 @@ class WorkContext(LockContext[Owned]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        block = self._block_of(self._driver.loop.task(), None)
+        block = self._block_of(weak_task(self._driver.loop.task()), None)
         owned = None if block is None else block.held
         if owned is not None and not owned.is_lost:
             work = cast("Work", owned._contender)
