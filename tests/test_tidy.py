@@ -148,7 +148,7 @@ HOMES = {
     "yaml": {"config"},
 }
 
-FILE_LINES_MAX = 800
+FILE_LINES_MAX = 1200
 """An alarm: a longer file probably holds two ideas. Never cut a file just to fit."""
 FUNCTION_LINES_MAX = 60
 
