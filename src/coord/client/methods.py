@@ -24,6 +24,7 @@ from coord.errors import (
     CoordError,
     FenceLost,
     InvalidArgument,
+    OutcomeUnknown,
     OwnershipLost,
     PermissionDenied,
     ResourceExhausted,
@@ -177,10 +178,11 @@ class Methods:
         request = requests.put(key, value, lease, prev_kv, ignore_value, False, fence)
         try:
             return await self._driver.send(request, deadline - self._driver.now())
-        except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost):
+        except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost) as error:
             # Only after a clear refusal. If the put was applied, this would delete the key before its time.
-            with suppress(CoordError):
-                await self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
+            if not isinstance(error, OutcomeUnknown):
+                with suppress(CoordError):
+                    await self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
             raise
 
     async def get(

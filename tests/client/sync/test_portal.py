@@ -50,6 +50,7 @@ def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatc
             ended(thread)
             (error,) = raised
             assert isinstance(error, ClientClosed)
+            assert isinstance(error, coord.OutcomeUnknown), "the put was sent"
             assert str(error) == f"the client failed: {broken!r}"
             assert error.__cause__ is broken
         assert reported == [broken], "the thread's end is reported like that of any thread"

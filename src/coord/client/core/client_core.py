@@ -20,6 +20,7 @@ from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.frames import requests_frame, single_call_frame, writes_frame
+from coord.client.core.in_doubt import refused_in_doubt
 from coord.client.core.namespace import Namespace
 from coord.client.core.progress import LONG_FRAME_BYTES, note_sending, prolong_arriving, prolong_sending
 from coord.client.core.retry import (
@@ -294,7 +295,8 @@ class ClientCore:
             # A call that is too large, or cannot be encoded, must not fail the others in its frame.
             if len(calls) == 1:
                 connection.pending.pop(calls[0].id, None)
-                self._finish(calls[0], error)
+                # S19: a node with a higher limit may have taken an earlier attempt.
+                self._finish(calls[0], refused_in_doubt(error) if calls[0].is_in_doubt else error)
                 return []
         middle = len(calls) // 2
         return self._frames(calls[:middle], build) + self._frames(calls[middle:], build)
@@ -565,7 +567,8 @@ class ClientCore:
         """End all open calls, because the nodes reject this client's credentials or certificate."""
         self.refusal = error
         for call in list(self._open_calls()):
-            self._finish(call, error)
+            # S19: the refusal says nothing of a write that was sent before it.
+            self._finish(call, refused_in_doubt(error) if call.may_be_applied else error)
 
     def close(self, error: Exception) -> None:
         """End all open calls and watches with `error`, or with `ClosedBeforeAnswer`."""

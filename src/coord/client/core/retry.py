@@ -6,6 +6,7 @@ from enum import Enum
 from typing import Any, Final
 
 from coord.client.connection.endpoints import Rotation
+from coord.client.core.in_doubt import RefusedInDoubt
 from coord.errors import (
     ApiError,
     ClientClosed,
@@ -188,4 +189,4 @@ def is_outage(error: BaseException) -> bool:
         return error.kind in TRANSIENT_LIMITS
     if isinstance(error, ConnectionFailed):
         return error.may_pass
-    return isinstance(error, Unavailable | DeadlineExceeded) and not isinstance(error, ClientClosed)
+    return isinstance(error, Unavailable | DeadlineExceeded) and not isinstance(error, ClientClosed | RefusedInDoubt)

@@ -20,6 +20,7 @@ from coord.errors import (
     CoordError,
     FenceLost,
     InvalidArgument,
+    OutcomeUnknown,
     OwnershipLost,
     PermissionDenied,
     ResourceExhausted,
@@ -170,9 +171,10 @@ class BlockingMethods:
         request = requests.put(key, value, lease, prev_kv, ignore_value, False, fence)
         try:
             return self._driver.send(request, deadline - self._driver.now())
-        except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost):
-            with suppress(CoordError):
-                self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
+        except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost) as error:
+            if not isinstance(error, OutcomeUnknown):
+                with suppress(CoordError):
+                    self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
             raise
 
     def get(

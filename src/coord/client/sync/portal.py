@@ -25,7 +25,7 @@ from coord.client.core.retry import attempt_timeout_s
 from coord.client.driver import Driver
 from coord.client.fence import Guard
 from coord.client.sync import threads
-from coord.errors import ClientClosed
+from coord.errors import ClientClosed, ClosedBeforeAnswer
 from coord.protocol.client_protocol import milliseconds
 from coord.runtime.current import current_loop, from_any_thread, serving
 from coord.runtime.on_threads.loop import loop_of
@@ -321,6 +321,9 @@ class Portal:
         self._has_ended.set()
 
     def _closed(self) -> ClientClosed:
-        error = ClientClosed(_CLOSED if self._failure is None else f"the client failed: {self._failure!r}")
+        if self._failure is None:
+            return ClientClosed(_CLOSED)
+        # S19: the thread has not ended its calls one by one, so any of them may have sent a write.
+        error = ClosedBeforeAnswer(f"the client failed: {self._failure!r}")
         error.__cause__ = self._failure
         return error

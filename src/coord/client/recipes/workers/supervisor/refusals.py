@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import define
 
+from coord.client.core.in_doubt import RefusedInDoubt
 from coord.client.driver import Driver
 from coord.client.program.log import LOG
 from coord.errors import ApiError, ConnectionFailed, Kind, PermissionDenied, Unauthenticated
@@ -27,7 +28,8 @@ class Refusals:
         if isinstance(error, ExceptionGroup):
             rest = [left for one in error.exceptions if (left := self.without(driver, one)) is not None]
             return error.derive(rest) if rest else None
-        if not (_is_refusal(error) or error is driver.core.refusal):
+        refusal = error.__cause__ if isinstance(error, RefusedInDoubt) else error
+        if not (_is_refusal(error) or refusal is driver.core.refusal):
             return error
         if driver.now() >= self._logged_at + _REMINDER_S:
             self._logged_at = driver.now()
