@@ -81,6 +81,7 @@ def test_a_put_in_doubt_keeps_the_lease_of_its_ttl(monkeypatch):
         async with a_client(network) as client:
             with pytest.raises(OutcomeUnknown):
                 await client.put("k", b"", ttl=60)
+            assert await client.get("k") is not None, "the put's late answer must not wake this task again"
         assert ops == [Op.LEASE_GRANT, Op.PUT]
 
     run(test)

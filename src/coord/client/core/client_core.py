@@ -567,6 +567,8 @@ class ClientCore:
         """End all open calls, because the nodes reject this client's credentials or certificate."""
         self.refusal = error
         for call in list(self._open_calls()):
+            # An older connection may still answer, which would wake the caller a second time.
+            self._withdraw(call)
             # S19: the refusal says nothing of a write that was sent before it.
             self._finish(call, refused_in_doubt(error) if call.may_be_applied else error)
 
