@@ -57,7 +57,7 @@ class RiskyAdvice(str):
     __slots__ = ()
 
 
-@define(eq=False)
+@define(eq=False, kw_only=True)
 class Finding:
     """What a rule has found. `ended_s` is infinite if the logs show no end.
 

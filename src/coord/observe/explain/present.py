@@ -54,11 +54,29 @@ def present_faults(logs: Logs, now: Present) -> Iterator[Finding]:
     for name, problem in sorted(now.problems.items()):
         if problem and not any(name == one.node or name in one.away for one in lasting):
             advice = f"Check that {name} runs and can be reached, and read its log."
-            yield Finding("not_ready", name, now.at_s, inf, f"{name} {problem}.", advice, [])
+            yield Finding(
+                kind="not_ready",
+                node=name,
+                began_s=now.at_s,
+                ended_s=inf,
+                cause=f"{name} {problem}.",
+                advice=advice,
+                events=[],
+            )
     if not now.has_quorum and not any(one.kind == "quorum_lost" for one in lasting):
         advice = "'coord top' shows which members are missing. Bring them back."
-        yield Finding("not_ready", None, now.at_s, inf, f"{now.summary}.", advice, [])
+        yield Finding(
+            kind="not_ready",
+            node=None,
+            began_s=now.at_s,
+            ended_s=inf,
+            cause=f"{now.summary}.",
+            advice=advice,
+            events=[],
+        )
     for alarm in sorted({alarm for _, alarm in now.alarms} - {one.alarm for one in lasting}):
         cause = f"The alarm {alarm} is on for {listed(sorted(name for name, one in now.alarms if one == alarm))}."
         advice = QUOTA_ADVICE if alarm == "NOSPACE" else CORRUPT_ADVICE
-        yield Finding("alarm", None, now.at_s, inf, cause, advice, [], alarm=alarm)
+        yield Finding(
+            kind="alarm", node=None, began_s=now.at_s, ended_s=inf, cause=cause, advice=advice, events=[], alarm=alarm
+        )

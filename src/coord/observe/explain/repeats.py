@@ -98,9 +98,18 @@ def _join(logs: Logs, series: list[Finding]) -> Finding:
     length = f"That happened {_count(logs, series)} times in {span(max(map(_last_sign_s, series)) - began_s)}."
     advice = f"Check the MTU and packet loss {where}: small packets may pass while large ones do not."
     return Finding(
-        kind, node, began_s, max(ends_s.values()), cause, f"{advice} {first.advice}" if kind == "unknown" else advice,
-        [event for one in series for event in one.events], names,
-        frozenset(name for one in series for name in one.away), [cost for one in series for cost in one.costs],
-        [event for one in series for event in one.elections], length=length, lasting=first.lasting,
+        kind=kind,
+        node=node,
+        began_s=began_s,
+        ended_s=max(ends_s.values()),
+        cause=cause,
+        advice=f"{advice} {first.advice}" if kind == "unknown" else advice,
+        events=[event for one in series for event in one.events],
+        members=names,
+        away=frozenset(name for one in series for name in one.away),
+        costs=[cost for one in series for cost in one.costs],
+        elections=[event for one in series for event in one.elections],
+        length=length,
+        lasting=first.lasting,
         times=joined(Interval(one.began_s, ends_s[one]) for one in proven),
-    )  # fmt: skip
+    )

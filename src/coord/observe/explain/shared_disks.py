@@ -40,9 +40,17 @@ def _join(logs: Logs, slow: list[Finding]) -> Finding:
     whose = f"all members, {whose}," if names == logs.voters(began_s) else whose
     cause = " ".join([f"The disks of {whose} were slow at the same time.", *(one.cause for one in slow)])
     return Finding(
-        "slow_disk", None, began_s, max(one.ended_s for one in slow), cause, _ADVICE,
-        [event for one in slow for event in one.events], names, frozenset(name for one in slow for name in one.away),
-        [cost for one in slow for cost in one.costs], [event for one in slow for event in one.elections],
+        kind="slow_disk",
+        node=None,
+        began_s=began_s,
+        ended_s=max(one.ended_s for one in slow),
+        cause=cause,
+        advice=_ADVICE,
+        events=[event for one in slow for event in one.events],
+        members=names,
+        away=frozenset(name for one in slow for name in one.away),
+        costs=[cost for one in slow for cost in one.costs],
+        elections=[event for one in slow for event in one.elections],
         lasting="A write still hangs." if any(one.lasting for one in slow) else "",
         times=joined(interval for one in slow for interval in one.intervals),
-    )  # fmt: skip
+    )

@@ -52,7 +52,17 @@ def full_quotas(logs: Logs) -> Iterator[Finding]:
         if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes that need space were refused for {span(ended_s - began_s)}."
         lasting = "The alarm NOSPACE is on, so writes that need space are refused."
-        yield Finding(kind, None, began_s, ended_s, cause, QUOTA_ADVICE, run, lasting=lasting, alarm="NOSPACE")
+        yield Finding(
+            kind=kind,
+            node=None,
+            began_s=began_s,
+            ended_s=ended_s,
+            cause=cause,
+            advice=QUOTA_ADVICE,
+            events=run,
+            lasting=lasting,
+            alarm="NOSPACE",
+        )
 
 
 def corruptions(logs: Logs) -> Iterator[Finding]:
@@ -64,5 +74,15 @@ def corruptions(logs: Logs) -> Iterator[Finding]:
         if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes were refused for {span(ended_s - began_s)}."
         node, advice = members[0] if len(members) == 1 else None, "'coord endpoint hashkv --cluster' compares the data."
-        yield Finding("alarm", node, began_s, ended_s, cause, advice, run,
-                      lasting="Writes are refused.", remedy=CORRUPT_ADVICE, alarm="CORRUPT")  # fmt: skip
+        yield Finding(
+            kind="alarm",
+            node=node,
+            began_s=began_s,
+            ended_s=ended_s,
+            cause=cause,
+            advice=advice,
+            events=run,
+            lasting="Writes are refused.",
+            remedy=CORRUPT_ADVICE,
+            alarm="CORRUPT",
+        )

@@ -61,7 +61,17 @@ def _down_together(logs: Logs, began_s: float) -> Finding | None:
         cause += f" The hosts of {listed(booted)} booted meanwhile, as after a power cut."
     events = [event for one in causes for event in one.events if event.name == DOWNTIME]
     events += [*back, *logs.named("cluster.leader.missing", since_s=began_s, until_s=ended_s)]
-    return Finding("quorum_lost", None, began_s, ended_s, cause, _ADVICE, events, frozenset(voters), frozenset(away))
+    return Finding(
+        kind="quorum_lost",
+        node=None,
+        began_s=began_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=_ADVICE,
+        events=events,
+        members=frozenset(voters),
+        away=frozenset(away),
+    )
 
 
 def _lag_s(down: Finding) -> float:
@@ -95,10 +105,19 @@ def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | N
     cause += " No log shows that they ran since." * (gone <= logs.nodes)
     dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) in gone]
     return Finding(
-        "quorum_lost", None, start.at_s, inf, cause, _ADVICE, [start, *dials, *complaints], frozenset(voters),
-        frozenset(gone), lasting="The quorum is still lost. No write succeeds.", remedy=f"Bring back {missing}.",
+        kind="quorum_lost",
+        node=None,
+        began_s=start.at_s,
+        ended_s=inf,
+        cause=cause,
+        advice=_ADVICE,
+        events=[start, *dials, *complaints],
+        members=frozenset(voters),
+        away=frozenset(gone),
+        lasting="The quorum is still lost. No write succeeds.",
+        remedy=f"Bring back {missing}.",
         is_beyond_repair=True,
-    )  # fmt: skip
+    )
 
 
 def _is_gone(logs: Logs, other: str, down: Finding, start: Event) -> bool:

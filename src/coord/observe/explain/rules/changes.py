@@ -41,7 +41,17 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
         began_s = min(event.at_s, logs.events[0].at_s)
         ended_s = max([event.at_s, *(at_s for one in founders if (at_s := logs.joined_s(one)) < inf)])
         cause = f"{listed(sorted(names))} founded the cluster."
-        yield Finding("cluster_founded", None, began_s, ended_s, cause, "", [event], names, is_change=True)
+        yield Finding(
+            kind="cluster_founded",
+            node=None,
+            began_s=began_s,
+            ended_s=ended_s,
+            cause=cause,
+            advice="",
+            events=[event],
+            members=names,
+            is_change=True,
+        )
     same: dict[tuple[str, ...], list[Event]] = {}
     for event in logs.named(*_CHANGES):
         urls = event.texts("peer_urls") if event.name == "cluster.member.updated" else []
@@ -53,7 +63,16 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
         if not is_old and any(_is_news(logs, one) for one in events if one.at_s < at_s + _REPLAY_S):
             cause, alone = f"The member {name} {words}.", frozenset({name})
             yield Finding(
-                kind, name, at_s, ended_s, cause, "", events, alone, lasting="It has not joined yet.", is_change=True
+                kind=kind,
+                node=name,
+                began_s=at_s,
+                ended_s=ended_s,
+                cause=cause,
+                advice="",
+                events=events,
+                members=alone,
+                lasting="It has not joined yet.",
+                is_change=True,
             )
 
 
@@ -66,4 +85,13 @@ def version_changes(logs: Logs) -> Iterator[Finding]:
             version = event.number("version")
             cause = f"The cluster version changed from {event.number('before'):.0f} to {version:.0f}."
             if not is_first:
-                yield Finding("cluster_version", None, event.at_s, event.at_s, cause, "", [event], is_change=True)
+                yield Finding(
+                    kind="cluster_version",
+                    node=None,
+                    began_s=event.at_s,
+                    ended_s=event.at_s,
+                    cause=cause,
+                    advice="",
+                    events=[event],
+                    is_change=True,
+                )

@@ -121,7 +121,16 @@ def lost_locks(logs: Logs) -> Iterator[Finding]:
         else:
             cause += " The cluster had a leader, so the client was away."
         node = fault.node if fault else None
-        yield Finding("lock_lost", node, since_s, run[-1].at_s, cause, advice, run, caused_by=fault)
+        yield Finding(
+            kind="lock_lost",
+            node=node,
+            began_s=since_s,
+            ended_s=run[-1].at_s,
+            cause=cause,
+            advice=advice,
+            events=run,
+            caused_by=fault,
+        )
 
 
 def broken_locks(logs: Logs) -> Iterator[Finding]:
@@ -132,7 +141,15 @@ def broken_locks(logs: Logs) -> Iterator[Finding]:
         cause = f"{who} at {event.text('peer')} broke the lock {lock} ('coord locks break'), and so ended its session."
         cause += f" That session also held or awaited {listed(others)}." if others else ""
         advice = "Check whether the work under that lock was finished."
-        yield Finding("lock_lost", None, event.at_s, event.at_s, cause, advice, [event])
+        yield Finding(
+            kind="lock_lost",
+            node=None,
+            began_s=event.at_s,
+            ended_s=event.at_s,
+            cause=cause,
+            advice=advice,
+            events=[event],
+        )
 
 
 def revoked_locks(logs: Logs) -> Iterator[Finding]:
@@ -142,7 +159,15 @@ def revoked_locks(logs: Logs) -> Iterator[Finding]:
             who, leases = run[0].text("user"), counted(len(run), "lease")
             cause = f"The user {who} at {run[0].text('peer')} revoked {leases} that held or awaited {_locks(run)}."
             advice = "Check whether the work under those locks was finished."
-            yield Finding("lock_lost", None, run[0].at_s, run[-1].at_s, cause, advice, run)
+            yield Finding(
+                kind="lock_lost",
+                node=None,
+                began_s=run[0].at_s,
+                ended_s=run[-1].at_s,
+                cause=cause,
+                advice=advice,
+                events=run,
+            )
 
 
 def slow_readers(logs: Logs) -> Iterator[Finding]:
@@ -160,4 +185,12 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
         if any(event.name != "watch.client.lagging" for event in run):
             cause += f" {run[0].node} closed its connection."
         advice = "Let that client read faster, or watch fewer keys. 'coord clients' shows how far behind it is."
-        yield Finding("slow_reader", None, run[0].at_s, logs.end_of(run), cause, advice, run)
+        yield Finding(
+            kind="slow_reader",
+            node=None,
+            began_s=run[0].at_s,
+            ended_s=logs.end_of(run),
+            cause=cause,
+            advice=advice,
+            events=run,
+        )

@@ -88,7 +88,17 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
                 cause += " The leader began to add it again as a new member."
             alone, advice = frozenset({name}), f"Find out why {name} lost its data, unless this was planned."
             ended_s = back[0].at_s if back else inf
-            yield Finding("disk_lost", name, run[0].at_s, ended_s, cause, advice, run + back, alone, alone)
+            yield Finding(
+                kind="disk_lost",
+                node=name,
+                began_s=run[0].at_s,
+                ended_s=ended_s,
+                cause=cause,
+                advice=advice,
+                events=run + back,
+                members=alone,
+                away=alone,
+            )
 
 
 def rollbacks(logs: Logs) -> Iterator[Finding]:
@@ -120,4 +130,15 @@ def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
         f"Find out what rolled the disk of {name} back, such as a VM snapshot. Back up by 'coord snapshot' instead."
     )
     alone, lasting = frozenset({name}), "It has no vote until the others accept it."
-    return Finding("disk_rollback", name, run[0].at_s, ended_s, cause, advice, run, alone, alone, lasting=lasting)
+    return Finding(
+        kind="disk_rollback",
+        node=name,
+        began_s=run[0].at_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=advice,
+        events=run,
+        members=alone,
+        away=alone,
+        lasting=lasting,
+    )

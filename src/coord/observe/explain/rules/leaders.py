@@ -112,10 +112,19 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
     events = logs.named(*_NO_QUORUM, since_s=began_s, until_s=ended_s)
     events += [*back, *(one.events[0] for one in causes if one.events)]
     return Finding(
-        "quorum_lost", None, began_s, ended_s, cause, advice, events, frozenset(voters), frozenset(away),
-        lasting="No write succeeds.", remedy=f"Bring back {listed(missing or away)}.",
+        kind="quorum_lost",
+        node=None,
+        began_s=began_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=advice,
+        events=events,
+        members=frozenset(voters),
+        away=frozenset(away),
+        lasting="No write succeeds.",
+        remedy=f"Bring back {listed(missing or away)}.",
         is_beyond_repair=len(voters) >= 2 * len(voters - dead),
-    )  # fmt: skip
+    )
 
 
 def _pause(seconds: float, *, is_exact: bool) -> str:
@@ -192,11 +201,28 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             cause.costs.append(change)
         elif is_asked:
             moved = f"{old} handed the leadership over to {new} (term {event.term}).{_distances(far, old, new)}"
-            yield Finding("leader_moved", new, lost_s, event.at_s, moved, "", events, is_change=True)
+            yield Finding(
+                kind="leader_moved",
+                node=new,
+                began_s=lost_s,
+                ended_s=event.at_s,
+                cause=moved,
+                advice="",
+                events=events,
+                is_change=True,
+            )
         elif lost and not logs.is_removed(old, lost_s):
             advice = f"Add the logs of all members, above all that of {old}."
             summary = f"{change} Cause unknown."
-            yield Finding("unknown", None, lost[0].at_s, event.at_s, summary, advice, events)
+            yield Finding(
+                kind="unknown",
+                node=None,
+                began_s=lost[0].at_s,
+                ended_s=event.at_s,
+                cause=summary,
+                advice=advice,
+                events=events,
+            )
 
 
 def _distances(far: list[Event], old: str, new: str) -> str:

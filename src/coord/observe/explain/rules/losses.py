@@ -62,7 +62,15 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
             users = sorted({user for one in teams for user in one.texts("users")})
             commands = listed(f"'coord user limit {shlex.quote(user)} --write-bytes 16Ki'" for user in users)
             advice = f"Run {commands}, or set a lower rate if that limit exists. Or raise --quota-backend-bytes."
-        yield Finding("history_dropped", None, run[0].at_s, last.at_s, cause, advice, [*run, *filled])
+        yield Finding(
+            kind="history_dropped",
+            node=None,
+            began_s=run[0].at_s,
+            ended_s=last.at_s,
+            cause=cause,
+            advice=advice,
+            events=[*run, *filled],
+        )
 
 
 def _heavy_writer(filled: Event) -> str:
@@ -105,7 +113,15 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     if len(run) > 1:
         total = sum(one.number("keys") for one in run)
         cause += f" It was the largest of {len(run)} such deletes, of {total:,.0f} keys in all."
-    return Finding("large_delete", None, run[0].at_s, run[-1].at_s, cause, advice, events)
+    return Finding(
+        kind="large_delete",
+        node=None,
+        began_s=run[0].at_s,
+        ended_s=run[-1].at_s,
+        cause=cause,
+        advice=advice,
+        events=events,
+    )
 
 
 def _subject(change: Event) -> tuple[str, str, str]:
@@ -173,4 +189,12 @@ def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     advice = f"Undo the change, or stop the programs that run as {user}."
     if change.text("operation") == "user_password":
         advice = f"Give the programs of {user} the new password. 'coord user passwd --keep-old' avoids this."
-    return Finding("access_lost", None, min(change.at_s, first.at_s), last.at_s, cause, advice, [change, *refusals])
+    return Finding(
+        kind="access_lost",
+        node=None,
+        began_s=min(change.at_s, first.at_s),
+        ended_s=last.at_s,
+        cause=cause,
+        advice=advice,
+        events=[change, *refusals],
+    )

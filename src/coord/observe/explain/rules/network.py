@@ -282,5 +282,15 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     # A member that is not back may have died, and no series may hide that.
     links = _pairs(outages) if kind == "unknown" and ended_s < inf else frozenset()
     return Finding(
-        kind, name, began_s, ended_s, cause, advice, events, alone, alone, lasting="It still lasts.", links=links
+        kind=kind,
+        node=name,
+        began_s=began_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=advice,
+        events=events,
+        members=alone,
+        away=alone,
+        lasting="It still lasts.",
+        links=links,
     )

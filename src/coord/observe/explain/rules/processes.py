@@ -121,10 +121,22 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         remedy = _READ_LOG.format(name)
     alone = frozenset({name})
     return Finding(
-        kind, name, began_s, ended_s, cause, advice, lost + events, alone, alone, is_unwitnessed=is_unwitnessed,
-        lasting=lasting, remedy=remedy, is_down=True, length=length,
+        kind=kind,
+        node=name,
+        began_s=began_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=advice,
+        events=lost + events,
+        members=alone,
+        away=alone,
+        is_unwitnessed=is_unwitnessed,
+        lasting=lasting,
+        remedy=remedy,
+        is_down=True,
+        length=length,
         is_change=kind == "member_upgraded" or (kind == "member_restarted" and _ends_setup(logs, down, began_s)),
-    )  # fmt: skip
+    )
 
 
 def _ends_setup(logs: Logs, down: Downtime, at_s: float) -> bool:
@@ -262,8 +274,19 @@ def pauses(logs: Logs) -> Iterator[Finding]:
         if any(event.line.get("was_stopped") is True for event in run):
             cause += " A signal had stopped its process."
         alone = frozenset({name})
-        yield Finding("member_paused", name, began_s, ended_s, cause, pause_advice(name), run, alone, alone,
-                      is_down=len(intervals) == 1, times=intervals)  # fmt: skip
+        yield Finding(
+            kind="member_paused",
+            node=name,
+            began_s=began_s,
+            ended_s=ended_s,
+            cause=cause,
+            advice=pause_advice(name),
+            events=run,
+            members=alone,
+            away=alone,
+            is_down=len(intervals) == 1,
+            times=intervals,
+        )
 
 
 def pause_advice(name: str) -> str:

@@ -27,4 +27,12 @@ def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
             cause += f"The prefix used {use}. Refusals: {count_text(run)}."
             advice = "See with 'coord du' what fills the prefix. Delete keys there, or raise its quota."
             ended_s = max(logs.end_of([event]) for event in run)
-            yield Finding("quota_exceeded", None, run[0].at_s, ended_s, cause, advice, run)
+            yield Finding(
+                kind="quota_exceeded",
+                node=None,
+                began_s=run[0].at_s,
+                ended_s=ended_s,
+                cause=cause,
+                advice=advice,
+                events=run,
+            )

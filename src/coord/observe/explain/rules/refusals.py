@@ -49,7 +49,19 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         cause += f"{told.node} says: {_tls_reason(told)}."
         alone, ended_s = frozenset({name}), back[0].at_s if back else logs.end_of(run)
         advice = _TLS_ADVICE[told.reason_code]
-        members.append(Finding("tls_refused", name, run[0].at_s, ended_s, cause, advice, run + back, alone, alone))
+        members.append(
+            Finding(
+                kind="tls_refused",
+                node=name,
+                began_s=run[0].at_s,
+                ended_s=ended_s,
+                cause=cause,
+                advice=advice,
+                events=run + back,
+                members=alone,
+                away=alone,
+            )
+        )
     yield from members
     callers: dict[tuple[str, str], list[Event]] = defaultdict(list)
     for event in logs.named("client.connection.refused", "peer.connection.refused"):
@@ -63,7 +75,13 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
             cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
             cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
             yield Finding(
-                "tls_refused", None, run[0].at_s, logs.end_of(run), cause, _TLS_ADVICE[run[0].reason_code], run
+                kind="tls_refused",
+                node=None,
+                began_s=run[0].at_s,
+                ended_s=logs.end_of(run),
+                cause=cause,
+                advice=_TLS_ADVICE[run[0].reason_code],
+                events=run,
             )
 
 
@@ -94,8 +112,19 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             alone, remedy = frozenset({name}), "Mend what the refusal names."
             away = frozenset() if code in _COPIED else alone  # the member itself goes on beside its copy
             lasting = "It still lasts." if away else "No end is logged."  # a copy ends by itself
-            yield Finding("peer_refused", None if code == "malformed" else name, began_s, ended_s, text, "", run,
-                          alone, away, lasting=lasting, remedy=remedy)  # fmt: skip
+            yield Finding(
+                kind="peer_refused",
+                node=None if code == "malformed" else name,
+                began_s=began_s,
+                ended_s=ended_s,
+                cause=text,
+                advice="",
+                events=run,
+                members=alone,
+                away=away,
+                lasting=lasting,
+                remedy=remedy,
+            )
 
 
 def _accepted_s(logs: Logs, name: str, refusal: Event) -> float:

@@ -71,7 +71,17 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         if not any(_excludes_pause(logs, event) for event in run):
             kind, cause = "unknown", f"{cause} Lines are missing, so the cause may also be a pause of {name}."
         yield Finding(
-            kind, name, began_s, ended_s, cause, advice, run, alone, away, lasting=lasting, times=logs.intervals_of(run)
+            kind=kind,
+            node=name,
+            began_s=began_s,
+            ended_s=ended_s,
+            cause=cause,
+            advice=advice,
+            events=run,
+            members=alone,
+            away=away,
+            lasting=lasting,
+            times=logs.intervals_of(run),
         )
 
 
@@ -97,8 +107,19 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
             if alarms := [one for one in alarms if one.reason_code == ReasonCode.DISK_FULL]:
                 cause += " The cluster refused writes that need space."
             advice = f"Free space on the disk of {name}, or give it a larger one."
-            yield Finding("disk_full", name, began_s, ended_s, cause, advice, run + alarms, frozenset({name}),
-                          lasting="It is still full.", alarm="NOSPACE", times=repeats)  # fmt: skip
+            yield Finding(
+                kind="disk_full",
+                node=name,
+                began_s=began_s,
+                ended_s=ended_s,
+                cause=cause,
+                advice=advice,
+                events=run + alarms,
+                members=frozenset({name}),
+                lasting="It is still full.",
+                alarm="NOSPACE",
+                times=repeats,
+            )
 
 
 def _repeats(run: list[Event], ended_s: float) -> tuple[Interval, ...]:
@@ -135,5 +156,15 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         began_s = run[0].at_s - run[0].seconds()
         latest = {event.node: event for event in run if event.name not in STALLS}.values()
         ends_s = [logs.process_end(one.node, one.at_s) for one in latest if not one.is_end]
-        yield Finding("overload", None, began_s, max([run[-1].at_s, *ends_s]), cause, advice, run, frozenset(nodes),
-                      away, times=logs.intervals_of(run))  # fmt: skip
+        yield Finding(
+            kind="overload",
+            node=None,
+            began_s=began_s,
+            ended_s=max([run[-1].at_s, *ends_s]),
+            cause=cause,
+            advice=advice,
+            events=run,
+            members=frozenset(nodes),
+            away=away,
+            times=logs.intervals_of(run),
+        )

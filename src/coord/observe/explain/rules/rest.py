@@ -93,4 +93,14 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     # A condition that no event ends is logged as over only after a quiet time.
     state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until else "No end is logged."
     node, lasting = nodes[0] if len(nodes) == 1 else None, "" if is_minor or ended_s < inf else state
-    return Finding(kind, node, run[0].at_s, ended_s, cause, meaning, run, lasting=lasting, is_minor=is_minor)
+    return Finding(
+        kind=kind,
+        node=node,
+        began_s=run[0].at_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=meaning,
+        events=run,
+        lasting=lasting,
+        is_minor=is_minor,
+    )

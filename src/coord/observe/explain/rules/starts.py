@@ -43,7 +43,16 @@ def waiting_starts(logs: Logs) -> Iterator[Finding]:
                 "Start the other members, or mend what the text names. If all members have lost their data, stop "
                 "them, and restore a backup with 'coord init --from BACKUP' or 'coord snapshot restore'."
             )
-            yield Finding("warning", name, last.at_s, inf, cause, advice, [last], lasting="Its log ends there.")
+            yield Finding(
+                kind="warning",
+                node=name,
+                began_s=last.at_s,
+                ended_s=inf,
+                cause=cause,
+                advice=advice,
+                events=[last],
+                lasting="Its log ends there.",
+            )
 
 
 def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) -> Finding:
@@ -60,5 +69,16 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
         ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + 1)
         cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
     remedy = f"Mend what the error names, and start {name} again."
-    return Finding("start_failed", name, events[0].at_s, ended_s, cause, advice, events, alone, alone,
-                   lasting="The logs show no later start.", remedy=remedy)  # fmt: skip
+    return Finding(
+        kind="start_failed",
+        node=name,
+        began_s=events[0].at_s,
+        ended_s=ended_s,
+        cause=cause,
+        advice=advice,
+        events=events,
+        members=alone,
+        away=alone,
+        lasting="The logs show no later start.",
+        remedy=remedy,
+    )

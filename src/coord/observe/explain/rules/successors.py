@@ -36,8 +36,19 @@ def stopped_members(logs: Logs) -> Iterator[Finding]:
             ended_s = back[0].at_s if back else inf
             events = [*_meetings(logs, run[0].at_s - _REPEAT_S, ended_s), *run, *back]
             remedy = RiskyAdvice(f"{run[-1].node} says: {run[-1].text('remedy')}.")
-            yield Finding("cluster_stopped", None, run[0].at_s, ended_s, cause, "", events, names, names,
-                          lasting="No later choice is logged.", remedy=remedy)  # fmt: skip
+            yield Finding(
+                kind="cluster_stopped",
+                node=None,
+                began_s=run[0].at_s,
+                ended_s=ended_s,
+                cause=cause,
+                advice="",
+                events=events,
+                members=names,
+                away=names,
+                lasting="No later choice is logged.",
+                remedy=remedy,
+            )
 
 
 def other_clusters(logs: Logs) -> Iterator[Finding]:
@@ -59,7 +70,15 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
             advice += " The log of a stopped member says how it rejoins."
         began_s = min(one.at_s - one.seconds("lasted_ms") for one in run)
         ended_s = max(logs.end_of([one]) for one in run)
-        yield Finding("cluster_met", None, began_s, ended_s, cause.strip(), advice, run)
+        yield Finding(
+            kind="cluster_met",
+            node=None,
+            began_s=began_s,
+            ended_s=ended_s,
+            cause=cause.strip(),
+            advice=advice,
+            events=run,
+        )
 
 
 def drop_retold(clusters: Sequence[Logs]) -> None:

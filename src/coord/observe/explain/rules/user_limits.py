@@ -30,4 +30,12 @@ def limited_users(logs: Logs) -> Iterator[Finding]:
                 cause += f" Among its clients: {listed(clients)}."
             cause += f" Refusals: {count_text(refused)}." if refused else ""
             advice = "Check its programs for a loop or a leak, or raise the limit. 'coord user limit' shows the use."
-            yield Finding("user_limited", None, run[0].at_s, logs.end_of(run), cause, advice, run)
+            yield Finding(
+                kind="user_limited",
+                node=None,
+                began_s=run[0].at_s,
+                ended_s=logs.end_of(run),
+                cause=cause,
+                advice=advice,
+                events=run,
+            )
