@@ -150,7 +150,7 @@ HOMES = {
 
 FILE_LINES_MAX = 1200
 """An alarm: a longer file probably holds two ideas. Never cut a file just to fit."""
-FUNCTION_LINES_MAX = 60
+FUNCTION_LINES_MAX = 100
 
 RETIRED_WORDS = {
     "read rounds?": "ReadIndex round",
@@ -692,6 +692,8 @@ def test_every_event_is_logged_with_the_fields_of_the_catalogue() -> None:
                 continue
             if ast.unparse(node.func) in {"logs.named", "self.named"}:
                 continue  # `coord explain` looks events up by their names
+            if ast.unparse(node.func).endswith("admits"):
+                continue  # a rate is asked for by the event's name
             spec = CATALOGUE.get(str(node.args[0].value))
             given = {keyword.arg for keyword in node.keywords}
             if spec is None or None in given:

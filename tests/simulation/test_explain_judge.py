@@ -136,7 +136,15 @@ def test_each_damage_changes_the_logs(run: Run) -> None:
 
 @pytest.mark.slow
 def test_a_rule_that_guesses_invents_and_names_nothing(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    guess = Finding("disk_full", "n1", run.actions[0]["at"], run.actions[-1]["at"], "", "", [])
+    guess = Finding(
+        kind="disk_full",
+        node="n1",
+        began_s=run.actions[0]["at"],
+        ended_s=run.actions[-1]["at"],
+        cause="",
+        advice="",
+        events=[],
+    )
     monkeypatch.setattr(explainer, "RULES", [lambda logs: iter([guess])])
     verdict = judge(run)
     assert verdict.invented

@@ -425,14 +425,22 @@ class Methods:
 
     @checked
     async def incidents(
-        self, *, limit: int = 0, evidence: bool = False, lock: Key = "", timeout: float | None = None
+        self,
+        *,
+        limit: int = 0,
+        evidence: bool = False,
+        lock: Key = "",
+        service: Key = "",
+        key: Key = "",
+        timeout: float | None = None,
     ) -> explained.IncidentsResponse:
         """Return what went wrong lately, as `coord explain` tells it. This needs no quorum.
 
         `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`,
-        only the losses of that lock count. A user without the role `root` gets only its own incidents.
+        `service` or `key`, only the losses of that lock, of that service's instances, or of that key or prefix count.
+        A user without the role `root` gets only its own incidents.
         """
-        return await self._driver.send(explained.request(limit, evidence, lock), timeout)
+        return await self._driver.send(explained.request(limit, evidence, lock, service, key), timeout)
 
     @checked
     async def connections(

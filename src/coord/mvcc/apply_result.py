@@ -10,6 +10,7 @@ from attrs import define, field
 from coord.codec import NULL
 from coord.mvcc.backend import Position
 from coord.mvcc.index.key_index import unpack_state
+from coord.mvcc.sessions.owners import Deletion
 from coord.protocol.entries import HashRequest
 from coord.types import EventType
 
@@ -154,6 +155,8 @@ class ApplyResult:
     """Every member logs these."""
     notable: dict[int, list[Note]] | None = None
     """By the position of a write's answer. Only the member that knows its client logs these."""
+    deletions: dict[int, list[Deletion]] = field(factory=dict)
+    """The same for deletes that may concern other clients."""
 
     @property
     def answers(self) -> list[Answer]:

@@ -23,7 +23,7 @@ from coord.limits import SAVED_EVENTS_BYTES_MAX, SAVED_PROCESSES_MAX
 from coord.observe.explain.event import DOWNTIME, parse_time
 from coord.observe.explain.fields import read_cluster
 from coord.observe.log import Log
-from coord.observe.recent import ProcessLines, RecentEvents
+from coord.observe.recent import ProcessLines, RecentEvents, event_of, source_of
 
 ALIVE_S: Final = 1.0
 """The time of last life is written so often. That is enough for a crash, after which the kernel still has it."""
@@ -208,17 +208,17 @@ def _decoded(text: bytes) -> Any:
 class _Process:
     began_s: float
     cluster: str = ""
-    lines: dict[int, tuple[str, bytes]] = field(factory=dict)
+    lines: dict[int, tuple[str, str, bytes]] = field(factory=dict)
 
 
 def _processes(data: bytes) -> dict[int, _Process]:
     found: dict[int, _Process] = {}
     for text in filter(None, map(_checked, filter(None, data.split(b"\n")))):
         match _decoded(text):
-            case [int(boot), {"seq": int(seq), "event": str(event), "ts": at} as line]:
+            case [int(boot), {"seq": int(seq), "event": str(), "ts": at} as line]:
                 process = found.get(boot) or found.setdefault(boot, _Process(parse_time(at) or 0.0))
                 process.cluster = process.cluster or read_cluster(line.get("cluster"))
-                process.lines[seq] = str(line.get("condition", event)), text.partition(b",")[2][:-1]
+                process.lines[seq] = event_of(line), source_of(line), text.partition(b",")[2][:-1]
     return found
 
 
@@ -240,9 +240,9 @@ def _kept(data: bytes) -> list[ProcessLines]:
     kept = {boot: ProcessLines(boot, processes[boot].cluster) for boot in _boots_kept(processes)}
     lines = [(boot, seq, *line) for boot in kept for seq, line in sorted(processes[boot].lines.items())]
     room = RecentEvents(SAVED_EVENTS_BYTES_MAX)
-    for place, (_, _, event, line) in enumerate(lines):
-        room.add(event, place, line)
+    for place, (_, _, event, source, line) in enumerate(lines):
+        room.add(event, place, line, source)
     for place, line in room.lines.items():
-        boot, seq, _, _ = lines[place]
+        boot, seq, *_ = lines[place]
         kept[boot].lines[seq] = line
     return [one for one in kept.values() if one.lines]

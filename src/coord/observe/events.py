@@ -31,6 +31,18 @@ def _add(level: Level, name: str, meaning: str, /, *, limited: bool = False, **f
 _debug, _info, _warn, _error = (partial(_add, level) for level in Level)
 INT, FLOAT, BOOL, TEXT, TEXTS, ID, IDS, KEY = Kind
 
+LOSS_FIELDS: Final[dict[str, Any]] = dict.fromkeys(("names", "locks", "awaited", "services", "emptied"), TEXTS) | {
+    "unexamined": INT
+}
+"""What has ended with the keys of a lease."""
+TAKEN_FIELDS: Final[dict[str, Any]] = {
+    "lease": ID,
+    "holder": TEXT,
+    "holder_user": TEXT,
+    "holder_peer": TEXT,
+} | LOSS_FIELDS
+"""The same, with the holder, where another client has ended it."""
+
 # fmt: off
 
 # The process, its settings and its log.
@@ -461,11 +473,12 @@ _info("lease.holder.expired",
       "A lease expired, with the `locks` that it held and those that it `awaited`. It was not renewed for `silent_ms`. "
       "That is counted from the last `renewal`, or is a lower bound: from this leader's `election`, or from a "
       "`checkpoint` of the leader before. The leader itself stalled for `stalled_ms` of it. Of very many locks, some "
-      "stay `unexamined`, and are in neither list.",
+      "stay `unexamined`, and are in neither list. `services` have lost an instance, and those in `emptied` their "
+      "last one. `names` has all that it held, as programs call it.",
       lease=ID, client=TEXT, user=TEXT, peer=TEXT, ttl_s=INT, silent_ms=FLOAT, counted_from=TEXT, stalled_ms=FLOAT,
-      locks=TEXTS, awaited=TEXTS, unexamined=INT, keys=INT)
+      **LOSS_FIELDS, keys=INT)
 _warn("lease.mass.expired", "More leases expired than are logged one by one. `holders` of them held locks.",
-      leases=INT, holders=INT, locks=TEXTS, unexamined=INT, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
+      leases=INT, holders=INT, **LOSS_FIELDS, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)
 _warn("lease.clock.delayed", "The node did not run for a while. That time does not count against any lease.",
       ms=FLOAT)
@@ -500,16 +513,36 @@ _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
       "with `--audit`, and always for `coord locks break`. Members log only their own clients. For a transaction, "
       "`branch` is `success` or `failure`, and `keys` are those that this branch writes. `detail` names a lease, an "
-      "alarm, or the like. `lock` is the key of a lock that was broken.",
-      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT, lock=TEXT)
+      "alarm, or the like. `lock` is the key of a lock that was broken. The line of a break also has the fields of "
+      "`client.lease.revoked`.",
+      user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT, lock=TEXT,
+      client=TEXT, **TAKEN_FIELDS)
 _info("client.keys.deleted",
-      "One write has deleted 1,000 keys or more, which all begin with `prefix`. The member of its client logs this. "
-      "For a lease that expired, and for an import, the leader does.",
-      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, keys=INT, prefix=KEY, revision=INT, lease=ID)
+      "One write has deleted a range from `start` to `end`, the keys of another client's `lease`, or 1,000 keys or "
+      "more. A revert that deletes keys is logged too. All the keys begin with `prefix`. The member of its client logs "
+      "this. For a lease that expired, and for an import, the leader does.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, keys=INT, prefix=KEY, start=KEY, end=KEY, revision=INT,
+      lease=ID)
 _info("client.lease.revoked",
-      "A client of this member has revoked a lease of another user, which held or awaited the `locks`. Of very many "
-      "locks, some stay `unexamined`.",
-      client=TEXT, user=TEXT, peer=TEXT, lease=ID, locks=TEXTS, unexamined=INT)
+      "A client of this member has revoked the lease of another client, the `holder`. The lease held or awaited the "
+      "`locks`, and only awaited those in `awaited`. The other lists are those of `lease.holder.expired`.",
+      client=TEXT, user=TEXT, peer=TEXT, **TAKEN_FIELDS)
+_info("client.lock.deleted",
+      "A client of this member has deleted keys of locks or instances that belong to another client, or has deleted "
+      "its own ones as a part of a range. Each holder gets a line, with the fields of `client.lease.revoked`.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, revision=INT, **TAKEN_FIELDS)
+_info("client.session.lost",
+      "A client says that it lost its session `ago_ms` ago, with these `locks` and `services`. This is the client's "
+      "own word. The `cause` is `paused`, `blocked`, `refused`, `unanswered` or `ended`, and `reason` is the text of "
+      "its error.",
+      client=TEXT, user=TEXT, peer=TEXT, lease=ID, cause=TEXT, reason=TEXT, ago_ms=FLOAT, ttl_s=INT, names=TEXTS,
+      locks=TEXTS, services=TEXTS)
+_info("client.history.compacted", "A client of this member has compacted the history up to this revision.",
+      client=TEXT, user=TEXT, peer=TEXT, revision=INT)
+_info("log.rate.reached",
+      "A user or one of its programs causes too many lines of this `kind`. Further ones are only counted, as repeats "
+      "of this event.",
+      kind=TEXT, client=TEXT, user=TEXT)
 _info("client.access.changed",
       "A client of this member has changed a user or a role. `users` are the first 64 whom that concerns. With "
       "`is_loss`, they have lost a permission or a password.",
@@ -536,11 +569,11 @@ _info("client.connection.ended", "An operator has closed a connection with `coor
       limited=True, client=TEXT, user=TEXT, peer=TEXT, reason=TEXT)
 _info("client.order.given",
       "A client of this member has asked to change the members, the leader or the cluster version, or to save a "
-      "backup. Logged with `--audit`. `client.order.ended` follows.",
-      user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS)
+      "backup. A backup is logged only with `--audit`. `client.order.ended` follows.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS)
 _info("client.order.ended",
       "Such an order has ended: `outcome` is `done`, or the reason. A backup is done when its client has all of it.",
-      user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS, outcome=TEXT)
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, asked=TEXTS, outcome=TEXT)
 _info("client.listener.opened", "The node listens for clients.", url=TEXT)
 _warn("client.listener.paused", "The node cannot accept connections of clients for a moment.",
       url=TEXT, error=TEXT, ms=FLOAT)
@@ -654,6 +687,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "backup.file.kept": Condition(until=("backup.file.pruned",), quiet_s=inf),
     "backup.schedule.late": Condition(until=_BACKED_UP, quiet_s=inf),
     "lease.clock.delayed": _STALL,
+    "log.rate.reached": Condition(("kind", "user"), quiet_s=65),
     "watch.client.lagging": Condition(("client", "peer")),
     "client.request.slow": Condition(("client", "peer", "operation"), is_timed=True),
     "client.limit.delayed": Condition(("user", "limit")),

@@ -28,7 +28,7 @@ from coord.observe.conditions import Conditions, Fields
 from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
 from coord.observe.events import CATALOGUE, CONDITIONS, check_event
 from coord.observe.output import DescriptorOutput, MemoryOutput, Output
-from coord.observe.recent import RecentEvents
+from coord.observe.recent import RecentEvents, event_of, source_of
 from coord.reasons import code_of
 
 _LEVEL_NAMES: Final = {level: level.name.lower() for level in Level}
@@ -149,7 +149,7 @@ class Log:
 
     def _write_end(self, event: str, fields: Fields) -> None:
         # With the level of the start, so that no filter shows one without the other.
-        self._ends.msg(_ENDED, level=CATALOGUE[event].level, fields=fields, kept_as=event)
+        self._ends.msg(_ENDED, level=CATALOGUE[event].level, fields=fields)
 
     def _limit_rate(self, _: object, __: str, record: EventDict) -> EventDict:
         """Drop a limited event that is too frequent. Its next line says how many were dropped."""
@@ -189,7 +189,7 @@ class Log:
         """Render the line, and keep it as JSON."""
         data = _to_json(record["line"])
         if record["level"] > Level.DEBUG:
-            self.recent.add(record.get("kept_as", record["event"]), self._seq, data)
+            self.recent.add(event_of(record["line"]), self._seq, data, source_of(record["line"]))
         return {**record, "text": data if self._console is None else self._console(logger, method, record["line"])}
 
     def _write(self, event: str, level: Level, fields: Fields, text: bytes | str, **_: object) -> None:

@@ -49,10 +49,18 @@ class IncidentsResponse:
     unseen: list[str] = field(factory=list)
 
 
-def request(limit: int, with_evidence: bool, lock: Key = "") -> Request[IncidentsResponse]:
+def request(
+    limit: int, with_evidence: bool, lock: Key = "", service: Key = "", key: Key = ""
+) -> Request[IncidentsResponse]:
     """Ask one node for the incidents of all members."""
-    # Nodes before 0.5 refuse the field.
-    arguments = [integer(limit), bool(with_evidence), *([key_bytes(lock)] if lock else [])]
+    if bool(lock) + bool(service) + bool(key) > 1:
+        raise ValueError("give only one of lock, service and key")
+    arguments: list[Any] = [integer(limit), bool(with_evidence)]
+    # Nodes before 0.5 refuse the name, and those before 0.8 refuse its kind.
+    if name := lock or service or key:
+        arguments.append(key_bytes(name))
+    if service or key:
+        arguments.append("service" if service else "key")
     return Request(False, Method.INCIDENTS, arguments, _response)
 
 

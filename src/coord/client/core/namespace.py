@@ -127,7 +127,7 @@ def _key_list(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
 
 def _incidents(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
     # The answer has only sentences, and a key in a sentence stays whole.
-    return [*arguments[:2], *(space.prefix + lock for lock in arguments[2:])]
+    return [*arguments[:2], *(space.prefix + lock for lock in arguments[2:3]), *arguments[3:]]
 
 
 def _permission(before: int) -> Callable[[Namespace, Sequence[Any]], list[Any]]:

@@ -50,6 +50,7 @@ class LeaseTable:
         "_remaining",
         "_ttl",
         "by_user",
+        "granted_to",
         "holders",
         "large",
         "named",
@@ -68,6 +69,8 @@ class LeaseTable:
         self.large: set[int] = set()
         """Leases that have, or once had, too many keys to check in one step. It can differ between members."""
         self.holders: dict[int, Holder] = {}
+        self.granted_to: dict[int, int] = {}
+        """The ids of the clients that have asked for leases. It only serves the log, and no row or snapshot has it."""
         self.by_user: dict[str, dict[int, None]] = {}
         """The leases whose holder has a user. That user may have been deleted."""
         self.sessions: dict[int, str] = {}
@@ -142,6 +145,10 @@ class LeaseTable:
         if key in self.spilled and (note is None or note.fence != fence):
             note = self.spilled[key]
         return note if note is not None and note.fence == fence else LockNote(fence)
+
+    def notes_of(self, lease: int) -> dict[bytes, LockNote]:
+        """Return the notes in a lease's row, also those of keys that are gone."""
+        return self._notes.get(lease, {})
 
     def note(self, lease: int, key: bytes, note: LockNote, live: LiveNotes) -> bool:
         """Keep a note, and drop those of deleted keys. Return False if the row is full: then nothing changes.
@@ -284,6 +291,7 @@ class LeaseTable:
         del self._ttl[lease], self._granted[lease]
         self._attachments.pop(lease, None)
         self.large.discard(lease)
+        self.granted_to.pop(lease, None)
         self._remaining.pop(lease, None)
         if (holder := self.holders.pop(lease, None)) is not None and holder.user:
             self.sessions.pop(lease, None)

@@ -30,7 +30,12 @@ class Obstacle(NamedTuple):
 def is_of_etcd_client(locks: Locks, one: Contender) -> bool:
     """Return True if a contender's lease was granted to a client that is named by a user agent."""
     holder = locks.leases.holders.get(one.lease)
-    return bool(holder and _USER_AGENT.search(holder.name))
+    return holder is not None and is_user_agent(holder.name)
+
+
+def is_user_agent(name: str) -> bool:
+    """Return True if a client's name is a user agent, as those of etcd's clients are."""
+    return _USER_AGENT.search(name) is not None
 
 
 def obstacles(

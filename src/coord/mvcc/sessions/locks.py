@@ -26,7 +26,8 @@ from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.protocol.locks import READ, SIDES, WRITE, LockKind, contender_key, interval_of, prefix_of
 
 INSTANCES: Final = b"/instance/"
-_NO_LOCKS: Final = (INSTANCES, b"/party/")
+PARTIES: Final = b"/party/"
+_NO_LOCKS: Final = (INSTANCES, PARTIES)
 """The instances of a service and the parties of a double barrier are named after their leases too."""
 _AMBIGUOUS: Final = _NO_LOCKS + SIDES
 _RUN: Final = 16_384

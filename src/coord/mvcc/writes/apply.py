@@ -22,7 +22,6 @@ from coord.limits import (
     ANSWER_BYTES_KEPT,
     ANSWER_BYTES_MAX,
     ENTRY_ANSWER_BYTES_MAX,
-    LARGE_DELETE_KEYS,
 )
 from coord.mvcc.apply_result import Answer, ApplyResult, Note
 from coord.mvcc.auth.store import SYSTEM, AuthStore
@@ -33,9 +32,11 @@ from coord.mvcc.quotas import Quotas
 from coord.mvcc.reads.ranges import RangeReader
 from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.locks import Locks
+from coord.mvcc.sessions.owners import Victim
 from coord.mvcc.sessions.spilled_kinds import SpilledKinds
 from coord.mvcc.slicing import WRITE_WORK, Steps, run
 from coord.mvcc.writes.admission import REQUIRED_FEATURE, admit
+from coord.mvcc.writes.deletions import deletion_of, may_concern_others
 from coord.mvcc.writes.exactly_once import (
     ClientRecord,
     ClientTable,
@@ -48,10 +49,9 @@ from coord.mvcc.writes.imports import Imports
 from coord.mvcc.writes.notable import (
     LIMIT_REFUSED,
     access_change,
-    large_delete,
+    compaction,
     quota_change,
     quota_refusal,
-    revoked_locks,
 )
 from coord.mvcc.writes.revert import revert
 from coord.mvcc.writes.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, is_single_key, put
@@ -71,7 +71,6 @@ _REVOKE: Final = int(Op.LEASE_REVOKE)
 _COMPACT: Final = int(Op.COMPACT)
 _SESSION_ID_MIN: Final = 1 << 32
 """A session of any release numbers its grant, and draws an id of 63 bits. Ids that programs choose are smaller."""
-_LARGE_ITEMS: Final = 4 * LARGE_DELETE_KEYS
 _FULL_ROW_WORK: Final = 32
 """To find that the row of a lease is full, all its notes are read."""
 
@@ -96,7 +95,10 @@ class EntryContext:
     """Who makes the current write."""
     number: int = 0
     """The sequence number of the current write, or 0."""
-    is_fenced: bool = False
+    client: int = 0
+    """The id of its client, or 0."""
+    revoked: Victim | None = None
+    """The lease that the current write has revoked."""
     is_large: bool = False
     """The current frame is larger than a KiB."""
     keys: list[bytes] = field(factory=list)
@@ -184,6 +186,7 @@ class WriteApplier:
             if context.runs:
                 self._apply_puts(context)
             context.user = frame.principal
+            context.client = client
             context.is_checked, context.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
             for position, write in enumerate(writes_of(body)):
                 context.resolved = frame.resolved.get(position)
@@ -329,7 +332,6 @@ class WriteApplier:
         try:
             _check_again(context, write)
             context.number, op, guard, arguments = write
-            context.is_fenced = guard is not None
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
             if self.auth.is_enabled:
@@ -353,15 +355,20 @@ class WriteApplier:
             yield from writer.rollback()
             return self._failed(context, error)
         self.applied_by_op[op] += 1
-        if items := len(writer.draft):
+        if writer.draft:
+            if op != _PUT and may_concern_others(writer, op, context.client):
+                yield from self._note_deletion(context, op)
             while (changes := writer.commit()) is None:
                 yield
             context.applied.changes.append(changes)
-            if items >= _LARGE_ITEMS and (note := (yield from large_delete(changes, op, arguments))):
-                context.add_notable(note)
         if isinstance(result, bytes) and len(result) <= ANSWER_BYTES_KEPT:
             return writer.revision, True, result
         return _large_answer(context, writer.revision, result)
+
+    def _note_deletion(self, context: EntryContext, op: int) -> Steps[None]:
+        deletion = yield from deletion_of(self.writer, op, context.revoked if op == _REVOKE else None)
+        if deletion is not None:
+            context.applied.deletions.setdefault(context.position, []).append(deletion)
 
     def _failed(self, context: EntryContext, error: Exception) -> Answer:
         applied, name = context.applied, type(error).__name__
@@ -440,6 +447,7 @@ class WriteApplier:
         if revision > self.writer.revision:
             raise errors.future_revision()
         yield from self.compact(context.applied, revision)
+        context.add_notable(compaction(revision))
         if _is_physical(arguments):
             context.applied.physical.append(context.position)
         return NULL
@@ -471,6 +479,8 @@ class WriteApplier:
             context.add_notable((LIMIT_REFUSED, {"limit": "leases", "allowed": limit}))
             raise errors.ResourceExhausted(limit_text(user, "leases", limit))
         leases.grant(lease, ttl_s, context.applied.index)
+        if context.client:
+            leases.granted_to[lease] = context.client
         # The version may have been lowered since the proposer named the client.
         if resolved is not None and len(resolved) > 3 and LEASE_HOLDERS.is_on(self.cluster.version):
             name, address = resolved[3]
@@ -485,18 +495,11 @@ class WriteApplier:
         lease, budget = arguments[0], self.writer.budget
         if lease not in self.writer.leases:
             raise errors.lease_not_found()
-        holder, suffix, locks = self.writer.leases.holders.get(lease), b"/%x" % lease, list[bytes]()
-        # An expiry has an event of its own. So has a revoke with a fence, which breaks a lock.
-        is_plain = self.auth.is_enabled and context.user != SYSTEM.name and not context.is_fenced
-        is_notable = is_plain and holder is not None and holder.user != context.user
+        context.revoked = Victim.of(self.writer.leases, lease)
         for key in (yield from self.writer.leases.keys_in_steps(lease, budget)):
             self.writer.delete(key)
-            if is_notable and key.endswith(suffix):
-                locks.append(key.removesuffix(suffix))
             if budget.should_yield():
                 yield
-        if locks:
-            context.add_notable(revoked_locks(lease, locks))
         self.writer.leases.revoke(lease)
         yield from self.imports.drop(lease, budget)
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), None)

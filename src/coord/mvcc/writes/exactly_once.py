@@ -215,6 +215,9 @@ class ClientTable:
     def __len__(self) -> int:
         return len(self._records)
 
+    def __contains__(self, client: int) -> bool:
+        return client in self._records
+
     def __iter__(self) -> Any:
         return iter(self._records)
 

@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Any, Final
 
 from coord.errors import QuotaExceeded
-from coord.limits import LARGE_DELETE_KEYS
-from coord.mvcc.apply_result import Changes, Note
+from coord.mvcc.apply_result import Note
 from coord.mvcc.auth.store import AuthStore
-from coord.mvcc.slicing import Steps
 from coord.protocol.intervals import format_interval, interval
 from coord.protocol.ops import OldPassword, Op
 from coord.protocol.requests import SHAPES
-from coord.types import EventType, PermissionType
+from coord.types import PermissionType
 
-LARGE_DELETE: Final = "client.keys.deleted"
 LIMIT_REFUSED: Final = "client.limit.refused"
-_SLICE_ITEMS: Final = 4 * 8_000
-_PREFIX_BYTES_MAX: Final = 128
 _USERS_MAX: Final = 64
-_LOCKS_MAX: Final = 64
 _OF_USER: Final = (
     Op.USER_ADD,
     Op.USER_DELETE,
@@ -32,26 +26,9 @@ _OF_USER: Final = (
 )
 
 
-def large_delete(changes: Changes, op: int, arguments: list[Any]) -> Steps[Note | None]:
-    """Describe a write with many changes, if enough of them are deletes."""
-    count, ends = 0, list[bytes]()
-    for begin in range(0, len(changes.items), _SLICE_ITEMS):
-        items = changes.items[begin : begin + _SLICE_ITEMS]
-        if keys := [key for key, kind in zip(items[::4], items[1::4], strict=True) if kind == EventType.DELETE]:
-            count += len(keys)
-            ends = [min(keys + ends)[:_PREFIX_BYTES_MAX], max(keys + ends)[:_PREFIX_BYTES_MAX]]
-        yield
-    if count < LARGE_DELETE_KEYS:
-        return None
-    prefix = bytes(low for low, _ in takewhile(lambda pair: pair[0] == pair[1], zip(*ends, strict=False)))
-    fields = {"operation": SHAPES[op].name, "keys": count, "revision": changes.revision, "prefix": prefix}
-    return LARGE_DELETE, fields | {"lease": arguments[0] if op == Op.LEASE_REVOKE else None}
-
-
-def revoked_locks(lease: int, locks: list[bytes]) -> Note:
-    """Describe the revoke of another user's lease, which held or awaited these locks."""
-    names = [format_interval(*interval(name, b"")) for name in locks[:_LOCKS_MAX]]
-    return "client.lease.revoked", {"lease": lease, "locks": names, "unexamined": len(locks) - len(names) or None}
+def compaction(revision: int) -> Note:
+    """Describe a compaction that a client has asked for."""
+    return "client.history.compacted", {"revision": revision}
 
 
 def quota_change(prefix: bytes, bytes_max: int, keys_max: int) -> Note:

@@ -409,5 +409,7 @@ def delete_range(writer: Writer, arguments: list[Any], result: ResultBuffer) -> 
             result.add(bytes(records))
             records.clear()
             yield
+    if deleted:
+        writer.ranges.append(interval(arguments[0], arguments[1]))
     result.add(bytes(records))
     result.insert(place, b"\x82" + uint(deleted) + array_head(deleted if want_previous else 0))

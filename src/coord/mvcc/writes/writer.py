@@ -16,7 +16,7 @@ from coord.mvcc.records import VALUE, decode_record, encode_record, encode_tombs
 from coord.mvcc.sessions.leases import LeaseTable
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.protocol.features import KEPT_LEASES
-from coord.protocol.intervals import interval
+from coord.protocol.intervals import Interval, interval
 from coord.protocol.locks import is_named_after
 from coord.types import EventType
 
@@ -38,7 +38,7 @@ class Writer:
     `budget`, and the caller yields when a slice is full.
     """
 
-    __slots__ = ("_backend", "_cluster", "_stored", "budget", "draft", "index", "leases", "revision")
+    __slots__ = ("_backend", "_cluster", "_stored", "budget", "draft", "index", "leases", "ranges", "revision")
 
     def __init__(
         self, backend: Backend, index: KeyIndex, leases: LeaseTable, cluster: ClusterState, budget: SliceBudget
@@ -51,6 +51,8 @@ class Writer:
         self.revision = 1
         self.draft: list[Any] = []
         """The changes of the open draft, as `Changes.items`. The position of a change is its `sub`."""
+        self.ranges: list[Interval] = []
+        """The ranges in which the open draft has deleted keys."""
         self._stored = 0
         """How many of them are in the backend already."""
 
@@ -228,11 +230,13 @@ class Writer:
         if is_large:
             return None
         self.revision, self.draft, self._stored = revision, [], 0
+        self.ranges.clear()
         return Changes(revision, draft)
 
     def rollback(self) -> Steps[None]:
         """Undo the draft, in the index and the leases."""
         draft = self.draft
+        self.ranges.clear()
         while draft:
             self._undo(draft[-4], draft[-1])
             del draft[-4:]

@@ -9,6 +9,7 @@ from typing import Any
 from attrs import Factory, define, field, frozen
 
 from coord.mvcc.machine import StateMachine
+from coord.node.core.line_rates import LineRates
 from coord.node.core.loop import Loop
 from coord.node.core.options import Environment, Options
 from coord.node.core.outbox import Outbox
@@ -36,6 +37,7 @@ class Context:
     life_cycle: LifeCycle
     on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
     """Each is called when a client has gone. A part that keeps something for clients adds its `forget` here."""
+    line_rates: LineRates = Factory(lambda self: LineRates(self.env.log, self.env.clock), takes_self=True)
 
 
 def _copied(path: str) -> Any:

@@ -7,7 +7,6 @@ The members are asked in the node's own name, because each user gets its part of
 from __future__ import annotations
 
 import re
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import ceil, inf
@@ -32,6 +31,8 @@ from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Logs
 from coord.observe.explain.present import Present
+from coord.observe.explain.questions import SUBJECTS, Question
+from coord.observe.recent import RecentEvents, event_of, source_of
 from coord.protocol.intervals import prefix_interval
 from coord.protocol.ops import Method
 from coord.protocol.requests import Access
@@ -45,7 +46,7 @@ _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
 """A page has the lines of one process."""
 _LINE_WORK: Final = 4
 _OF_USERS: Final = re.compile("|".join(own.EVENTS).encode())
-_ONLY_OWN: Final = "You see only your lost locks, and what quotas and limits did to you. The role root sees all."
+_ONLY_OWN: Final = "You see only your losses, and what quotas and limits did to you. The role root sees all."
 
 
 @define
@@ -55,17 +56,17 @@ class _Events:
     name: str = ""
     boot: int = 1
     seq: int = 0
-    lines: deque[bytes] = field(factory=deque)
-    size_bytes: int = 0
+    kept: RecentEvents = field(factory=lambda: RecentEvents(INCIDENT_EVENTS_BYTES_MAX))
+    count: int = 0
 
     def add(self, name: str, boot: int, lines: list[bytes]) -> None:
         self.name = name
-        if lines:
-            self.boot, self.seq = boot, orjson.loads(lines[-1])["seq"]
-        self.lines.extend(lines)
-        self.size_bytes += sum(map(len, lines))
-        while self.size_bytes > INCIDENT_EVENTS_BYTES_MAX:
-            self.size_bytes -= len(self.lines.popleft())
+        for line in lines:
+            fields = orjson.loads(line)
+            self.boot = boot
+            self.seq = fields["seq"]
+            self.count += 1
+            self.kept.add(event_of(fields), self.count, line, source_of(fields))
 
 
 @define(eq=False)
@@ -96,10 +97,15 @@ class Incidents:
     _read: list[Logs] = field(factory=list)
     _unseen: list[str] = field(factory=list)
 
-    def handle(self, request: Request, limit: int = 0, has_evidence: bool = False, lock: bytes = b"") -> None:
+    def handle(
+        self, request: Request, limit: int = 0, has_evidence: bool = False, name: bytes = b"", about: str = "lock"
+    ) -> None:
         """Answer a request, whose arguments and permissions have been checked."""
         limit = min(limit or INCIDENTS_MAX, INCIDENTS_MAX)
-        answer = partial(self._answer, request.sink.login.name, limit, has_evidence, lock)
+        if about not in SUBJECTS:
+            raise errors.InvalidArgument(f"coord: incidents are asked about one of {', '.join(SUBJECTS)}")
+        question = Question(about, name.decode("utf-8", "backslashreplace")) if name else None
+        answer = partial(self._answer, request.sink.login.name, limit, has_evidence, question)
         if not self._awaited and self.clock() - self._fetched_at >= FRESH_S:
             self._fetch_all()
         if not self._awaited:
@@ -162,7 +168,7 @@ class Incidents:
             return error.text
         return ""
 
-    def _answer(self, user: str, limit: int, has_evidence: bool, lock: bytes) -> Steps[bytes | None]:
+    def _answer(self, user: str, limit: int, has_evidence: bool, question: Question | None) -> Steps[bytes | None]:
         if self._search is None and self._has_news and self.clock() >= self._next_search_at:
             self._search, self._search_s, self._has_news = self._find(), 0.0, False
             self._has_news_of_users = False
@@ -172,15 +178,16 @@ class Incidents:
             yield
         auth = self.machine.auth
         sees_all = not auth.is_enabled or auth.permissions_of(user).is_root
-        if lock or not sees_all:
-            viewer = own.Viewer(user, partial(self._may_see, user), lock.decode("utf-8", "backslashreplace"))
-            return (yield from self._own(viewer, limit, has_evidence, [] if lock else [_ONLY_OWN]))
+        if question or not sees_all:
+            viewer = own.Viewer(user, partial(self._may_read, user), question)
+            return (yield from self._own(viewer, limit, has_evidence, [] if question else [_ONLY_OWN]))
         rows = self._encoded.get(has_evidence, [])[-limit:]
         tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides
         return array_head(6) + array_head(len(rows)) + b"".join(rows) + tail
 
-    def _may_see(self, user: str, lock: str) -> bool:
-        auth, keys = self.machine.auth, prefix_interval(lock.removesuffix("/").encode() + b"/")
+    def _may_read(self, user: str, prefix: str) -> bool:
+        auth = self.machine.auth
+        keys = prefix_interval(prefix.encode())
         return not auth.is_enabled or auth.permissions_of(user).has(Access.READ, *keys)
 
     def _own(self, viewer: own.Viewer, limit: int, has_evidence: bool, unseen: list[str]) -> Steps[bytes]:
@@ -205,7 +212,9 @@ class Incidents:
     def _find(self) -> Steps[None]:
         explainer, budget = Explainer(), SliceBudget()
         explainer.present = self._present
-        for name, line in [(events.name, line) for events in self._events.values() for line in events.lines]:
+        for name, line in [
+            (events.name, line) for events in self._events.values() for line in events.kept.lines.values()
+        ]:
             explainer.feed(orjson.loads(line) | {"node": name})
             if budget.should_yield(_LINE_WORK):
                 yield

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from itertools import islice
 from math import inf
 
 from attrs import define, field, frozen
@@ -20,12 +21,16 @@ from coord.limits import (
     EXPIRY_CONTENDERS_EXAMINED,
     EXPIRY_LOCKS_EXAMINED,
 )
+from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.lock_rules import is_of_etcd_client, obstacles
 from coord.mvcc.sessions.locks import LockId, LockQueue, Locks
+from coord.mvcc.sessions.owners import owned_by
 from coord.mvcc.slicing import SliceBudget, run, slice_keys
+from coord.node.core.line_rates import LineRates
 from coord.node.core.ports import Log
-from coord.observe.event_spec import KEY_BYTES_SHOWN
+from coord.node.leases.losses import Losses
+from coord.protocol.locks import contender_key, prefix_of
 from coord.types import Holder, program_of
 
 
@@ -44,9 +49,7 @@ class _Expiry:
     holder: Holder | None
     ttl_s: int
     silence: Silence
-    locks: list[str]
-    awaited: list[str]
-    unexamined: int
+    losses: Losses
     keys: int
 
 
@@ -92,6 +95,7 @@ class ExpiryLog:
 
     machine: StateMachine
     log: Log
+    rates: LineRates
     _proposed: dict[int, _Expiry] = field(factory=dict)
     _second_began: float = -inf
     _logged: Counter[bool] = field(factory=Counter)
@@ -99,19 +103,39 @@ class ExpiryLog:
 
     def proposed(self, silences: dict[int, Silence]) -> None:
         """Describe leases whose expiry is proposed."""
-        machine, locks = self.machine, self.machine.locks
-        roles, locks_left = _Roles(locks, EXPIRY_CONTENDERS_EXAMINED), EXPIRY_LOCKS_EXAMINED
+        machine = self.machine
+        leases = machine.locks.leases
+        roles = _Roles(machine.locks, EXPIRY_CONTENDERS_EXAMINED)
+        locks_left = EXPIRY_LOCKS_EXAMINED
         for place, (lease, silence) in enumerate(silences.items(), 1):
-            prefixes = locks.leases.prefixes_named_after(lease)
             # One is left for each later lease.
-            some = prefixes[: max(1, locks_left - (len(silences) - place))]
-            locks_left -= len(some)
-            names: dict[bool | None, list[str]] = {True: [], False: [], None: []}
-            for lock in sorted(filter(None, {locks.lock_of(prefix, lease) for prefix in some})):
-                names[roles.holds(lock, lease)].append(lock[0][:KEY_BYTES_SHOWN].decode("utf-8", "backslashreplace"))
-            unexamined = len(prefixes) - len(some) + len(names[None])
-            holder, ttl_s, keys = machine.lease_holder(lease), machine.lease_ttl(lease), locks.leases.key_count(lease)
-            self._proposed[lease] = _Expiry(lease, holder, ttl_s, silence, names[True], names[False], unexamined, keys)
+            share = max(1, locks_left - (len(silences) - place))
+            prefixes = leases.prefixes_named_after(lease)
+            keys = {contender_key(prefix, lease) for prefix in prefixes[:share]}
+            keys.update(islice(leases.attached(lease), max(share - len(keys), 0)))
+            locks_left -= len(keys)
+            losses = self._losses(lease, keys, roles)
+            losses.unexamined += len(prefixes[share:])
+            holder = machine.lease_holder(lease)
+            ttl_s = machine.lease_ttl(lease)
+            self._proposed[lease] = _Expiry(lease, holder, ttl_s, silence, losses, leases.key_count(lease))
+
+    def _losses(self, lease: int, keys: Iterable[bytes], roles: _Roles) -> Losses:
+        locks = self.machine.locks
+        losses = Losses()
+        for key in sorted(keys):
+            state = locks.index.state(key)
+            if (
+                state is None
+                or (owned := owned_by(key, lease, locks.leases.note_of(lease, key, state[CREATE]))) is None
+            ):
+                continue
+            lock = locks.lock_of(prefix_of(key), lease) if owned.rivals else None
+            if (is_held := True if lock is None else roles.holds(lock, lease)) is None:
+                losses.unexamined += 1
+            else:
+                losses.add(owned, is_held=is_held)
+        return losses
 
     def ended(self, leases: Iterable[int], now: float, *, is_expiry: bool) -> None:
         """Log the leases that an entry has ended, if it is an expiry."""
@@ -123,18 +147,25 @@ class ExpiryLog:
             self._logged.clear()
         rest = []
         for one in ended:
-            has_locks = bool(one.locks)
+            has_locks = bool(one.losses.names)
             self._logged[has_locks] += 1
-            if self._logged[has_locks] <= (EXPIRIES_WITH_LOCKS_LOGGED_PER_S if has_locks else EXPIRIES_LOGGED_PER_S):
-                self._log_one(one)
-            else:
+            if self._logged[has_locks] > (EXPIRIES_WITH_LOCKS_LOGGED_PER_S if has_locks else EXPIRIES_LOGGED_PER_S):
                 rest.append(one)
-        if rest:
+            elif self._admits("lease.holder.expired", [one]):
+                self._log_one(one)
+        if rest and self._admits("lease.mass.expired", rest):
             self._sum_up(rest)
 
     def forget(self) -> None:
         """Drop the expiries of earlier terms. Call it when all their entries are applied."""
         self._proposed.clear()
+
+    def _admits(self, event: str, ended: list[_Expiry]) -> bool:
+        # Keys that expire on purpose must not use up the lines of lost locks.
+        first = next((one for one in ended if one.losses.names), ended[0])
+        kind = event if first.losses.names else f"{event} without locks"
+        holder = first.holder or Holder("", "", "", 0)
+        return self.rates.admits(kind, holder.user, holder.name, first.lease)
 
     def _log_one(self, one: _Expiry) -> None:
         holder, silence = one.holder, one.silence
@@ -148,21 +179,24 @@ class ExpiryLog:
             silent_ms=round(silence.silent_s * 1000),
             counted_from=silence.counted_from,
             stalled_ms=round(silence.stalled_s * 1000),
-            locks=one.locks,
-            awaited=one.awaited,
-            unexamined=one.unexamined or None,
+            **one.losses.fields(self.machine.locks.leases.named),
             keys=one.keys,
         )
 
     def _sum_up(self, ended: list[_Expiry]) -> None:
         clients = Counter(program_of(one.holder.name) if one.holder else "unknown" for one in ended)
         silence = max((one.silence for one in ended), key=lambda one: one.silent_s)
+        every = Losses(
+            held=list(dict.fromkeys(name for one in ended for name in one.losses.held)),
+            services=list(dict.fromkeys(name for one in ended for name in one.losses.services)),
+            names=list(dict.fromkeys(name for one in ended for name in one.losses.names)),
+            unexamined=sum(one.losses.unexamined for one in ended),
+        )
         self.log(
             "lease.mass.expired",
             leases=len(ended),
-            holders=sum(bool(one.locks) for one in ended),
-            locks=list(dict.fromkeys(name for one in ended for name in one.locks)),
-            unexamined=sum(one.unexamined for one in ended) or None,
+            holders=sum(bool(one.losses.held) for one in ended),
+            **every.fields(self.machine.locks.leases.named) | {"awaited": None},
             clients=[f"{name} ({count})" for name, count in clients.most_common(8)],
             silent_ms=round(silence.silent_s * 1000),
             counted_from=silence.counted_from,

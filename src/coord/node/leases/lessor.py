@@ -100,7 +100,7 @@ class Lessor(Part):
 
     def __attrs_post_init__(self) -> None:
         self._timers = TimerWheel(self.interval_s)
-        self._expiries = ExpiryLog(self.machine, self.log)
+        self._expiries = ExpiryLog(self.machine, self.log, self.context.line_rates)
         self._terms = Terms(Term(0, self.machine.applied_index), _TERM_ERROR_TICKS * self.interval_s)
 
     def leader_heard(self) -> None:

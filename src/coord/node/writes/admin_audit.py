@@ -13,6 +13,7 @@ from attrs import define, field
 from coord.codec import decode_trusted, uint
 from coord.node.core.outbox import Outbox
 from coord.node.core.ports import Log, Sink
+from coord.node.core.slow_requests import client_of
 from coord.protocol.ops import Method
 from coord.protocol.requests import SHAPES
 
@@ -38,6 +39,7 @@ class Orders:
         of_sink = self._open.setdefault(sink, {})
         if request_id not in of_sink:
             order = of_sink[request_id] = {
+                "client": client_of(sink)["client"],
                 "user": sink.login.name,
                 "peer": sink.login.address,
                 "operation": SHAPES[method].name,

@@ -163,7 +163,7 @@ class Applier(Part):
         self._was_awaited = proposal is not None
         applied, steps = machine.begin(index, term, entry, self._was_awaited)
         yield from steps
-        if self.audit.is_full or applied.is_denied or applied.leases_revoked or applied.notable:
+        if self.audit.is_full or applied.is_denied or applied.deletions or applied.notable:
             yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
         if self.locks.queues:
             yield from self.locks.follow(applied)

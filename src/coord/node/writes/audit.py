@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain, islice
 from typing import Any, Final
@@ -11,21 +11,28 @@ from attrs import Factory, define, field
 
 from coord.codec import decode_trusted, encode
 from coord.errors import ApiError, Code, Unavailable
-from coord.mvcc.apply_result import Answer, ApplyResult, Changes, RawEvent
+from coord.limits import LARGE_DELETE_KEYS
+from coord.mvcc.apply_result import Answer, ApplyResult, Changes, Note, RawEvent
 from coord.mvcc.auth.store import SYSTEM, Login, is_auth_error
+from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.sessions.leases import LockNote
+from coord.mvcc.sessions.owners import Deletion, owned_by
 from coord.mvcc.slicing import SliceBudget, Steps
 from coord.mvcc.writes.exactly_once import GONE_TEXT
-from coord.mvcc.writes.notable import LARGE_DELETE, LIMIT_REFUSED
+from coord.mvcc.writes.notable import LIMIT_REFUSED
 from coord.node.core.context import Part
 from coord.node.core.ports import Sink
 from coord.node.core.slow_requests import client_of
+from coord.node.leases.losses import Losses
 from coord.node.writes.admin_audit import DONE, Orders
+from coord.node.writes.deletion_lines import KEYS_DELETED, Actor, DeletionLines
 from coord.node.writes.waiters import Waiter
+from coord.observe.events import CONDITIONS, TAKEN_FIELDS
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import format_interval, interval, prefix_interval
 from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, OldPassword, Op
-from coord.protocol.requests import SHAPES, accessed
+from coord.protocol.requests import SHAPES, Access, accessed
 from coord.protocol.user_limits import KEEP, Limits
 from coord.protocol.write_batches import writes_of
 from coord.types import AlarmType, PermissionType
@@ -34,6 +41,10 @@ _Sent = tuple[Frame, str, Sink | None]
 """A frame, the address of its client, and that client if it is still connected."""
 _KEYS_SHOWN: Final = 16
 _LINE_WORK: Final = 10
+_CHANGE: Final = "client.change.made"
+_NOT_BROKEN: Final = dict.fromkeys(("lock", "client", *TAKEN_FIELDS))
+_SUBJECT_FIELDS: Final = "operation", "lease", "locks", "services", "users", "of_role", "keys", "prefix"
+"""Lines that agree in their range, or else in these fields, are about the same thing."""
 _LEADER_OPERATIONS: Final[dict[int, str]] = {
     EntryKind.EXPIRY: "lease_expire",
     EntryKind.NOOP: "lease_expire",
@@ -52,7 +63,7 @@ class Audit(Part):
     """Logs applied entries and refused requests.
 
     With `is_full`, it logs each change that this member's clients have made or were refused. Otherwise it logs only
-    denied permissions, broken locks, large deletes, and changes of users and roles.
+    denied permissions and what affects other clients, and the latter within `LineRates`.
     """
 
     is_full: bool
@@ -99,32 +110,110 @@ class Audit(Part):
             return
         changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
         for position, ((frame, address, sink), write, answer) in enumerate(_written(made, applied.answers)):
-            if self.is_full or _is_break(write, answer):
+            notes = applied.notable.get(position, ()) if applied.notable else ()
+            deletions = applied.deletions.get(position, ())
+            if not (self.is_full or notes or deletions or not answer[1]):
+                continue
+            user = "" if frame.principal == SYSTEM.name else frame.principal
+            actor = Actor(frame.client, client_of(sink)["client"] or "", user, address)
+            if deletions and write[1] == Op.LEASE_REVOKE and write[2] is not None:
+                yield from self._log_break(actor, deletions[0], write[2], changes)
+                deletions = []
+            elif self.is_full:
                 yield from self._log_write(changes, frame.principal, address, write, answer)
             if not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 code = Code.PERMISSION_DENIED.name.lower()
                 self.log("client.write.denied", peer=address, user=frame.principal, code=code, reason=error[1])
                 yield
-            for event, fields in applied.notable.get(position, ()) if applied.notable else ():
-                user = "" if frame.principal == SYSTEM.name else frame.principal
-                self.log(event, client=client_of(sink)["client"], user=user, peer=address, **fields)
+            of_deletes = (note for one in deletions for note in DeletionLines(self.machine, one).lines(actor))
+            for event, fields in chain(notes, of_deletes):
+                self._log_action(actor, (event, fields))
                 if event == LIMIT_REFUSED:
                     self.on_limit_refused(user, fields["limit"])
                 yield
+
+    def _log_action(self, actor: Actor, note: Note) -> None:
+        event, fields = note
+        subject = str(fields.get("start") or [fields.get(name) for name in _SUBJECT_FIELDS])
+        # A condition counts its repeats by itself.
+        if event in CONDITIONS or self.context.line_rates.admits(event, actor.user, actor.name, subject):
+            self.log(event, client=actor.name or None, user=actor.user, peer=actor.address or None, **fields)
+
+    def _log_break(
+        self, actor: Actor, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
+    ) -> Iterator[None]:
+        """Log a revoke with a fence. Only `coord locks break` sends one, and no holder ends a lock that way."""
+        assert deletion.revoked is not None
+        lines = DeletionLines(self.machine, deletion)
+        lease = deletion.revoked.lease
+        if deletion.keys >= LARGE_DELETE_KEYS:
+            self._log_action(actor, lines.range_line())
+        if self.is_full or self.context.line_rates.admits(_CHANGE, actor.user, actor.name, lease):
+            lock = format_interval(*interval(guard[0], b""))
+            yield from self._log_change(
+                actor.user,
+                actor.address,
+                SHAPES[Op.LEASE_REVOKE].name,
+                islice(_keys_of(changes.pop(deletion.revision, ())), None if self.is_full else _KEYS_SHOWN),
+                deletion.revision,
+                DONE,
+                detail=f"lease {lease:016x}, to break the lock {lock} with fence {guard[1]}",
+                broken={"lock": lock, "client": actor.name or None, **lines.fields_of(deletion.revoked)},
+            )
 
     def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:
         operation = _LEADER_OPERATIONS[applied.kind]
         for revision, events in applied.events if self.is_full else ():
             yield from self._log_change(applied.importer, "", operation, _keys_of(events), revision, DONE)
-        for event, fields in chain.from_iterable((applied.notable or {}).values()):
-            named = fields | {"operation": operation} if event == LARGE_DELETE else fields
-            self.log(event, client=None, user=applied.importer, peer=None, **named)
+        actor = Actor(0, "", applied.importer, "")
+        for note in chain.from_iterable((applied.notable or {}).values()):
+            self._log_action(actor, note)
+            yield
+        # An expiry has its own line for its locks, and an import leaves locks alone.
+        for deletion in chain.from_iterable(applied.deletions.values()):
+            if deletion.ranges or deletion.keys >= LARGE_DELETE_KEYS:
+                _, fields = DeletionLines(self.machine, deletion).range_line()
+                self._log_action(actor, (KEYS_DELETED, fields | {"operation": operation}))
             yield
 
     def log_order(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
         """Log a request to change the members, or to copy everything, and later how it has ended."""
-        if self.is_full and sink.login.address:
+        if not sink.login.address:
+            return
+        rates = self.context.line_rates
+        subject = method, str(arguments)
+        if self.is_full or (
+            method != Method.SNAPSHOT
+            and rates.admits("client.order.given", sink.login.name, client_of(sink)["client"], subject)
+        ):
             self.orders.given(sink, request_id, method, arguments)
+
+    def log_lost_session(
+        self, sink: Sink, *, lease: int, cause: str, reason: str, ago_ms: int, ttl_s: int, keys: Sequence[bytes]
+    ) -> None:
+        """Log what a client says of its lost session. This is only its word, and changes nothing.
+
+        The line names only keys that the user has or may write, so nobody reports the loss of another user's lock.
+        """
+        user = sink.login.name
+        auth = self.machine.auth
+        locks = self.machine.locks
+        holder = self.machine.lease_holder(lease)
+        if auth.is_enabled and holder is not None and holder.user not in ("", user):
+            return
+        losses = Losses()
+        for key in keys:
+            state = locks.index.state(key)
+            note = LockNote(0) if state is None else locks.leases.note_of(lease, key, state[CREATE])
+            is_allowed = not auth.is_enabled or (holder is not None and locks.leases.has(lease, key))
+            is_allowed = is_allowed or auth.permissions_of(user).has(Access.WRITE, key, key + b"\0")
+            if is_allowed and (owned := owned_by(key, lease, note)):
+                losses.add(owned)
+        named = losses.fields(locks.leases.named)
+        fields = {name: named[name] for name in ("names", "locks", "services")}
+        fields |= {"lease": lease, "cause": cause, "reason": reason, "ago_ms": ago_ms, "ttl_s": ttl_s}
+        actor = Actor(0, client_of(sink)["client"] or "", user, sink.login.address)
+        self._log_action(actor, ("client.session.lost", fields))
 
     def log_denied(self, login: Login, method: int, error: ApiError) -> None:
         """Log that a request which is no write was refused, if that is because of its user."""
@@ -143,7 +232,7 @@ class Audit(Part):
     def _log_write(
         self, changes: dict[int, Changes], user: str, address: str, write: list[Any], answer: Answer
     ) -> Iterator[None]:
-        _, op, guard, arguments = write
+        _, op, _, arguments = write
         revision, is_done, _ = answer
         if op == Op.REGISTER:
             return
@@ -157,11 +246,8 @@ class Audit(Part):
             yield from self._log_change(user, address, name, keys, revision, DONE, branch=branch)
         else:
             keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
-            detail, lock = _detail(op, arguments, answer), None
-            if op == Op.LEASE_REVOKE and guard is not None:
-                lock = format_interval(*interval(guard[0], b""))
-                detail = f"{detail}, to break the lock {lock} with fence {guard[1]}"
-            yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail, lock=lock)
+            detail = _detail(op, arguments, answer)
+            yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail)
 
     def _log_change(
         self,
@@ -174,7 +260,7 @@ class Audit(Part):
         *,
         branch: str | None = None,
         detail: str | None = None,
-        lock: str | None = None,
+        broken: Mapping[str, Any] = _NOT_BROKEN,
     ) -> Iterator[None]:
         """Log a change, with more lines if it has many keys."""
         rest = iter(keys)
@@ -190,9 +276,10 @@ class Audit(Part):
                 outcome=outcome,
                 branch=branch,
                 detail=detail,
-                lock=lock,
+                **broken,
             )
             yield
+            broken = _NOT_BROKEN
             if not (shown := list(islice(rest, _KEYS_SHOWN))):
                 return
 
@@ -202,11 +289,6 @@ def _written(made: Iterable[_Sent], answers: Sequence[Answer]) -> Iterator[tuple
     for sent in made:
         for write, answer in zip(writes_of(sent[0].decoded), left, strict=False):
             yield sent, write, answer
-
-
-def _is_break(write: list[Any], answer: Answer) -> bool:
-    """Return True if a write has ended a lease because of its lock. Only that revoke has a fence."""
-    return answer[1] and write[1] == Op.LEASE_REVOKE and write[2] is not None
 
 
 def _error(answer: Answer) -> list[Any]:

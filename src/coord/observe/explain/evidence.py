@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Container
 from typing import Any, Final
 
 from coord.helpers.printable import printable
@@ -38,11 +39,14 @@ SAYS: Final = {
     "snapshot.state.installed": "installs a snapshot",
     "snapshot.file.finished": "has copied its store at entry {index}",
     "wal.segment.released": "has its store on disk up to entry {index}",
-    "client.change.made": "ends a lease for {peer}: {detail}",
+    "client.change.made": "applies {operation} for {peer}: {detail}",
     "alarm.corruption.applied": "applies a change of the alarm CORRUPT",
     "node.identity.loaded": "starts (boot {boot})",
     "node.downtime.measured": "was last alive {ms} ago, {state}",
     "client.lease.revoked": "revokes the lease {lease} for {peer}",
+    "client.lock.deleted": "deletes keys of the lease {lease} for {peer}",
+    "client.session.lost": "hears from {peer} that it has lost the lease {lease}: {cause}",
+    "log.rate.reached": "only counts further lines of {kind}",
     "client.keys.deleted": "deletes {keys} keys in revision {revision}",
     "client.quota.exceeded": "refuses a write to {prefix}, which uses {used} of {limit} {unit}",
     "client.access.changed": "applies {operation}",
@@ -104,15 +108,15 @@ SAYS: Final = {
     "alarm.state.cleared": "clears the alarm {alarm}",
     "alarm.space.applied": "applies a change of the alarm NOSPACE",
 }
-"""Phrases for the evidence. Of the level info, the rules get only these events."""
+"""Phrases for the evidence. Of the level info, the rules get only these events, and the actions of clients."""
 
 
-def own_fields(logs: Logs, event: Event) -> str:
+def own_fields(logs: Logs, event: Event, left_out: Container[str] = ()) -> str:
     """Return the fields that only this kind of event has, with names for the ids of members."""
     shown = {
         name: logs.name(event.text(name)) or " ".join(map(logs.name, event.texts(name))) or value
         for name, value in event.line.items()
-        if name not in _FRAME and value not in ("", None, [])
+        if name not in _FRAME and name not in left_out and value not in ("", None, [])
     }
     return printable(", ".join(f"{name}: {value}" for name, value in shown.items()))
 
@@ -125,6 +129,8 @@ def _says(logs: Logs, event: Event) -> str:
         words[name] = event.text(name) or ", ".join(event.texts(name)) or str(value)
     for name in ("member", "leader", "candidate", "voter", "to"):
         words[name] = logs.name(words[name])
+    words["detail"] = event.text("detail")
+    words["locks"] = ", ".join(event.texts("names") or event.texts("locks")) or "no lock"
     words["ms"], words["reason"] = span(event.seconds()), event.text("reason")
     words["pre"] = "pre-" if event.line.get("pre") is True else ""
     words["granted"] = "a yes" if event.line.get("granted") is True else "a no"

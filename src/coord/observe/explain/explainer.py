@@ -19,15 +19,17 @@ from coord.observe.explain.evidence import SAYS
 from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, read_seq
 from coord.observe.explain.hidden_gaps import hidden_gaps
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.logs import Finding, Logs, count_text
 from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
+from coord.observe.explain.questions import ABOUT_NAMES, Question
 from coord.observe.explain.repeats import with_repeats_joined
 from coord.observe.explain.rules import (
+    actions,
     alarms,
     blackouts,
     changes,
-    clients,
+    holders,
     leaders,
     losses,
     network,
@@ -36,6 +38,7 @@ from coord.observe.explain.rules import (
     refusals,
     resources,
     rest,
+    slow_readers,
     starts,
     successors,
     user_limits,
@@ -65,15 +68,16 @@ RULES: Final[Sequence[Rule]] = (
     network.broken_links,
     leaders.lost_quorums,
     leaders.leader_changes,
-    clients.lost_locks,
-    clients.broken_locks,
-    clients.revoked_locks,
-    clients.slow_readers,
+    losses.lost_access,
+    holders.expired_leases,
+    holders.taken_locks,
+    holders.reported_losses,
+    slow_readers.slow_readers,
     user_limits.limited_users,
     losses.dropped_history,
     losses.large_deletes,
-    losses.lost_access,
     quotas.exceeded_quotas,
+    actions.other_actions,
 )
 """Causes come before what they can cause, because a rule skips the symptoms that earlier findings explain."""
 EVENTS_MAX: Final = 10_000
@@ -81,6 +85,8 @@ EVENTS_MAX: Final = 10_000
 _STATE: Final = ("node.id", "node.s", "node.p", "peer.link.", "peer.process.", "raft.leader.", "raft.election.won")
 _NODES_MAX: Final = 64
 _POOLS_MAX: Final = 256
+_FAULTS_MAX: Final = 5
+_COUNTED: Final = "log.rate.reached"
 _MARGIN_S: Final = 3_600.0
 """Events beyond `until_s` are kept for so long, because clocks differ and incidents end later."""
 
@@ -88,14 +94,22 @@ _MARGIN_S: Final = 3_600.0
 class Explainer:
     """Collects log lines in bounded memory, and finds the incidents in them. It needs all lines, to see the gaps.
 
-    Only incidents that overlap the time from `since_s` to `until_s` are returned. With `lock`, only those in which that
-    lock was lost, and their causes. `steps` also fills `unseen`, `changes`, `warnings`, `notes` and `read`.
+    Only incidents that overlap the time from `since_s` to `until_s` are returned. With `lock` or a `question`, only
+    those that tell of that name, and their causes. `steps` also fills `unseen`, `changes`, `warnings`, `notes` and
+    `read`.
     """
 
-    def __init__(self, *, since_s: float | None = None, until_s: float | None = None, lock: str | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        since_s: float | None = None,
+        until_s: float | None = None,
+        lock: str | None = None,
+        question: Question | None = None,
+    ) -> None:
         self._since_s = -inf if since_s is None else since_s
         self._until_s = inf if until_s is None else until_s
-        self._lock = lock
+        self._question = question if lock is None else Question("lock", lock)
         self._may_miss_lock = False
         self._has_more_nodes = False
         self._nodes: dict[str, Numbering] = {}
@@ -132,19 +146,23 @@ class Explainer:
         if seq:
             self._nodes[node].add(cluster, at_s, seq, not level)
         line = translated(name, line)
-        if level or (name in SAYS and (name != clients.AUDITED or "lock" in line)):
+        if level or self._is_read(name, line):
             self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))
         return True
+
+    def _is_read(self, name: str, line: Mapping[str, object]) -> bool:
+        """Return whether the rules need a line of the level info. With `--audit`, most lines are those of writes."""
+        if name == actions.AUDITED and "lock" not in line:
+            return self._question is not None and line.get("outcome") == "done"
+        return name in SAYS or actions.is_action(name) or line.get("condition") == _COUNTED
 
     def _keep(self, event: Event) -> None:
         if event.name == CONDITION_ENDED:
             event.name = event.text("condition") or event.name
-        if (
-            self._lock is not None
-            and event.name in clients.LOSSES
-            and self._lock.rstrip("/") not in (lock.rstrip("/") for lock in clients.locks_of(event))
-        ):
-            self._may_miss_lock |= clients.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
+        # A report can belong to the expiry of a lock that it may not name itself.
+        is_narrowed = event.name in ABOUT_NAMES and event.name != actions.REPORTED
+        if self._question is not None and is_narrowed and not self._question.matches(event):
+            self._may_miss_lock |= holders.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
             return
         kind = event.name
         if kind.startswith(_STATE) and kind in SAYS and kind != "peer.link.failed":
@@ -184,6 +202,7 @@ class Explainer:
             label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
             if name or not named:
                 self.unseen += [label + text for text in logs.unseen()]
+            self.unseen += [label + text for text in self._counted(logs)]
             faults: list[Incident] = []
             for finding in with_repeats_joined(logs, with_disks_joined(logs, self._wanted(logs, label))):
                 incident = incident_of(logs, finding, self.present.get(name))
@@ -212,7 +231,7 @@ class Explainer:
             logs.coverage.add_gap(before.node, before.at_s, until_s)
         last: list[Rule] = [partial(present_faults, now=self.present[name])] if name in self.present else []
         last.append(partial(rest.other_events, since_s=self._since_s, until_s=self._until_s))
-        for rule in (*rules, *last):
+        for rule in (*map(self._as_asked, rules), *last):
             found = []
             yield
             for finding in rule(logs):
@@ -221,6 +240,36 @@ class Explainer:
             for finding in found:
                 logs.add(finding)
         return logs
+
+    def _as_asked(self, rule: Rule) -> Rule:
+        """A question for a session's id also wants the expiry of a lease that held no lock."""
+        if rule is holders.expired_leases and self._question is not None:
+            return partial(holders.expired_leases, is_any_wanted=True)
+        return rule
+
+    def _counted(self, logs: Logs) -> Iterator[str]:
+        """Users without the role root read these sentences too, so they name no user."""
+        by_kind: dict[str, list[Event]] = defaultdict(list)
+        for event in logs.named(_COUNTED, until_s=self._until_s):
+            if logs.end_of([event]) >= self._since_s and not event.text("kind").endswith("without locks"):
+                by_kind[event.text("kind")].append(event)
+        for kind, events in by_kind.items():
+            since = show_second((logs.start_of(events[0]) or events[0]).at_s)
+            yield f"Since {since}, clients caused too many lines of {kind}. Only counted: {count_text(events)}."
+
+    def _answer(self, question: Question, findings: list[Finding], label: str) -> list[Finding]:
+        """Return what tells of a name. If that is no loss of it, add the faults that may have caused one."""
+        if answers := list(filter(question.is_answered_by, findings)):
+            causes = {one.caused_by for one in answers}
+            return [one for one in findings if one in causes] + [evolve(one, is_change=False) for one in answers]
+        self.unseen.append(label + question.unanswered)
+        faults = [one for one in findings if (one.away or one.alarm) and not (one.is_change or one.is_minor)]
+        if faults:
+            newest = f"newest {_FAULTS_MAX} " if len(faults) > _FAULTS_MAX else ""
+            self.unseen.append(
+                f"{label}These are the cluster's {newest}faults. Choose the time with --since and --until."
+            )
+        return faults[-_FAULTS_MAX:] + list(filter(question.is_told_by, findings))
 
     def _wanted(self, logs: Logs, label: str) -> list[Finding]:
         self.notes += [
@@ -237,10 +286,8 @@ class Explainer:
             for one in logs.findings
             if one not in planned or any(e.name == "node.shutdown.forced" for e in one.events)
         ]
-        if self._lock is not None:
-            lost = {one for loss in wanted if loss.kind == "lock_lost" for one in (loss, loss.caused_by)}
-            wanted = [one for one in wanted if one in lost]
-        return list(filter(self.is_in_time, wanted))
+        wanted = list(filter(self.is_in_time, wanted))
+        return wanted if self._question is None else self._answer(self._question, wanted, label)
 
     def is_in_time(self, one: Finding | Incident) -> bool:
         """Return whether it overlaps the time from `since_s` to `until_s`."""
@@ -252,7 +299,8 @@ class Explainer:
         if self._has_more_nodes:
             yield f"Only the lines of {_NODES_MAX} nodes were read. Name fewer logs."
         if self._may_miss_lock:
-            yield "A mass expiry ended more locks than the log names. Leave out --lock to see it."
+            about = self._question.about if self._question else "lock"
+            yield f"A mass expiry ended more locks than the log names. Leave out --{about} to see it."
         if self._dropped_until_s:
             until = show_second(max(self._dropped_until_s.values()))
             yield f"There were too many events, so some before {until} were left out. Use --until for them."

@@ -1,4 +1,4 @@
-"""What a user without the role root learns: how its locks were lost, and what its quotas and limits have refused.
+"""What a user without the role root learns: what it has lost, and what its quotas and limits have refused.
 
 The rules read the events again, without the names of others. They still know the faults of the whole cluster, so they
 tell whether the client or the cluster was away.
@@ -14,14 +14,17 @@ from attrs import evolve, frozen
 from coord.observe.explain.event import Event
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Logs
-from coord.observe.explain.rules import clients, quotas, user_limits
+from coord.observe.explain.questions import ABOUT_NAMES, Question
+from coord.observe.explain.rules import actions, holders, losses, quotas, user_limits
 from coord.observe.explain.wording import incident_of
+from coord.observe.lock_names import title_of
 
-EVENTS: Final = (*clients.LOSSES, quotas.EXCEEDED, *user_limits.EVENTS)
+EVENTS: Final = (*ABOUT_NAMES, quotas.EXCEEDED, *user_limits.EVENTS)
 _RULES: Final = (
-    clients.lost_locks,
-    clients.broken_locks,
-    clients.revoked_locks,
+    holders.expired_leases,
+    holders.taken_locks,
+    holders.reported_losses,
+    losses.large_deletes,
     quotas.exceeded_quotas,
     user_limits.limited_users,
 )
@@ -30,45 +33,82 @@ _HIDDEN: Final = "(of others)"
 
 @frozen
 class Viewer:
-    """`may_see` takes the name of a lock. With `lock`, only the losses of that one count."""
+    """`may_read` takes a prefix. With a `question`, only what tells of its name counts."""
 
     user: str
-    may_see: Callable[[str], bool]
-    lock: str = ""
+    may_read: Callable[[str], bool]
+    question: Question | None = None
 
     def view_of(self, event: Event) -> Event | None:
         """Return what this user may know of an event, if it concerns the user."""
-        if event.name not in clients.LOSSES:
-            return event if event.text("user") == self.user and not self.lock else None
-        names = clients.locks_of(event)
-        seen = list(filter(self.may_see, names))
-        if not seen or (self.lock and self.lock.rstrip("/") not in (name.rstrip("/") for name in seen)):
+        if event.name not in ABOUT_NAMES:
+            return event if event.text("user") == self.user and self.question is None else None
+        view = self._view_of_range(event) if event.name == actions.KEYS_DELETED else self._view_of_loss(event)
+        is_asked = self.question is None or event.name == actions.REPORTED or (view and self.question.matches(view))
+        return view if is_asked else None
+
+    def _view_of_range(self, event: Event) -> Event | None:
+        if self.may_read(event.text("prefix")):
+            return event
+        if self.question is None or not (self.may_read(self.question.prefix) and self.question.matches(event)):
             return None
-        if event.name != clients.AUDITED:
-            # Of a mass expiry, `clients` are those of all users.
-            return evolve(event, line={**event.line, "locks": seen, "clients": [], "unexamined": 0})
-        lease = event.text("lock").rpartition("/")[2]
-        broken = f"{names[0] if names[0] in seen else _HIDDEN}/{lease}"
-        keys = [f"{name}/{lease}" for name in seen]
-        return evolve(event, line={**event.line, "lock": broken, "keys": keys, "detail": f"lease {lease}"})
+        return evolve(event, line={**event.line, "prefix": self.question.prefix, "start": "", "end": "", "keys": 0})
+
+    def _view_of_loss(self, event: Event) -> Event | None:
+        # A user that has just lost its role still learns what became of its own session.
+        is_own = event.text("holder_user" if event.name in holders.TAKEN else "user") == self.user != ""
+        if is_own and event.text("lease"):
+            return event
+        locks = [name for name in holders.locks_of(event) if self._may_see(name)]
+        services = list(filter(self._may_see, event.texts("services")))
+        if not (locks or services):
+            return None
+        titles = {title_of(name, is_election=is_election) for name in locks for is_election in (False, True)}
+        line = {
+            **event.line,
+            "locks": locks,
+            "services": services,
+            "emptied": [name for name in event.texts("emptied") if name in services],
+            "names": [name for name in event.texts("names") if name in titles] + [f"service {one}" for one in services],
+            "clients": [],  # of a mass expiry, these are the clients of all users
+            "unexamined": 0,
+        }
+        if event.name == actions.AUDITED:
+            broken, _, lease = event.text("lock").rpartition("/")
+            shown = broken if self._may_see(broken) else _HIDDEN
+            line |= {"lock": f"{shown}/{lease}", "keys": [], "detail": f"lease {lease}"}
+        return evolve(event, line=line)
+
+    def _may_see(self, name: str) -> bool:
+        return self.may_read(name.removesuffix("/") + "/")
 
 
 def own_incidents(
     read: Iterable[Logs], viewer: Viewer, should_yield: Callable[[int], bool]
 ) -> Generator[None, None, tuple[list[Incident], list[str]]]:
     """Return the user's incidents, oldest first, and what they leave out. `should_yield` counts the work."""
-    incidents, omits_locks = [], False
+    question = viewer.question
+    incidents = []
+    omits_locks = False
     for logs in read:
         seen = []
         for event in logs.named(*EVENTS):
-            omits_locks |= clients.omits_locks(event)
+            omits_locks |= holders.omits_locks(event)
             if view := viewer.view_of(event):
                 seen.append(view)
-            if should_yield(1 + len(clients.locks_of(event))):
+            if should_yield(1 + len(holders.locks_of(event))):
                 yield
         narrowed = logs.narrowed(EVENTS, seen)
-        for finding in (finding for rule in _RULES for finding in rule(narrowed)):
-            incidents.append(incident_of(narrowed, finding, None))
+        findings = [finding for rule in _RULES for finding in rule(narrowed)]
+        if question is not None and question.about == "key":
+            told = {event for finding in findings for event in finding.events}
+            deletes = [one for one in narrowed.named(actions.KEYS_DELETED) if one not in told]
+            findings += actions.changes_of(narrowed, deletes)
+        for finding in findings:
+            if question is None or question.is_answered_by(finding):
+                incidents.append(incident_of(narrowed, finding, None))
             yield
-    unseen = ["A mass expiry ended more locks than the log names."] * omits_locks
+    unseen = ["A mass expiry ended more locks than the log names."] if omits_locks else []
+    if question is not None and not incidents:
+        unseen.append(question.unanswered)
     return sorted(incidents, key=lambda one: one.began_s), unseen

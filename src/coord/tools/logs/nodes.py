@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Final
+from typing import Any, Final
 
 import trio
 from attrs import define, field
@@ -52,7 +52,7 @@ class _Asking:
     nursery: trio.Nursery
     is_tls: bool
     given: set[str]
-    lock: str
+    asked: dict[str, Any]
     own: list[tuple[IncidentsResponse, OverviewResponse]] = field(factory=list)
     heard: set[tuple[int, int]] = field(factory=set)
     """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
@@ -83,7 +83,7 @@ class _Asking:
             view = await client.overview(timeout=self.timeout_s)
         if view is None or view.requests_per_s is not None:
             return False
-        self.own.append((await client.incidents(evidence=True, lock=self.lock, timeout=self.timeout_s), view))
+        self.own.append((await client.incidents(evidence=True, timeout=self.timeout_s, **self.asked), view))
         return True
 
     async def _find_members(self, client: Client, url: str) -> None:
@@ -191,9 +191,15 @@ def _url(text: str, is_tls: bool) -> str:
 
 
 async def ask_nodes(
-    endpoints: Sequence[str], connect: Connect, timeout_s: float, reader: LineReader, lock: str = ""
+    endpoints: Sequence[str],
+    connect: Connect,
+    timeout_s: float,
+    reader: LineReader,
+    asked: dict[str, str] | None = None,
 ) -> Asked:
-    """Give the events of all nodes to `reader`, and ask how they are now. `lock` narrows a user's own incidents.
+    """Give the events of all nodes to `reader`, and ask how they are now.
+
+    `asked` has the argument of `Client.incidents` that narrows a user's own incidents.
 
     Raises `CommandError` if no node gave any, and `ValueError` for an endpoint that is malformed.
     """
@@ -202,7 +208,7 @@ async def ask_nodes(
     # Whoever chose TLS must not have the password sent in the clear to a member that advertises http.
     is_tls = any(endpoint.is_tls for endpoint in parsed)
     async with trio.open_nursery() as nursery:
-        asking = _Asking(connect, timeout_s, reader, nursery, is_tls, set(given), lock)
+        asking = _Asking(connect, timeout_s, reader, nursery, is_tls, set(given), asked or {})
         for url in given:
             nursery.start_soon(asking.ask, [url])
     if asking.own:

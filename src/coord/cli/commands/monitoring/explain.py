@@ -22,6 +22,7 @@ from coord.helpers.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms
 from coord.helpers.printable import printable
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
+from coord.observe.explain.questions import SUBJECTS, Question
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
@@ -29,6 +30,11 @@ from coord.tools.logs.text import folded, report
 
 _PIPE_WAIT_S: Final = 2.0
 """A script may leave standard input open, and never write to it."""
+_HOW_TO_LIST: Final = {
+    "lock": "'coord locks' lists them",
+    "service": "'coord services' lists them",
+    "key": "a prefix works too",
+}
 _Read = tuple[list[str], list[str], list[Incident] | None]
 """What could not be read, how the cluster is now, and the incidents of a user that may read no events."""
 
@@ -66,15 +72,25 @@ def _explainer(line: Parsed, namespace: str) -> Explainer:
     since_s, until_s = line.given.get("since"), line.given.get("until")
     if since_s is not None and until_s is not None and since_s > until_s:
         raise bad_arguments("--since is later than --until", "swap them")
-    if line.given.get("lock") == "":
-        raise bad_arguments("--lock needs the name of a lock", "'coord locks' lists them")
+    asked = _asked(line)
+    if len(asked) > 1:
+        raise bad_arguments(
+            f"{' and '.join(f'--{about}' for about in asked)} are separate questions", "ask one at a time"
+        )
+    for about, name in asked.items():
+        if not name:
+            raise bad_arguments(f"--{about} needs the name of a {about}", _HOW_TO_LIST[about])
     for flag, at_s in (("since", since_s), ("until", until_s)):
         if at_s is not None:
             show_message(understood(flag, round(at_s * 1000), time.time_ns() // 1_000_000))
     if until_s is not None:
         until_s = end_of_second_ms(round(until_s * 1000)) / 1000
-    lock = line.given.get("lock")
-    return Explainer(since_s=since_s, until_s=until_s, lock=lock and namespace + lock)
+    question = next((Question(about, namespace + name) for about, name in asked.items()), None)
+    return Explainer(since_s=since_s, until_s=until_s, question=question)
+
+
+def _asked(line: Parsed) -> dict[str, str]:
+    return {about: line.given[about] for about in SUBJECTS if about in line.given}
 
 
 def _time_value(text: str) -> float:
@@ -88,7 +104,7 @@ def _read(line: Parsed, settings: Settings, reader: LineReader, explainer: Expla
         return read_logs(line.words, reader), [], None
     if "endpoints" not in line.given and _has_input():
         return read_logs([STANDARD_INPUT], reader), [], None
-    return _ask(settings, reader, explainer, line.given.get("lock", ""))
+    return _ask(settings, reader, explainer, _asked(line))
 
 
 def _has_input() -> bool:
@@ -105,7 +121,7 @@ def _has_input() -> bool:
     return bool(cast(io.BufferedReader, sys.stdin.buffer).peek(1))
 
 
-def _ask(settings: Settings, reader: LineReader, explainer: Explainer, lock: str) -> _Read:
+def _ask(settings: Settings, reader: LineReader, explainer: Explainer, question: dict[str, str]) -> _Read:
     import trio  # only here: reading files needs no event loop
 
     import coord
@@ -113,7 +129,7 @@ def _ask(settings: Settings, reader: LineReader, explainer: Explainer, lock: str
 
     connect = partial(coord.connect, timeout=settings.dial_timeout_s, exactly_once=False, **settings.access)
     with cluster_errors():
-        asked = trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader, lock)
+        asked = trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader, question)
     explainer.present = asked.present
     return asked.unseen, asked.now, asked.own
 
@@ -130,7 +146,7 @@ def _nothing(line: Parsed, reader: LineReader, explainer: Explainer, has_gaps: b
         return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
     if explainer.warnings:
         return "The logs show only the warnings below."
-    if narrowed := [f"--{name}" for name in ("since", "until", "lock") if name in line.given]:
+    if narrowed := [f"--{name}" for name in ("since", "until", *SUBJECTS) if name in line.given]:
         return f"No incidents match {' and '.join(narrowed)}."
     return "No incidents in the lines that are there." if has_gaps or reader.cut else "No incidents."
 
@@ -153,12 +169,12 @@ explain = Command(
     text="""
     Say what went wrong in a cluster and why, with the cost and the next step.
 
-    The report begins with what the logs do not cover. Incidents follow, then planned changes. One line names
-    the warnings that healthy clusters log too.
+    The report begins with what the logs do not cover. Incidents follow, then what was done on purpose.
+    One line names the warnings that healthy clusters log too.
 
     Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum. Nodes
-    keep their recent events through restarts. A user without the role root learns only how its locks were lost, and
-    what quotas and limits did to it.
+    keep their recent events through restarts. A user without the role root learns only how its locks, instances and
+    keys were lost, and what quotas and limits did to it.
 
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
     be missing. Lines may have what journald, Docker or Kubernetes put around them. What systemd says about the end
@@ -168,6 +184,8 @@ explain = Command(
     coord explain
     coord explain --since "10m ago" --verbose
     coord explain --lock report
+    coord explain --service payments
+    coord explain --key config/
     coord explain n1.log n2.log.gz logs/ -w json
     journalctl -u coord | coord explain -
     """,
@@ -175,6 +193,8 @@ explain = Command(
         Flag("verbose", "Show each warning, and the evidence with a lane for each node.", short="v"),
         Flag("since", f"Leave out incidents that ended before this time: {TIME_EXAMPLES}.", "", _time_value, "TIME"),
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
-        Flag("lock", "Show only how this lock was lost.", "", text_value, "NAME"),
+        Flag("lock", "Show only how this lock, election, job or partition was lost.", "", text_value, "NAME"),
+        Flag("service", "Show only how this service lost its instances.", "", text_value, "NAME"),
+        Flag("key", "Show only who deleted this key, or keys with this prefix.", "", text_value, "KEY"),
     ),
 )

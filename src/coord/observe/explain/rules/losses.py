@@ -7,8 +7,17 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from coord.limits import LARGE_DELETE_KEYS
 from coord.observe.explain.event import Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.actions import (
+    KEYS_DELETED,
+    deleted_keys,
+    deletion,
+    revert_advice,
+    sentence_about,
+    who_of,
+)
 
 _REPEATS_S: Final = 3_600.0
 _SEARCH_S: Final = 600.0
@@ -21,7 +30,6 @@ _APPLIED_S: Final = 0.1
 """Another member can apply a change, and refuse somebody, before the one that logs the change does."""
 _CHANGES_MAX: Final = 16
 """For one user. Each of its refusals is compared with them."""
-_DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 _CHANGED: Final = {
     "user_delete": "deleted the user {user}",
     "user_password": "changed the password of {user}",
@@ -31,13 +39,6 @@ _CHANGED: Final = {
     "role_revoke": "removed the permission for {keys} from the role {role}, which {user} had",
     "role_grant": "narrowed the permission for {keys} of the role {role}, which {user} had",
 }
-
-
-def who_of(event: Event) -> str:
-    """Return the user, the client and the address of an event, as far as it has them."""
-    user, client, peer = event.text("user"), event.text("client"), event.text("peer")
-    who = f"the user {user}" if user else "a client"
-    return who + f" ({client})" * bool(client) + f" at {peer}" * bool(peer)
 
 
 def dropped_history(logs: Logs) -> Iterator[Finding]:
@@ -82,7 +83,8 @@ def _heavy_writer(filled: Event) -> str:
 def large_deletes(logs: Logs) -> Iterator[Finding]:
     """`large_delete`. What one user does again and again in one place is one incident."""
     # A member that restarts may log a revision again.
-    once = {event.number("revision"): event for event in reversed(logs.named("client.keys.deleted"))}
+    large = [event for event in logs.named(KEYS_DELETED) if event.number("keys") >= LARGE_DELETE_KEYS]
+    once = {event.number("revision"): event for event in reversed(large)}
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
     for event in reversed(once.values()):
         place = event.text("prefix").partition("/")[0]
@@ -94,21 +96,18 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
 
 def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     largest = max(run, key=lambda one: one.number("keys"))
-    operation, lease, prefix = largest.text("operation"), largest.text("lease"), largest.text("prefix")
+    lease = largest.text("lease")
     revision = int(largest.number("revision"))
     events = list(run)
-    keys = f"{largest.number('keys'):,.0f} keys " + (f"with the prefix {prefix}" if prefix else "with no common prefix")
-    if operation == "lease_expire":
+    if largest.text("operation") == "lease_expire":
         near = logs.named("lease.holder.expired", since_s=largest.at_s - 1, until_s=largest.at_s + 60)
         holders = [one for one in near if one.text("lease") == lease and one.text("peer")][:1]
-        cause = f"The lease {lease}{''.join(f' of {who_of(one)}' for one in holders)} expired, which deleted {keys}"
+        cause = f"The lease {lease}{''.join(f' of {who_of(one)}' for one in holders)} expired, which deleted "
+        cause += deleted_keys(largest)
         advice, events = "Check why its client stopped renewing it.", events + holders
     else:
-        who = who_of(largest)
-        did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
-        cause = f"{who[0].upper()}{who[1:]} {did} {keys}{_DELETED_BY.get(operation, '')}"
-        advice = f"If that was a mistake, try 'coord revert --to {revision - 1} PREFIX' before the next compaction."
-        advice = "Check whether that client meant to end all keys of the lease." if lease else advice
+        cause = sentence_about(largest, deletion(largest))
+        advice = revert_advice(largest)
     cause += f" (revision {revision})."
     if len(run) > 1:
         total = sum(one.number("keys") for one in run)
@@ -180,10 +179,11 @@ def _precedes(change: Event, refusal: Event) -> bool:
 
 def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     """The logs prove the order, and not that the change is the reason. So the refusal is quoted."""
-    who, first, last = who_of(change), refusals[0], refusals[-1]
+    first = refusals[0]
+    last = refusals[-1]
     did = _CHANGED[change.text("operation")].format(user=user, role=change.text("of_role"), keys=change.text("keys"))
     hosts = sorted({host for one in refusals if (host := one.text("peer").rpartition(":")[0])})
-    cause = f"{who[0].upper()}{who[1:]} {did}. After that, {user} was refused {counted(count_of(refusals), 'time')}"
+    cause = f"{sentence_about(change, did)}. After that, {user} was refused {counted(count_of(refusals), 'time')}"
     cause += f" at {listed(hosts)}" * bool(hosts)
     cause += f": {first.text('reason').removeprefix('etcdserver: ').rstrip('.')}."
     advice = f"Undo the change, or stop the programs that run as {user}."

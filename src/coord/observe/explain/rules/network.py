@@ -244,7 +244,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         cause = f"Messages from {listed(senders)} did not reach {listed(receivers)}, but the other direction worked."
         advice = f"Check the firewall and the routes from {listed(senders)} to {listed(receivers)}."
         away = frozenset({node} if node and len(pairs) > 1 else involved & set(receivers[:1]))
-        return found("one_way_link", node, cause=cause, advice=advice, away=away)
+        return found(kind="one_way_link", node=node, cause=cause, advice=advice, away=away)
     # The smaller side is the one whose members have lost more of the others.
     losses = Counter(name for pair in pairs for name in pair)
     apart = sorted(name for name in involved if losses[name] == max(losses.values()))
@@ -254,7 +254,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         cause = f"{listed(apart)} could not reach each other."
     advice = f"Check the network and the firewall between {listed([*apart, *rest])}."
     node, away = apart[0] if len(apart) == 1 else None, frozenset(apart if rest else apart[1:])
-    return found("partition", node, cause=cause, advice=advice, away=away)
+    return found(kind="partition", node=node, cause=cause, advice=advice, away=away)
 
 
 def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:

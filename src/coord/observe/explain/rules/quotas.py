@@ -8,7 +8,7 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_text, runs
-from coord.observe.explain.rules.losses import who_of
+from coord.observe.explain.rules.actions import who_of
 
 EXCEEDED: Final = "client.quota.exceeded"
 _GAP_S: Final = 70.0

@@ -1,0 +1,81 @@
+"""Describes the deletes that may concern others than their client, for the log. Nothing here changes any state.
+
+Each member sees the same deletes, but only the member of a client knows that client's name and address. So apply notes
+what was deleted and whose it was, and that member decides whether a holder has ended its own lock.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final
+
+from coord.limits import DELETED_OWNERS_EXAMINED, LARGE_DELETE_KEYS
+from coord.mvcc.index.key_index import CREATE, LEASE, unpack_state
+from coord.mvcc.sessions.leases import LeaseTable, LockNote
+from coord.mvcc.sessions.owners import Deletion, Victim, owned_by
+from coord.mvcc.slicing import Steps
+from coord.mvcc.writes.writer import Writer
+from coord.protocol.ops import Op
+from coord.types import EventType
+
+_DELETE: Final = int(EventType.DELETE)
+_SLICE_ITEMS: Final = 4 * 2_000
+_PREFIX_BYTES_MAX: Final = 128
+
+
+def may_concern_others(writer: Writer, op: int, client: int) -> bool:
+    """Return False for a draft that needs no description. Each write comes here, and so each release of a lock."""
+    draft = writer.draft
+    if writer.ranges or op in (Op.LEASE_REVOKE, Op.REVERT) or len(draft) >= 4 * LARGE_DELETE_KEYS:
+        return True
+    granted_to = writer.leases.granted_to
+    for place in range(1, len(draft), 4):
+        if draft[place] == _DELETE:
+            lease = unpack_state(draft[place + 2])[LEASE]
+            if lease and granted_to.get(lease) != client:
+                return True
+    return False
+
+
+def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deletion | None]:
+    """Describe the deletes of the open draft, if it has any."""
+    draft = writer.draft
+    victims = {} if revoked is None else {revoked.lease: revoked}
+    count = 0
+    examined = 0
+    ends: list[bytes] = []
+    for begin in range(0, len(draft), _SLICE_ITEMS):
+        items = draft[begin : begin + _SLICE_ITEMS]
+        deleted = {items[at]: items[at + 3] for at in range(0, len(items), 4) if items[at + 1] == _DELETE}
+        if deleted:
+            count += len(deleted)
+            ends = [min([*deleted, *ends])[:_PREFIX_BYTES_MAX], max([*deleted, *ends])[:_PREFIX_BYTES_MAX]]
+        for key, packed in deleted.items():
+            state = unpack_state(packed)
+            if lease := state[LEASE]:
+                examined += _add_owned(writer.leases, victims, key, lease, state[CREATE], examined)
+        if writer.budget.should_yield(len(deleted) >> 1):
+            yield
+    if not count:
+        return None
+    prefix = bytes(low for low, _ in takewhile(lambda pair: pair[0] == pair[1], zip(*ends, strict=False)))
+    losers = [victim for victim in victims.values() if victim.owned]
+    return Deletion(op, writer.revision + 1, count, prefix, list(writer.ranges), revoked, losers)
+
+
+def _add_owned(
+    leases: LeaseTable, victims: dict[int, Victim], key: bytes, lease: int, fence: int, examined: int
+) -> bool:
+    """Add a key to its lease's losses if it stands for something, and return whether it was added."""
+    victim = victims.get(lease)
+    note = (leases.notes_of(lease) if victim is None else victim.notes).get(key)
+    if (owned := owned_by(key, lease, note if note and note.fence == fence else LockNote(fence))) is None:
+        return False
+    if examined >= DELETED_OWNERS_EXAMINED:
+        if victim is not None:
+            victim.unexamined += 1
+        return False
+    if victim is None:
+        victim = victims[lease] = Victim.of(leases, lease)
+    victim.owned[key] = owned
+    return True

@@ -1,0 +1,51 @@
+"""The fields by which log lines name what a holder has lost, however it was lost."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Any
+
+from attrs import define, field
+
+from coord.mvcc.sessions.locks import INSTANCES
+from coord.mvcc.sessions.owners import Owned
+from coord.observe.event_spec import KEY_BYTES_SHOWN
+from coord.observe.lock_names import title_of
+
+
+@define
+class Losses:
+    """What has ended with the keys of one lease."""
+
+    held: list[str] = field(factory=list)
+    awaited: list[str] = field(factory=list)
+    services: list[bytes] = field(factory=list)
+    names: list[str] = field(factory=list)
+    unexamined: int = 0
+
+    def add(self, owned: Owned, *, is_held: bool = True) -> None:
+        """Add a lock, or an instance of a service."""
+        name = _shown(owned.name)
+        if owned.is_service:
+            self.services.append(owned.name)
+            self.names.append(f"service {name}")
+        elif is_held:
+            self.held.append(name)
+            self.names.append(title_of(name, is_election=owned.note.is_election))
+        else:
+            self.awaited.append(name)
+
+    def fields(self, living: Container[bytes]) -> dict[str, Any]:
+        """Return the fields. `living` has the prefixes that still have contenders or instances."""
+        return {
+            "names": self.names,
+            "locks": self.held,
+            "awaited": self.awaited,
+            "services": list(map(_shown, self.services)) or None,
+            "emptied": [_shown(one) for one in self.services if one + INSTANCES not in living] or None,
+            "unexamined": self.unexamined or None,
+        }
+
+
+def _shown(name: bytes) -> str:
+    return name[:KEY_BYTES_SHOWN].decode("utf-8", "backslashreplace")

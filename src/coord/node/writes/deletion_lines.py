@@ -1,0 +1,142 @@
+"""The log lines of a delete or a revoke: one for each holder that has lost something, and one for a range of keys.
+
+One rule decides for all operations and APIs. What a holder has ended in order is not logged, and all else is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+from attrs import define, field
+
+from coord.limits import EXPIRY_CONTENDERS_EXAMINED, LARGE_DELETE_KEYS
+from coord.mvcc.apply_result import Note
+from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.machine import StateMachine
+from coord.mvcc.sessions.lock_rules import is_user_agent
+from coord.mvcc.sessions.owners import Deletion, Owned, Victim
+from coord.node.leases.losses import Losses
+from coord.protocol.locks import prefix_of
+from coord.protocol.ops import Op
+from coord.protocol.requests import SHAPES
+
+KEYS_DELETED: Final = "client.keys.deleted"
+
+
+class Actor(NamedTuple):
+    """Who has made a write. `id` is 0 for a client without one. `name` and `address` are empty if it has left."""
+
+    id: int
+    name: str
+    user: str
+    address: str
+
+
+@define
+class DeletionLines:
+    """Makes the lines of one write, after its entry was applied."""
+
+    machine: StateMachine
+    deletion: Deletion
+    _contenders_left: int = EXPIRY_CONTENDERS_EXAMINED
+    _deleted: dict[bytes, list[int]] = field(factory=dict)
+    """The create revisions of the deleted contenders, by their prefix."""
+
+    def lines(self, actor: Actor) -> Iterator[Note]:
+        """Yield the events, without the fields that name the actor."""
+        deletion = self.deletion
+        taken = [victim for victim in deletion.victims if not self._is_in_order(actor, victim)]
+        if self._concerns_others(actor, taken):
+            yield self.range_line()
+        for victim in taken:
+            if deletion.revoked is not None:
+                yield "client.lease.revoked", self.fields_of(victim)
+            else:
+                fields = {"operation": SHAPES[deletion.op].name, "revision": deletion.revision}
+                yield "client.lock.deleted", fields | self.fields_of(victim)
+
+    def range_line(self) -> Note:
+        """Return the event for the keys as a whole."""
+        deletion = self.deletion
+        ends = [end for _, end in deletion.ranges if end is not None]
+        return KEYS_DELETED, {
+            "operation": SHAPES[deletion.op].name,
+            "keys": deletion.keys,
+            "revision": deletion.revision,
+            "prefix": deletion.prefix,
+            "start": min((start for start, _ in deletion.ranges), default=None),
+            "end": max(ends) if ends and len(ends) == len(deletion.ranges) else None,
+            "lease": deletion.revoked and deletion.revoked.lease,
+        }
+
+    def fields_of(self, victim: Victim) -> dict[str, Any]:
+        """Return the fields that name a holder and what it has lost."""
+        losses = Losses(unexamined=victim.unexamined)
+        for owned in victim.owned.values():
+            losses.add(owned, is_held=self._has_held(owned))
+        holder = victim.holder
+        return losses.fields(self.machine.locks.leases.named) | {
+            "locks": losses.held + losses.awaited,
+            "lease": victim.lease,
+            "holder": holder and holder.name,
+            "holder_user": (holder and holder.user) or None,
+            "holder_peer": holder and holder.address,
+        }
+
+    def _concerns_others(self, actor: Actor, taken: list[Victim]) -> bool:
+        deletion = self.deletion
+        if deletion.keys >= LARGE_DELETE_KEYS or deletion.op == Op.REVERT:
+            return True
+        if (revoked := deletion.revoked) is not None:
+            return deletion.keys > len(revoked.owned) and not self._is_holder(actor, revoked)
+        # Some of etcd's clients release a lock by a delete of its key as a prefix.
+        return bool(deletion.ranges) and not (deletion.keys == 1 and deletion.victims and not taken)
+
+    def _is_in_order(self, actor: Actor, victim: Victim) -> bool:
+        deletion = self.deletion
+        if deletion.revoked is None and deletion.keys > 1:
+            # A client with an id releases several names in one transaction, but never by a range.
+            is_in_range = any(
+                start <= key and (end is None or key < end) for start, end in deletion.ranges for key in victim.owned
+            )
+            if is_in_range or not actor.id:
+                return False
+        return self._is_holder(actor, victim)
+
+    def _is_holder(self, actor: Actor, victim: Victim) -> bool:
+        # A client whose record was evicted registers again, and keeps its leases.
+        if victim.client and self.machine.has_client(victim.client):
+            return actor.id == victim.client
+        if (holder := victim.holder) is None:
+            return True  # below the cluster version that stores holders, nothing tells
+        is_alike = actor.name in ("", holder.name) or (is_user_agent(actor.name) and is_user_agent(holder.name))
+        is_near = not actor.address or _host_of(actor.address) == _host_of(holder.address)
+        return is_alike and is_near and holder.user in ("", actor.user)
+
+    def _has_held(self, owned: Owned) -> bool:
+        """Return False if enough older contenders are found. S47: their search is bounded for the whole write."""
+        if not self._deleted:
+            for key, one in chain.from_iterable(victim.owned.items() for victim in self.deletion.victims):
+                self._deleted.setdefault(prefix_of(key), []).append(one.note.fence)
+        ahead = 0
+        for fence in chain.from_iterable(map(self._fences_below, owned.rivals)):
+            self._contenders_left -= 1
+            if self._contenders_left < 0:
+                break
+            ahead += fence < owned.note.fence
+            if ahead >= max(owned.note.permits, 1):
+                return False
+        return True
+
+    def _fences_below(self, prefix: bytes) -> Iterator[int]:
+        locks = self.machine.locks
+        yield from self._deleted.get(prefix, ())
+        for key in locks.leases.named.get(prefix, ()):
+            if (state := locks.index.state(key)) is not None:
+                yield state[CREATE]
+
+
+def _host_of(address: str) -> str:
+    return address.rpartition(":")[0]

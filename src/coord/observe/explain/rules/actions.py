@@ -1,0 +1,137 @@
+"""Lists what clients have done to others, as far as no incident tells it. A new kind of action needs no rule."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from coord.observe.explain.event import Event, counted, level_of, listed
+from coord.observe.explain.evidence import own_fields
+from coord.observe.explain.logs import Finding, Logs, runs
+from coord.types import program_of
+
+AUDITED: Final = "client.change.made"
+KEYS_DELETED: Final = "client.keys.deleted"
+REPORTED: Final = "client.session.lost"
+_NO_ACTIONS: Final = (AUDITED, REPORTED, "client.call.failed", "client.listener.opened", "client.order.given")
+"""The other events of clients at the level info are actions. An order is told when it has ended."""
+_REPEATS_S: Final = 3_600.0
+_ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
+_PLAIN_WORD: Final = re.compile(r"[\w./][\w./:@-]*", re.ASCII)
+"""A prefix that a shell and the command take as it is."""
+_DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
+
+
+def is_action(event: str) -> bool:
+    """Return whether an event of the level info says what a client has done. A newer release may have logged it."""
+    return event.startswith("client.") and event not in _NO_ACTIONS
+
+
+def who_of(event: Event) -> str:
+    """Return the user, the client and the address of an event, as far as it has them."""
+    who = f"the user {event.text('user')}" if event.text("user") else "a client"
+    if client := event.text("client"):
+        who += f" ({client})"
+    if peer := event.text("peer"):
+        who += f" at {peer}"
+    return who
+
+
+def sentence_about(event: Event, did: str) -> str:
+    """Return the beginning of a sentence about what the client of an event has done."""
+    who = who_of(event)
+    return f"{who[0].upper()}{who[1:]} {did}"
+
+
+def deleted_keys(event: Event) -> str:
+    """Return how many keys a write has deleted, and which. A team is not told the number of other teams' keys."""
+    count = int(event.number("keys"))
+    prefix = event.text("prefix")
+    if not count:
+        return f"a range that includes {prefix}"
+    if count == 1:
+        return f"the key {prefix}"
+    return f"{count:,} keys " + (f"with the prefix {prefix}" if prefix else "with no common prefix")
+
+
+def deletion(event: Event) -> str:
+    """Return what the client of `client.keys.deleted` has done."""
+    lease = event.text("lease")
+    did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
+    return f"{did} {deleted_keys(event)}{_DELETED_BY.get(event.text('operation'), '')}"
+
+
+def revert_advice(event: Event) -> str:
+    """Return how to undo a write. A revert brings no key back whose lease has ended."""
+    if event.text("lease") or event.text("operation").startswith("lease"):
+        return "Check whether that client meant to end all keys of the lease."
+    prefix = event.text("prefix")
+    shown = prefix if _PLAIN_WORD.fullmatch(prefix) else "PREFIX"
+    command = f"coord revert --to {int(event.number('revision')) - 1} {shown}"
+    return f"If that was a mistake, try '{command}' before the next compaction."
+
+
+def other_actions(logs: Logs) -> Iterator[Finding]:
+    """`keys_deleted`, `keys_changed` and `action`. A line of the audit is there only if it was asked for."""
+    told = {event for finding in logs.findings for event in finding.events}
+    left = [event for event in logs.events if event not in told and not level_of(event.name, event.line)]
+    return changes_of(logs, [one for one in left if one.name == AUDITED or is_action(one.name)])
+
+
+def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
+    """Tell actions. What one program does again and again in one place is one change."""
+    alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
+    for event in actions:
+        place = event.text("prefix").partition("/")[0]
+        actor = event.text("user"), program_of(event.text("client")), event.text("peer").rpartition(":")[0]
+        alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)
+    for events in alike.values():
+        for run in runs(events, _REPEATS_S, by_node=False):
+            yield _change(logs, run)
+
+
+def _change(logs: Logs, run: list[Event]) -> Finding:
+    event = run[-1]
+    kind = "action"
+    advice = ""
+    which = "last"
+    if event.name == KEYS_DELETED:
+        event = max(reversed(run), key=lambda one: one.number("keys"))
+        kind = "keys_deleted"
+        did = f"{deletion(event)} (revision {int(event.number('revision'))})"
+        advice = revert_advice(event)
+        which = "largest"
+    elif event.name == AUDITED:
+        kind = "keys_changed"
+        did = f"changed {listed(event.texts('keys'))} by {event.text('operation')}"
+        did += f" (revision {int(event.number('revision'))})"
+        advice = revert_advice(event)
+    else:
+        did = _did(logs, event)
+    cause = f"{sentence_about(event, did)}."
+    if len(run) > 1:
+        cause += f" It was the {which} of {counted(len(run), 'such action')}."
+    return Finding(
+        kind=kind,
+        node=None,
+        began_s=run[0].at_s,
+        ended_s=run[-1].at_s,
+        cause=cause,
+        advice=advice,
+        events=run,
+        is_change=True,
+    )
+
+
+def _did(logs: Logs, event: Event) -> str:
+    """An event's name is its area, its subject and a verb, as in `client.history.compacted`."""
+    *subject, verb = event.name.split(".")[1:]
+    did = f"{verb} the {' '.join(subject)}"
+    if event.name == "client.order.ended":
+        did = "gave an order"
+    elif event.name == "client.connection.ended":
+        did = "was disconnected"
+    fields = own_fields(logs, event, _ACTOR_FIELDS)
+    return f"{did} ({fields})" if fields else did

@@ -1,0 +1,356 @@
+"""Rules for what holders have lost: locks, leaderships, runs of jobs, and instances of services.
+
+What a node has logged decides the cause. A holder's own report only adds to that, or stands where no node saw a loss.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from coord.observe.event_spec import LIST_ITEMS_SHOWN
+from coord.observe.explain.event import DOWNTIME, STARTED, Event, counted, listed, span
+from coord.observe.explain.logs import Finding, Interval, Logs, runs
+from coord.observe.explain.rules.actions import (
+    AUDITED,
+    KEYS_DELETED,
+    REPORTED,
+    deletion,
+    revert_advice,
+    sentence_about,
+)
+from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
+from coord.observe.lock_names import title_of
+
+EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
+REVOKED: Final = "client.lease.revoked"
+TAKEN: Final = (AUDITED, REVOKED, "client.lock.deleted")
+LOSSES: Final = (*EXPIRIES, *TAKEN, REPORTED)
+KINDS: Final = ("lock_lost", "service_lost")
+_ELECTION_S: Final = 5.0
+"""A new leader may come so long after the end of a fault."""
+_TOGETHER_S: Final = 1.0
+"""Leases that expire within this time have probably lost their renewals together."""
+_REPEATS_S: Final = 120.0
+"""What one connection takes away at shorter intervals is one incident."""
+_EXAMPLES: Final = 3
+_REFUSALS_MAX: Final = 200
+"""So many refusals before an expiry are examined."""
+_CHECK_CLIENT: Final = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
+_MEND_OUTAGE: Final = "Mend the cause of that outage. A longer TTL outlasts short ones."
+_MEND_ACCESS: Final = "Give that program its access back, or stop it."
+_ADVICE_BY_CAUSE: Final = {
+    "paused": "Find out what paused that process. A longer TTL outlasts short pauses.",
+    "blocked": "Move the blocking code to a thread, or give the session a longer TTL.",
+    "refused": _MEND_ACCESS,
+    "unanswered": "Check that client's endpoints and its network. A longer TTL outlasts short outages.",
+    "ended": "No line says who ended that lease. Ask who else has used it.",
+}
+
+
+def clients_of(event: Event) -> list[str]:
+    """Return the clients that an event is about."""
+    return event.texts("clients") or [_client(event.text("client"), event.text("peer"))]
+
+
+def _client(name: str, peer: str) -> str:
+    return f"{name} at {peer}" if name and peer else name or peer or "a client"
+
+
+def locks_of(event: Event) -> list[str]:
+    """Return the locks that a line names, by the names under which they are stored."""
+    if event.name != AUDITED or "locks" in event.line:
+        return event.texts("locks")
+    # Before 0.8, a break had only keys. It ends the whole session, with its other locks.
+    broken = event.text("lock")
+    name, _, lease = broken.rpartition("/")
+    others = [key.removesuffix(f"/{lease}") for key in event.texts("keys") if key.endswith(f"/{lease}")]
+    return list(dict.fromkeys([name or broken, *others])) if broken else []
+
+
+def omits_locks(event: Event) -> bool:
+    """Return True if more was lost than the line names."""
+    is_cut = max(len(event.texts("locks")), len(event.texts("services"))) > LIST_ITEMS_SHOWN
+    return is_cut or bool(event.number("unexamined"))
+
+
+def _held(event: Event) -> list[str]:
+    awaited = set(event.texts("awaited")) if event.name in TAKEN else set()
+    return [lock for lock in locks_of(event) if lock not in awaited]
+
+
+def _is_loss(event: Event) -> bool:
+    return bool(_held(event) or event.texts("services"))
+
+
+def _lost(run: list[Event]) -> str:
+    """Return what was lost, as programs call it."""
+    locks = [lock for event in run for lock in _held(event)]
+    services = [name for event in run for name in event.texts("services")]
+    if any(map(omits_locks, run)):
+        sessions = sum(event.number("holders") or 1 for event in run)
+        amount = f"the locks of {sessions:.0f} sessions" if sessions > 1 else "many locks"
+        return f"{amount}, such as {listed([*locks, *services][:_EXAMPLES])}"
+    names = {name for event in run for name in event.texts("names")}
+    titles = [title_of(lock, is_election=f"election {lock}" in names) for lock in locks]
+    parts = [f"{'an' if title.startswith('item') else 'the'} {title}" for title in titles]
+    if len(set(locks)) > 1 and all(title.startswith("lock ") for title in titles):
+        parts = [f"the locks {listed(locks)}"]
+    parts += [f"an instance of the service {name}" for name in services]
+    return listed(parts) if parts else "its session"
+
+
+def _finding(run: list[Event], began_s: float, cause: str, advice: str, caused_by: Finding | None = None) -> Finding:
+    losses = [event for event in run if event.name in LOSSES]
+    if emptied := [name for event in losses for name in event.texts("emptied")]:
+        cause += f" No instance of {listed(emptied)} was left."
+    is_service = any(event.texts("services") for event in losses) and not any(map(_held, losses))
+    return Finding(
+        kind="service_lost" if is_service else "lock_lost",
+        node=caused_by.node if caused_by else None,
+        began_s=began_s,
+        ended_s=max(event.at_s for event in losses if event.name == losses[0].name),
+        cause=cause,
+        advice=advice,
+        events=run,
+        caused_by=caused_by,
+    )
+
+
+# -- expiries
+
+
+def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
+    """Return for how long one interval of a fault kept every leader from renewing the lease."""
+    since_s, (began_s, ended_s) = expiry.at_s - expiry.seconds("silent_ms"), interval
+    is_inherited = expiry.text("counted_from") != "renewal"
+    # A renewal that has waited in a socket counts just after the fault. A later one shows that the client outlasted it.
+    if since_s > ended_s + (_ELECTION_S if is_inherited else 1):
+        return 0
+    if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
+        return min(ended_s, expiry.at_s) - began_s
+    terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
+    if is_inherited and expiry.term in terms:
+        # A long fault of one member can span several leaders, and each of them has answered.
+        elections = logs.named(LEADER_KNOWN[1], since_s=began_s, until_s=since_s)
+        began_s = max([began_s, *(one.at_s for one in elections if one.term < expiry.term)])
+        return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
+    # The leader tells the sum of its stalls.
+    return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
+
+
+def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
+    """Return True if the lease was inherited by the first leader after a downtime of unknown length."""
+    if expiry.text("counted_from") == "renewal" or any(
+        one.node == expiry.node and not one.is_unwitnessed for one in faults
+    ):
+        return False
+    before = reversed(logs.named(STARTED, *LEADER_KNOWN, until_s=expiry.at_s))
+    own = (one.name for one in before if one.node == expiry.node and (one.name == STARTED or one.term < expiry.term))
+    return next(own, "") == STARTED
+
+
+def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
+    return [
+        one for one in logs.findings if one.away and one.began_s <= until_s and one.ended_s >= since_s - _ELECTION_S
+    ]
+
+
+def _host_of(event: Event) -> str:
+    return event.text("peer").rpartition(":")[0]
+
+
+def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
+    """Return a refusal that may be why no renewal counted, and whether it is certainly that of this lease."""
+    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    names = "client.read.denied", "client.login.refused"
+    near = logs.named(*names, since_s=since_s, until_s=expiry.at_s)[-_REFUSALS_MAX:]
+    # A refused connection is a condition, whose line can be much older than its last repeat.
+    lasting = logs.named("client.connection.refused", until_s=expiry.at_s)[-_REFUSALS_MAX:]
+    near += [one for one in lasting if logs.end_of([one]) >= since_s]
+    possible = None
+    for refusal in near:
+        if expiry.text("lease") in refusal.texts("leases"):
+            if refusal.text("user") in ("", expiry.text("user")):
+                return refusal, True
+        elif not refusal.texts("leases") and refusal.text("operation") in ("", "lease_keep_alive"):
+            is_of_user = refusal.text("user") in ("", expiry.text("user"))
+            if is_of_user and _host_of(refusal) == _host_of(expiry) != "":
+                possible = possible or refusal
+    return possible, False
+
+
+def _reports(logs: Logs) -> dict[tuple[str, str], Event]:
+    """Return the holders' reports by lease and user. A report counts only for the user that has sent it."""
+    return {(one.text("lease"), one.text("user")): one for one in reversed(logs.named(REPORTED))}
+
+
+def _word_of(report: Event) -> str:
+    return f'The client itself says: "{report.text("reason")}".'
+
+
+def expired_leases(logs: Logs, *, is_any_wanted: bool = False) -> Iterator[Finding]:
+    """`lock_lost` and `service_lost`, by an expiry. Leases that end together for different causes are told apart."""
+    reports = _reports(logs)
+    signs: dict[Event, tuple[Event | None, bool, Event | None]] = {}
+    alike: dict[tuple[object, ...], list[Event]] = defaultdict(list)
+    for expiry in logs.named(*EXPIRIES):
+        if is_any_wanted or _is_loss(expiry):
+            refusal, is_certain = _refusal_of(logs, expiry)
+            report = reports.get((expiry.text("lease"), expiry.text("user")))
+            said = report.text("cause") if report else ""
+            if not is_certain and said not in ("", "refused", "unanswered"):
+                refusal = None
+            signs[expiry] = refusal, is_certain, report
+            alike[refusal and refusal.text("user"), is_certain, said].append(expiry)
+    for expiries in alike.values():
+        for run in runs(expiries, _TOGETHER_S, by_node=False):
+            reported = [report for expiry in run if (report := signs[expiry][2])]
+            yield _expired(logs, run, *signs[run[0]][:2], reported)
+
+
+def _expired(logs: Logs, run: list[Event], refusal: Event | None, is_certain: bool, reports: list[Event]) -> Finding:
+    first = run[0]
+    silent_s = first.seconds("silent_ms")
+    said = reports[0].text("cause") if reports else ""
+    cause = f"{listed(name for event in run for name in clients_of(event))} lost {_lost(run)}: "
+    if refusal is not None and (is_certain or said == "refused"):
+        cause += f"its renewals were refused for {span(silent_s)} ({_reason_of(refusal)})."
+        advice = _MEND_ACCESS
+        fault = _change_behind(logs, refusal)
+    else:
+        cause += f"no renewal came for {span(silent_s)}."
+        why, advice, fault = _why_unrenewed(logs, first, refusal, said)
+        cause += f" {why}" if why else ""
+    if reports:
+        cause += f" {_word_of(reports[0])}"
+    events = [*run, *reports, *([refusal] if refusal else [])]
+    return _finding(events, first.at_s - silent_s, cause, advice, fault)
+
+
+def _reason_of(refusal: Event) -> str:
+    return refusal.text("reason").removeprefix("etcdserver: ").rstrip(".")
+
+
+def _change_behind(logs: Logs, refusal: Event) -> Finding | None:
+    return next((one for one in logs.findings if one.kind == "access_lost" and refusal in one.events), None)
+
+
+def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) -> tuple[str, str, Finding | None]:
+    """Return whether the client or the cluster was away, the advice, and the fault that is to blame."""
+    silent_s = expiry.seconds("silent_ms")
+    since_s = expiry.at_s - silent_s
+    faults = _faults_in(logs, since_s, expiry.at_s)
+    # An outage does not count against a lease. But a client that reached no leader for so long has given up.
+    half_s = (expiry.number("ttl_s") or silent_s) / 2
+    outages = [
+        (one, outage_s)
+        for one in faults
+        for interval in one.intervals
+        if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
+    ]
+    fault, outage_s = min(outages, key=lambda one: one[0].kind != "quorum_lost", default=(None, 0.0))
+    advice = _ADVICE_BY_CAUSE.get(said, _CHECK_CLIENT) if said != "ended" else _CHECK_CLIENT
+    if fault is not None:
+        # A time of last life is earlier than the death.
+        bound = "at most " if any(one.name == DOWNTIME for one in fault.events) else ""
+        return f"The cluster was away: no leader answered for {bound}{span(outage_s)}.", _MEND_OUTAGE, fault
+    if refusal is not None:
+        why = f"{refusal.node} refused a client of that user and host in that time ({_reason_of(refusal)})."
+        advice = f"If that was this program, give it its access back. {_CHECK_CLIENT}"
+        return why, advice, _change_behind(logs, refusal)
+    if _follows_gap(logs, faults, expiry):
+        why = f"Cause unknown: {expiry.node} had just started, and no log shows for how long it was down."
+        return why, "If the cluster was down for less than half of the TTL, check that client.", None
+    if expiry.text("counted_from") != "renewal" and not logs.coverage.is_whole(expiry.node, since_s - 1, expiry.at_s):
+        return "Cause unknown: the leader had changed, and lines about that time are missing.", advice, None
+    if said == "refused":
+        return "The cluster had a leader.", advice, None
+    away = {name for one in faults if one.ended_s >= since_s for name in one.away}
+    if away and logs.voters(since_s) - away:
+        return (
+            f"The cluster had a leader, so the client was away, or it reached only {listed(sorted(away))}.",
+            advice,
+            None,
+        )
+    return "The cluster had a leader, so the client was away.", advice, None
+
+
+# -- what other clients have taken
+
+
+def taken_locks(logs: Logs) -> Iterator[Finding]:
+    """`lock_lost` and `service_lost`, by a break, a revoke or a delete."""
+    ranges = {event.number("revision"): event for event in logs.named(KEYS_DELETED)}
+    alike: dict[tuple[object, ...], list[Event]] = defaultdict(list)
+    for event in filter(_is_loss, logs.named(*TAKEN)):
+        deleted = ranges.get(event.number("revision")) if event.name not in (AUDITED, REVOKED) else None
+        alone = event if event.name == AUDITED else None
+        alike[event.name, event.text("user"), event.text("peer"), deleted, alone].append(event)
+    for events in alike.values():
+        for run in runs(events, _REPEATS_S, by_node=False):
+            yield _taken(run, ranges.get(run[0].number("revision")) if run[0].name not in (AUDITED, REVOKED) else None)
+
+
+def _taken(run: list[Event], deleted: Event | None) -> Finding:
+    first = run[0]
+    advice = "Check whether the work under that lock was finished."
+    if not any(map(_held, run)):
+        advice = "Check whether that instance has registered again."
+    if first.name == AUDITED:
+        did = f"broke the lock {first.text('lock').rpartition('/')[0] or first.text('lock')} ('coord locks break')"
+    elif first.name == REVOKED:
+        did = f"revoked the lease {first.text('lease')}" if len(run) == 1 else f"revoked {counted(len(run), 'lease')}"
+    elif deleted is not None:
+        did = f"{deletion(deleted)} (revision {int(deleted.number('revision'))})"
+        if deleted.number("keys") > sum(len(locks_of(one) + one.texts("services")) for one in run):
+            advice += f" {revert_advice(deleted)}"
+    else:
+        did = "deleted a key" if len(run) == 1 else "deleted keys"
+        did += " in a transaction" if first.text("operation") == "txn" else ""
+        did += f" (revision {int(first.number('revision'))})"
+    holders = [_client(one.text("holder"), one.text("holder_peer")) for one in run]
+    # Before 0.8, a line did not tell the locks that were held from those that were awaited.
+    if "awaited" in first.line:
+        result = f", so {listed(holders)} lost {_lost(run)}."
+    else:
+        result = f". That ended what held or awaited {_lost(run)}."
+    return _finding([*run, *([deleted] if deleted else [])], first.at_s, sentence_about(first, did) + result, advice)
+
+
+# -- what only the holder knows
+
+
+def reported_losses(logs: Logs) -> Iterator[Finding]:
+    """`lock_lost` and `service_lost` that no node has seen, because the holder gave its lease up before it expired."""
+    seen = {event.text("lease") for event in logs.named(*EXPIRIES, *TAKEN)}
+    alike: dict[tuple[str, str], list[Event]] = defaultdict(list)
+    for report in logs.named(REPORTED):
+        if report.text("lease") not in seen and _is_loss(report):
+            alike[report.text("user"), report.text("cause")].append(report)
+    for reports in alike.values():
+        for run in runs(reports, _ELECTION_S, by_node=False):
+            yield _reported(logs, run)
+
+
+def _reported(logs: Logs, run: list[Event]) -> Finding:
+    first = run[0]
+    lost_s = first.at_s - first.seconds("ago_ms")
+    since_s = lost_s - first.number("ttl_s")
+    holders = listed(name for event in run for name in clients_of(event))
+    user = f" (the user {first.text('user')})" if first.text("user") else ""
+    cause = f"{holders}{user} reports that it lost {_lost(run)}. {_word_of(first)}"
+    advice = _ADVICE_BY_CAUSE.get(first.text("cause"), _CHECK_CLIENT)
+    fault = None
+    if first.text("cause") == "unanswered":
+        faults = [one for one in _faults_in(logs, since_s, lost_s) if one.ended_s >= since_s]
+        fault = next((one for one in faults if one.kind == "quorum_lost"), None)
+        if fault is not None:
+            cause += " The cluster had no quorum in that time."
+            advice = _MEND_OUTAGE
+        elif faults:
+            cause += f" {listed(sorted({name for one in faults for name in one.away}))} had a fault in that time."
+            fault = faults[-1]
+    # The client's clock for the loss is its word too, and must not move an incident to before the logs.
+    return _finding(run, max(since_s, logs.events[0].at_s), cause, advice, fault)

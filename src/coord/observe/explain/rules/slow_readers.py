@@ -1,0 +1,37 @@
+"""The rule for clients that read too slowly."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coord.observe.explain.event import listed
+from coord.observe.explain.logs import Finding, Logs, runs
+from coord.observe.explain.rules.holders import clients_of
+from coord.reasons import ReasonCode
+
+
+def slow_readers(logs: Logs) -> Iterator[Finding]:
+    """`slow_reader`."""
+    signs = [
+        event
+        for event in logs.named("watch.client.lagging", "client.connection.evicted", "client.connection.dropped")
+        if event.name != "client.connection.dropped" or event.reason_code == ReasonCode.SLOW_READER
+    ]
+    for run in runs(signs, 30):
+        named = [event for event in run if event.text("client")] or [event for event in run if event.text("peer")]
+        clients = listed(name for event in named or run for name in clients_of(event))
+        cause = f"{clients} read too slowly from {run[0].node}."
+        if any(event.name == "watch.client.lagging" for event in run):
+            cause += " Its watches fell behind."
+        if any(event.name != "watch.client.lagging" for event in run):
+            cause += f" {run[0].node} closed its connection."
+        advice = "Let that client read faster, or watch fewer keys. 'coord clients' shows how far behind it is."
+        yield Finding(
+            kind="slow_reader",
+            node=None,
+            began_s=run[0].at_s,
+            ended_s=logs.end_of(run),
+            cause=cause,
+            advice=advice,
+            events=run,
+        )
