@@ -298,4 +298,5 @@ FEATURES = (
     Change("noted-restores", 1, ("coord.cddl locks-result", "file lineage at 1")),
     gated(features.KEPT_LEASES),
     gated(features.SPILLED_KINDS, ("file store kinds",)),
+    Change("incidents-by-kind-of-name", 1, ("coord.cddl incidents",)),
 )
