@@ -59,6 +59,8 @@ class Forks:
         """Run the tests without a mutant, until `deadline` at most. Raises `UnmutatedError`."""
         for path in self.paths:
             importlib.import_module(module_name(path))
+        # The tests' `conftest.py` freezes what it has imported, and `get_objects` omits frozen objects.
+        gc.unfreeze()
         for found in gc.get_objects():
             if type(found) is FunctionType:
                 self._functions[found.__code__.co_filename].append(found)

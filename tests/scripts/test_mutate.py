@@ -84,6 +84,12 @@ def test_survivors_and_lines_without_a_test_are_reported_until_they_have_a_reaso
     assert "This mutant is gone. Remove it from scripts/mutate/harmless/:\nsrc/shop/box.py Box.gone" in output
 
 
+def test_mutants_reach_functions_that_the_collection_of_tests_has_frozen(project):
+    write(project, {"tests/conftest.py": "import gc\ndef pytest_collection_finish():\n    gc.freeze()"})
+    output = mutate(project)[1]
+    assert "2 killed, 1 survived" in output
+
+
 @pytest.mark.parametrize(
     ("tests", "complaint"),
     [
