@@ -11,6 +11,8 @@ import pytest
 import trio
 
 import coord
+from coord.runtime.current import current_loop
+from coord.runtime.on_asyncio.scopes import forget
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 
 
@@ -247,3 +249,27 @@ def test_no_call_or_wait_of_a_failed_task_keeps_its_generator(listener):
 
     with a_client(listener) as other:
         asyncio.run(main(other.lock("a").acquire()))
+
+
+def test_inner_scopes_leave_no_callbacks_on_a_task_that_lives_long():
+    async def main():
+        with current_loop().scope():
+            for _ in range(3):
+                with current_loop().scope():
+                    pass
+            assert asyncio.current_task().remove_done_callback(forget) == 1
+
+    asyncio.run(main())
+
+
+def test_an_interrupt_at_the_end_of_an_entry_leaves_no_block(listener, client, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    shared = client.lock("a")
+    monkeypatch.setattr("coord.client.recipes.runner.bridge.Entered.if_not_left_by", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        shared.acquire()
+    assert not listener.node.keys_below(b"a/")
+    with pytest.raises(RuntimeError, match="has not taken"):
+        shared.release()
