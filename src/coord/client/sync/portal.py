@@ -99,6 +99,7 @@ class Portal:
         """The `SessionPool`. The first session sets it, so that other scripts load no recipe."""
         self.kept_open: object = None
         """The client's driver, once the program has forgotten a lock. The client has to renew that for good."""
+        self.driver.check_event_loops = self._call_polled
         self._polled: dict[Callable[[], object], None] = {}
         self._is_polling = False
         self._thread = 0
@@ -279,9 +280,12 @@ class Portal:
     async def _run_polled(self) -> None:
         while self._polled:
             await self._loop.sleep(POLL_S)
-            for call in tuple(self._polled):
-                call()
+            self._call_polled()
         self._is_polling = False
+
+    def _call_polled(self) -> None:
+        for call in tuple(self._polled):
+            call()
 
     def _run(self) -> None:
         if not self._owner.acquire(blocking=False):

@@ -55,33 +55,41 @@ class Entered(Generic[Value]):
         """Makes the exit wait for an entry that is being cancelled."""
         self._open: tuple[AbstractAsyncContextManager[Value], Value] | None = None
         self._at_end: object = None
-        self.is_loop_closed: Callable[[], bool] = bool
-        self._abandon: Callable[[Value | None], object] | None = None
+        self.is_abandoned = False
+        """True once the block was given up, because its task can never leave it."""
+        self._check_task: Callable[[], object] | None = None
         self._entering: Scope | None = None
 
-    def end_with_event_loop(self, report: Callable[[Value | None], object]) -> None:
-        """Leave the block, or stop entering it, if the caller's event loop is closed. Call this before entering.
+    def end_with_event_loop(self, report: Callable[[Value | None], object], *, is_in_generator: bool) -> None:
+        """Give the block or its entry up if the caller's event loop is closed under it. Call this before entering.
 
-        The client's thread calls `report` first, with the block's value if it is entered.
+        The client's thread then calls `report` first, with the block's value if it is entered. A task that ends inside
+        the block has left it to a later one on purpose, as with an `AsyncExitStack`, unless a generator has the block.
         """
         loop = current_loop()
+        is_closed = loop.closed_check()
         task = weak_task(loop.task())
 
-        def abandon(value: Value | None) -> None:
-            report(value)
-            if (abandoned := task()) is not None:
-                loop.forget(abandoned)
+        def check() -> None:
+            if self._entering is None or not is_closed():
+                return
+            self.portal.stop_polling(self._check_event_loop)
+            self._check_task = None
+            caller = task()
+            if is_in_generator or (caller is not None and not loop.has_ended(caller)):
+                self.is_abandoned = True
+                report(None if self._open is None else self._open[1])
+                if caller is not None:
+                    loop.forget(caller)
+                self._entering.cancel()
+                self.leave_soon()
 
-        self.is_loop_closed = loop.closed_check()
-        self._abandon = abandon
+        self._check_task = check
 
     def _check_event_loop(self) -> None:
-        # No event loop announces its closing.
-        if self._abandon is not None and self._entering is not None and self.is_loop_closed():
-            self.portal.stop_polling(self._check_event_loop)
-            self._abandon(None if self._open is None else self._open[1])
-            self._entering.cancel()
-            self.leave_soon()
+        """Give the block up now if it is abandoned. No event loop announces its closing, so this is polled."""
+        if self._check_task is not None:
+            self._check_task()
 
     def if_not_left_by(self, statement: Statement | None, clean_up: Callable[[], object]) -> None:
         """Have a function called if the program's `with` statement ends without leaving the block."""
@@ -134,7 +142,7 @@ class Entered(Generic[Value]):
 
     async def _enter(self) -> Value:
         async with self._turn:
-            if self._abandon is None:
+            if self._check_task is None:
                 return await self._open_block()
             self.portal.poll(self._check_event_loop)
             with self.portal.driver.loop.scope() as self._entering:
@@ -150,6 +158,7 @@ class Entered(Generic[Value]):
     async def _leave(self, has_failed: bool) -> None:
         async with self._turn:
             self.portal.stop_polling(self._check_event_loop)
+            self._check_task = None
             if self._open is not None:
                 manager, _ = self._open
                 self._open = None

@@ -13,6 +13,7 @@ import trio
 import coord
 from coord.runtime.current import current_loop
 from coord.runtime.on_asyncio.scopes import forget
+from coord.runtime.on_trio import TRIO
 from tests.client.recipes.blocking_rig import a_client, served, wait_until
 
 
@@ -122,17 +123,54 @@ def test_a_wait_ends_with_its_event_loop(listener, client, caplog):
     assert task() is None
 
 
-@pytest.mark.parametrize("library", ["asyncio", "trio"])
-def test_a_block_that_outlives_its_run_is_lost(listener, client, caplog, library):
-    lock = client.lock("a")
-    if library == "asyncio":
-        asyncio.run(lock.__aenter__())
-    else:
-        with suppress(RuntimeError):  # Trio complains of the open cancel scope
-            trio.run(lock.__aenter__)
+@pytest.mark.parametrize("hold", [by_async_with, by_plain_with])
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_the_thread_that_has_closed_a_loop_gets_its_lock_at_once(client, monkeypatch, hold, reentrant):
+    monkeypatch.setattr("coord.client.sync.portal.POLL_S", 600)
+    entered = []
+    loop, task = start_in_new_loop(hold(client.lock("a"), entered), lambda: entered)
+    kept = task()
+    loop.close()
+    with client.lock("a", wait=5, reentrant=reentrant) as held:
+        assert held.fence > entered[0].fence
+    del kept
+    gc.collect()
+
+
+def test_a_task_that_has_ended_leaves_its_block_to_a_later_run(listener, client, caplog):
+    stack = AsyncExitStack()
+    held = asyncio.run(stack.enter_async_context(client.lock("a")))
+    wait_until(lambda: not client._driver.portal._polled)
+    client.put("k", b"", fence=held)
+    asyncio.run(stack.aclose())
+    assert not reports(caplog)
+    assert not listener.node.keys_below(b"a/")
+
+
+def test_the_block_of_an_async_generator_ends_with_its_event_loop(listener, client, caplog):
+    async def rows():
+        async with AsyncExitStack() as stack:
+            yield await stack.enter_async_context(client.lock("a"))
+
+    async def first():
+        return await anext(generator)
+
+    generator = rows()
+    loop = asyncio.new_event_loop()
+    loop.run_until_complete(first())
+    loop.close()
     wait_until(lambda: reports(caplog) and not listener.node.keys_below(b"a/"))
     with pytest.raises(coord.LockLost, match="its event loop was closed"):
-        asyncio.run(lock.__aexit__(None, None, None))
+        asyncio.run(first())
+
+
+def test_trio_says_when_its_run_has_ended():
+    async def main():
+        is_closed = TRIO.closed_check()
+        assert not is_closed()
+        return is_closed
+
+    assert trio.run(main)()
 
 
 def test_a_generator_keeps_its_plain_block_beyond_an_event_loop(client, caplog):

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import threading
@@ -11,6 +12,7 @@ import time
 
 import pytest
 
+import coord
 from coord.errors import ClientClosed, SessionLost
 from tests.client.recipes.blocking_rig import ManualClock, a_client, served, wait_until
 
@@ -155,3 +157,21 @@ def test_at_most_four_threads_of_a_check_hang_and_the_rest_of_them_keep_no_insta
         finally:
             for may_end in hanging:
                 may_end.set()
+
+
+def test_runs_of_an_async_check_that_end_by_a_cancellation_do_not_hang() -> None:
+    runs = []
+
+    async def check() -> None:
+        runs.append(None)
+        if len(runs) <= 5:
+            raise asyncio.CancelledError
+
+    async def main(endpoint: str) -> None:
+        async with coord.connect(endpoint) as client, client.session() as session:
+            registration = session.register("api", "a:1", check=check, check_interval=0.01, pass_after=1)
+            async with registration, asyncio.timeout(5):
+                await registration.wait_registered()
+
+    with served() as (_, listener):
+        asyncio.run(main(listener.endpoint))

@@ -134,8 +134,10 @@ class Acquisition(ABC, Generic[Owned]):
 
     async def _outer_block(self) -> Ownership | None:
         """Return the lock that the task enters again, if any. Raises `ValueError` if it would wait for itself."""
-        if not holdings_of(self._holders, self.asker, self.terms):
+        if not (holdings := holdings_of(self._holders, self.asker, self.terms)):
             return None
+        if any(one.asker != self.asker for one in holdings):
+            self._driver.check_event_loops()  # the holder may be a task of a loop that this thread has just closed
         await let_generators_close(self._driver.loop)
         holdings = holdings_of(self._holders, self.asker, self.terms)
         for acquired in (one.held for one in holdings if one.asker.is_acquire):

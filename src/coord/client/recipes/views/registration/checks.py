@@ -267,9 +267,12 @@ async def watch_health(
     running: set[Event] = set()
 
     async def run(ended: Event, results: list[str]) -> None:
-        results.append(await run_check(check, timeout))
-        running.remove(ended)
-        ended.set()
+        # Under asyncio, a check that awaits a cancelled task ends its own task too.
+        try:
+            results.append(await run_check(check, timeout))
+        finally:
+            running.remove(ended)
+            ended.set()
 
     async with loop.nursery() as nursery:
         while True:
