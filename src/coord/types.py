@@ -216,6 +216,12 @@ class Holder:
         return Holder(*wire[:4]) if wire else None
 
 
+def host_of(address: str) -> str:
+    """Return the host of a client's address. A login knows only the host, and a connection the port too."""
+    host, _, port = address.rpartition(":")
+    return host if host and port.isdigit() else address
+
+
 def program_of(client_name: str) -> str:
     """Return the program in a default name, `program[pid]@host`. Any other name is returned whole."""
     process, is_default, _ = client_name.rpartition("]@")

@@ -30,7 +30,8 @@ class Command(click.Command):
     """One command. `run` gets the parsed command line and the settings.
 
     `usage` follows the name in the help, `text` says what the command does, and `examples` are lines to paste. A
-    command that `has_log` reports ignored flags there, and not on stderr.
+    command that `has_log` reports ignored flags there, and not on stderr. `reread` may change the parsed line
+    before the settings are taken from it.
     """
 
     def __init__(
@@ -44,11 +45,13 @@ class Command(click.Command):
         flags: Sequence[Flag] = (),
         has_global_flags: bool = True,
         has_log: bool = False,
+        reread: Callable[[Parsed], Parsed] = lambda line: line,
     ) -> None:
         about = dedent(text).strip()
         super().__init__(name, help=about, short_help=about.split("\n\n")[0].replace("\n", " "))
         self.run = run
         self.has_log = has_log
+        self.reread = reread
         self.usage = usage
         self.examples = dedent(examples).strip()
         self.flags = tuple(flags)
@@ -71,7 +74,8 @@ class Command(click.Command):
             report_ignored(ctx.obj.ignored)
         if _NAMES_FILES.search(self.usage):
             refuse_secrets("an argument", *ctx.obj.words[:2])
-        return self.run(ctx.obj, settings_of(ctx.obj, has_profile=bool(self.global_flags)))
+        line = self.reread(ctx.obj)
+        return self.run(line, settings_of(line, has_profile=bool(self.global_flags)))
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write usage, meaning, examples and flags."""

@@ -3,7 +3,8 @@
 import pytest
 import trio
 
-from coord.errors import ApiError, QuotaExceeded
+from coord import op
+from coord.errors import ApiError, LockLost, QuotaExceeded
 from coord.limits import EXPIRIES_WITH_LOCKS_LOGGED_PER_S
 from coord.protocol.ops import Method
 from tests.client.test_namespace import scene
@@ -78,8 +79,8 @@ async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
         await trio.sleep(1)
     (beside, own), _ = await told(client)
     assert "broke the lock (of others) " in beside
-    assert beside.endswith("also held or awaited app/beside.")
-    assert own.endswith("broke the lock app/own ('coord locks break'), and so ended its session.")
+    assert beside.endswith("lost the lock app/beside.")
+    assert own.endswith("broke the lock app/own ('coord locks break'), so admin at admin lost the lock app/own.")
 
 
 @scene("ann")
@@ -94,8 +95,8 @@ async def test_a_revoke_by_another_user_is_told_once(cluster, root, client):
     await trio.sleep(10)
     await root.break_lock(holders[b"app/broken"])
     (revoked, broken), _ = await told(client)
-    assert revoked.startswith("The user root at ")
-    assert revoked.endswith("revoked 2 leases that held or awaited the locks app/first and app/second.")
+    assert revoked.startswith("The user root (admin) at ")
+    assert revoked.endswith("revoked 2 leases, so app at app lost the locks app/first and app/second.")
     assert "broke the lock app/broken " in broken
     assert [one.summary for one in (await root.incidents()).incidents] == [revoked, broken]
     assert (await told(client, lock="own"))[0] == []
@@ -149,3 +150,34 @@ async def test_an_answer_says_that_the_newest_events_are_not_read_yet(cluster, r
     await trio.sleep(16)
     summaries, answer = await told(client)
     assert (len(summaries), answer.unseen[1:]) == (1, [])
+
+
+@scene("ann")
+async def test_a_user_learns_who_deleted_its_keys_and_nothing_of_the_others(cluster, root, client):
+    await abandon(root, "app/l", "secret", ttl_s=60)
+    await root.put_many({"app/config/a": b"", "secret/a": b"", "secret/b": b""})
+    ranges = [op.delete("app/a", range_end="app/z"), op.delete("secret/", prefix=True)]
+    await root.txn(then=ranges)
+    await trio.sleep(1)
+    (summary,), _ = await told(client, key="config/")
+    assert "deleted a range that includes app/config/ in a transaction (revision" in summary
+    (summary,), _ = await told(client, lock="l")
+    assert summary.endswith("lost the lock app/l.")
+    async with cluster.client("outside", user="ann", password="old", namespace="") as outside:
+        assert (await outside.incidents(key="secret/")).incidents == []
+
+
+@scene("ann")
+async def test_a_holder_whose_renewals_were_refused_was_not_away(cluster, root, client):
+    await abandon(client, "abandoned", ttl_s=10)
+    with pytest.raises(LockLost):  # noqa: PT012
+        async with client.lock("l"):
+            await root.user_revoke("ann", "app")
+            await trio.sleep_forever()
+    await trio.sleep(5)
+    for asker, name in ((client, "l"), (root, "app/l")):
+        (summary,), _ = await told(asker, lock=name)
+        assert "lost the lock app/l: its renewals were refused for" in summary
+        assert "away" not in summary
+    (summary,), _ = await told(root, lock="app/abandoned")
+    assert summary.endswith("so the client was away.")

@@ -115,7 +115,8 @@ class Audit(Part):
             if not (self.is_full or notes or deletions or not answer[1]):
                 continue
             user = "" if frame.principal == SYSTEM.name else frame.principal
-            actor = Actor(frame.client, client_of(sink)["client"] or "", user, address)
+            client = client_of(sink)
+            actor = Actor(frame.client, client["client"] or "", user, address or client["peer"] or "")
             if deletions and write[1] == Op.LEASE_REVOKE and write[2] is not None:
                 yield from self._log_break(actor, deletions[0], write[2], changes)
                 deletions = []

@@ -21,6 +21,7 @@ from coord.node.leases.losses import Losses
 from coord.protocol.locks import prefix_of
 from coord.protocol.ops import Op
 from coord.protocol.requests import SHAPES
+from coord.types import host_of
 
 KEYS_DELETED: Final = "client.keys.deleted"
 
@@ -112,7 +113,7 @@ class DeletionLines:
         if (holder := victim.holder) is None:
             return True  # below the cluster version that stores holders, nothing tells
         is_alike = actor.name in ("", holder.name) or (is_user_agent(actor.name) and is_user_agent(holder.name))
-        is_near = not actor.address or _host_of(actor.address) == _host_of(holder.address)
+        is_near = not actor.address or host_of(actor.address) == host_of(holder.address)
         return is_alike and is_near and holder.user in ("", actor.user)
 
     def _has_held(self, owned: Owned) -> bool:
@@ -136,7 +137,3 @@ class DeletionLines:
         for key in locks.leases.named.get(prefix, ()):
             if (state := locks.index.state(key)) is not None:
                 yield state[CREATE]
-
-
-def _host_of(address: str) -> str:
-    return address.rpartition(":")[0]

@@ -10,6 +10,7 @@ from attrs import define
 
 from coord.helpers.printable import printable
 from coord.observe.events import CATALOGUE
+from coord.types import host_of
 
 CONDITION_ENDED: Final = "log.condition.ended"
 HOST_ENDED: Final = "host.process.ended"
@@ -63,6 +64,11 @@ class Event:
         """Return a field with milliseconds in seconds, or 0."""
         duration_ms = self.number(field)
         return duration_ms / 1000 if duration_ms < _DURATION_MS_MAX else 0
+
+    @property
+    def host(self) -> str:
+        """The host of the client that the line is about, or an empty text."""
+        return host_of(self.text("peer"))
 
     @property
     def reason_code(self) -> str:

@@ -44,7 +44,7 @@ class Question:
     @property
     def unanswered(self) -> str:
         """What to say if no line tells of it."""
-        return f"No line tells how the {self.about} {self.name} was lost. {_UNKNOWN[self.about]}"
+        return f"No line tells how that {self.about} was lost. {_UNKNOWN[self.about]}"
 
     def is_told_by(self, finding: Finding) -> bool:
         """Return whether a line of a finding tells of the name."""

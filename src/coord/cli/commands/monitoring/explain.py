@@ -9,8 +9,12 @@ import shutil
 import stat
 import sys
 import time
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Final, cast
+
+from attrs import evolve
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, text_value
@@ -22,7 +26,7 @@ from coord.helpers.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms
 from coord.helpers.printable import printable
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.questions import SUBJECTS, Question
+from coord.observe.explain.questions import Question
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
@@ -30,6 +34,8 @@ from coord.tools.logs.text import folded, report
 
 _PIPE_WAIT_S: Final = 2.0
 """A script may leave standard input open, and never write to it."""
+_KEY_FILE_BYTES: Final = 65_536
+_FLAGS: Final = {"lock": "lock", "service": "service", "key": "prefix"}
 _HOW_TO_LIST: Final = {
     "lock": "'coord locks' lists them",
     "service": "'coord services' lists them",
@@ -90,7 +96,27 @@ def _explainer(line: Parsed, namespace: str) -> Explainer:
 
 
 def _asked(line: Parsed) -> dict[str, str]:
-    return {about: line.given[about] for about in SUBJECTS if about in line.given}
+    return {about: line.given[flag] for about, flag in _FLAGS.items() if flag in line.given}
+
+
+def _with_key_as_question(line: Parsed) -> Parsed:
+    """Take `--key` for `--prefix`, unless it is the global flag that names the key of a TLS certificate."""
+    if "key" not in line.given or "prefix" in line.given or _is_for_tls(line):
+        return line
+    given = dict(line.given)
+    given["prefix"] = given.pop("key")
+    return evolve(line, given=given)
+
+
+def _is_for_tls(line: Parsed) -> bool:
+    if "cert" in line.given or (os.environ.get("COORD_CERT") and not os.environ.get("COORD_KEY")):
+        return True
+    # The certificate may come from a profile.
+    with suppress(OSError, ValueError):
+        if (path := Path(line.given["key"])).is_file():
+            with path.open("rb") as file:
+                return b"PRIVATE KEY" in file.read(_KEY_FILE_BYTES)
+    return False
 
 
 def _time_value(text: str) -> float:
@@ -146,7 +172,9 @@ def _nothing(line: Parsed, reader: LineReader, explainer: Explainer, has_gaps: b
         return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
     if explainer.warnings:
         return "The logs show only the warnings below."
-    if narrowed := [f"--{name}" for name in ("since", "until", *SUBJECTS) if name in line.given]:
+    if narrowed := [f"--{name}" for name in ("since", "until") if name in line.given] + [
+        f"--{one}" for one in _asked(line)
+    ]:
         return f"No incidents match {' and '.join(narrowed)}."
     return "No incidents in the lines that are there." if has_gaps or reader.cut else "No incidents."
 
@@ -176,6 +204,9 @@ explain = Command(
     keep their recent events through restarts. A user without the role root learns only how its locks, instances and
     keys were lost, and what quotas and limits did to it.
 
+    --key is another name for --prefix. But it still names the key of a TLS certificate if --cert is given too, or if
+    it is a file with a private key.
+
     A FILE is a log, a directory of logs, or - for standard input. Logs may be compressed and in any order, and one may
     be missing. Lines may have what journald, Docker or Kubernetes put around them. What systemd says about the end
     of a node counts too. Other lines are counted and skipped.
@@ -195,6 +226,7 @@ explain = Command(
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
         Flag("lock", "Show only how this lock, election, job or partition was lost.", "", text_value, "NAME"),
         Flag("service", "Show only how this service lost its instances.", "", text_value, "NAME"),
-        Flag("key", "Show only who deleted this key, or keys with this prefix.", "", text_value, "KEY"),
+        Flag("prefix", "Show only who deleted this key, or keys that begin so.", "", text_value, "KEY"),
     ),
+    reread=_with_key_as_question,
 )

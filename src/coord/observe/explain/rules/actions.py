@@ -85,7 +85,7 @@ def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
     for event in actions:
         place = event.text("prefix").partition("/")[0]
-        actor = event.text("user"), program_of(event.text("client")), event.text("peer").rpartition(":")[0]
+        actor = event.text("user"), program_of(event.text("client")), event.host
         alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)
     for events in alike.values():
         for run in runs(events, _REPEATS_S, by_node=False):
@@ -130,8 +130,8 @@ def _did(logs: Logs, event: Event) -> str:
     *subject, verb = event.name.split(".")[1:]
     did = f"{verb} the {' '.join(subject)}"
     if event.name == "client.order.ended":
-        did = "gave an order"
-    elif event.name == "client.connection.ended":
+        return f"asked for {' '.join([event.text('operation'), *event.texts('asked')])}: {event.text('outcome')}"
+    if event.name == "client.connection.ended":
         did = "was disconnected"
     fields = own_fields(logs, event, _ACTOR_FIELDS)
     return f"{did} ({fields})" if fields else did

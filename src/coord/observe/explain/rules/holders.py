@@ -33,7 +33,7 @@ _ELECTION_S: Final = 5.0
 _TOGETHER_S: Final = 1.0
 """Leases that expire within this time have probably lost their renewals together."""
 _REPEATS_S: Final = 120.0
-"""What one connection takes away at shorter intervals is one incident."""
+"""What one client takes away at shorter intervals is one incident."""
 _EXAMPLES: Final = 3
 _REFUSALS_MAX: Final = 200
 """So many refusals before an expiry are examined."""
@@ -157,10 +157,6 @@ def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
     ]
 
 
-def _host_of(event: Event) -> str:
-    return event.text("peer").rpartition(":")[0]
-
-
 def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
     """Return a refusal that may be why no renewal counted, and whether it is certainly that of this lease."""
     since_s = expiry.at_s - expiry.seconds("silent_ms")
@@ -176,7 +172,7 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
                 return refusal, True
         elif not refusal.texts("leases") and refusal.text("operation") in ("", "lease_keep_alive"):
             is_of_user = refusal.text("user") in ("", expiry.text("user"))
-            if is_of_user and _host_of(refusal) == _host_of(expiry) != "":
+            if is_of_user and refusal.host == expiry.host != "":
                 possible = possible or refusal
     return possible, False
 
@@ -287,7 +283,7 @@ def taken_locks(logs: Logs) -> Iterator[Finding]:
     for event in filter(_is_loss, logs.named(*TAKEN)):
         deleted = ranges.get(event.number("revision")) if event.name not in (AUDITED, REVOKED) else None
         alone = event if event.name == AUDITED else None
-        alike[event.name, event.text("user"), event.text("peer"), deleted, alone].append(event)
+        alike[event.name, event.text("user"), event.text("client"), event.host, deleted, alone].append(event)
     for events in alike.values():
         for run in runs(events, _REPEATS_S, by_node=False):
             yield _taken(run, ranges.get(run[0].number("revision")) if run[0].name not in (AUDITED, REVOKED) else None)

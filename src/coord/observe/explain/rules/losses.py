@@ -88,7 +88,7 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
     for event in reversed(once.values()):
         place = event.text("prefix").partition("/")[0]
-        alike[event.text("user"), event.text("peer").rpartition(":")[0], event.text("operation"), place].append(event)
+        alike[event.text("user"), event.host, event.text("operation"), place].append(event)
     for events in alike.values():
         for run in runs(sorted(events, key=lambda one: one.at_s), _REPEATS_S, by_node=False):
             yield _large_delete(logs, run)
@@ -182,7 +182,7 @@ def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     first = refusals[0]
     last = refusals[-1]
     did = _CHANGED[change.text("operation")].format(user=user, role=change.text("of_role"), keys=change.text("keys"))
-    hosts = sorted({host for one in refusals if (host := one.text("peer").rpartition(":")[0])})
+    hosts = sorted({one.host for one in refusals if one.host})
     cause = f"{sentence_about(change, did)}. After that, {user} was refused {counted(count_of(refusals), 'time')}"
     cause += f" at {listed(hosts)}" * bool(hosts)
     cause += f": {first.text('reason').removeprefix('etcdserver: ').rstrip('.')}."

@@ -1,0 +1,152 @@
+"""Questions for one name, and what a holder's own report may add to the lines of nodes."""
+
+import pytest
+
+from coord.cli.commands.monitoring.explain import explain
+from coord.cli.flags import parse
+from coord.cli.global_flags import GLOBAL_FLAGS
+from coord.observe.event_spec import show_key
+from coord.observe.explain.event import show_time
+from coord.observe.explain.explainer import Explainer
+from coord.observe.explain.questions import Question
+from coord.observe.lock_names import is_named
+from coord.observe.recent import RecentEvents, source_of
+
+HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5"}
+EXPIRY = "lease.holder.expired", HOLDER | {"locks": ["a"], "ttl_s": 10, "silent_ms": 10_000, "counted_from": "renewal"}
+REPORT = "client.session.lost", HOLDER | {"locks": ["a"], "cause": "paused", "reason": "it slept", "ttl_s": 10}
+DENIED = "client.read.denied", {"user": "ann", "peer": "10.0.0.1", "operation": "lease_keep_alive", "reason": "no"}
+
+
+def changed(event, **fields):
+    return event[0], event[1] | fields
+
+
+def explained(*events, question=None):
+    explainer = Explainer(question=question)
+    for seq, (name, fields) in enumerate(events, 1):
+        line = {
+            "ts": show_time(1e9 + seq / 10),
+            "level": "info",
+            "event": name,
+            "node": "n1",
+            "cluster": "c",
+            "seq": seq,
+        }
+        explainer.feed(line | fields)
+    return [one.summary for one in explainer.incidents() if one.kind != "warning"], explainer
+
+
+def test_a_report_is_quoted_beside_the_expiry_of_its_own_users_lease():
+    (summary,), _ = explained(EXPIRY, REPORT)
+    assert summary.endswith('so the client was away. The client itself says: "it slept".')
+    (summary,), _ = explained(EXPIRY, changed(REPORT, user="bob"))
+    assert summary.endswith("so the client was away.")
+
+
+def test_a_report_overrides_nothing_that_a_node_has_seen():
+    revoke = "client.lease.revoked", {"lease": "ff", "user": "root", "locks": ["a"], "awaited": [], "holder": "app"}
+    assert explained(revoke, REPORT)[0] == ["The user root revoked the lease ff, so app lost the lock a."]
+    (summary,), _ = explained(changed(DENIED, leases=["ff"]), EXPIRY, REPORT)
+    assert "its renewals were refused for 10.0 s (no)" in summary
+
+
+def test_a_report_stands_alone_if_the_holder_has_revoked_its_lease():
+    (summary,), _ = explained(REPORT, question=Question("lock", "a"))
+    assert summary.startswith("app at 10.0.0.1:5 (the user ann) reports that it lost the lock a.")
+    assert explained(REPORT, question=Question("lock", "b"))[0] == []
+
+
+@pytest.mark.parametrize(
+    ("refusal", "says"),
+    [
+        (changed(DENIED, leases=["ff"]), "its renewals were refused"),
+        (changed(DENIED, leases=["ee"]), "client was away"),
+        (changed(DENIED, leases=["ff"], user="bob"), "client was away"),
+        (DENIED, "n1 refused a client of that user and host"),
+        (changed(DENIED, peer="10.0.0.2"), "client was away"),
+        (changed(DENIED, operation="range"), "client was away"),
+        (("client.login.refused", {"user": "ann", "peer": "10.0.0.1", "reason": "no"}), "n1 refused a client"),
+    ],
+)
+def test_a_client_was_not_away_if_its_renewals_were_refused(refusal, says):
+    (summary,), _ = explained(refusal, EXPIRY)
+    assert says in summary
+    assert ("away" in summary) == ("away" in says)
+
+
+def test_leases_that_expire_together_for_different_causes_are_told_apart():
+    other = changed(EXPIRY, lease="ee", client="killed", locks=["b"])
+    refused, killed = explained(changed(DENIED, leases=["ff"]), EXPIRY, other)[0]
+    assert "lost the lock a: its renewals were refused" in refused
+    assert "lost the lock b: no renewal came" in killed
+
+
+def test_an_action_of_a_later_release_is_a_change():
+    _, explainer = explained(("client.cache.flushed", {"user": "ann", "peer": "10.0.0.1", "bytes": 7}))
+    assert [one.summary for one in explainer.changes] == ["The user ann at 10.0.0.1 flushed the cache (bytes: 7)."]
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "key", "is_told"),
+    [
+        ("büro/", "büro0", "büro/a", True),
+        ("büro/", "büro0", "bür", True),
+        ("büro/", "büro0", "buro/a", False),
+        ("b", "d", "c/1", True),
+        ("b", "d", "a", False),
+        ("b", "d", "d", False),
+        ("b", "", "z", True),
+    ],
+)
+def test_a_key_is_found_in_the_range_of_a_delete(start, end, key, is_told):
+    prefix = start if start.endswith("/") else ""
+    fields = {name: show_key(text.encode()) for name, text in {"start": start, "end": end, "prefix": prefix}.items()}
+    summaries, _ = explained(
+        ("client.keys.deleted", fields | {"keys": 2, "revision": 9}), question=Question("key", key)
+    )
+    assert len(summaries) == is_told
+
+
+@pytest.mark.parametrize(
+    ("stored", "name", "is_match"),
+    [
+        ("report/once/lock", "report", True),
+        ("report/once/lock", "report/once/lock", True),
+        ("report/once/lock", "rep", False),
+        ("report/daily", "report", False),
+        ("mail/g/partitions/owner/7", "mail/7", True),
+        ("mail/g/partitions/owner/7", "mail/g", True),
+        ("mail/g/partitions/owner/7", "shop/7", False),
+        ("mail/g/partitions/owner/7", "17", False),
+        ("jobs/held/owner", "jobs", True),
+    ],
+)
+def test_a_lock_is_known_by_the_name_that_its_program_uses(stored, name, is_match):
+    assert is_named(stored, name) == is_match
+
+
+def test_the_habit_of_one_program_pushes_out_only_its_own_lines():
+    recent = RecentEvents(10_000)
+    recent.add("client.keys.deleted", 1, b"mistake", source_of({"client": "coord[1]@a", "prefix": "config/"}))
+    for seq in range(2, 1_000):
+        recent.add("client.keys.deleted", seq, b"habit", source_of({"client": f"coord[{seq}]@a", "prefix": "tmp/"}))
+    assert recent.dropped
+    assert recent.lines[1] == b"mistake"
+    assert 999 in recent.lines
+
+
+def test_key_still_names_the_key_of_a_certificate(tmp_path, monkeypatch):
+    def reread(*words):
+        given = explain.reread(parse(words, (*explain.flags, *GLOBAL_FLAGS))).given
+        return given.get("key"), given.get("prefix")
+
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "own.key").write_text("-----BEGIN PRIVATE KEY-----")
+    (tmp_path / "app.yaml").write_text("a: 1")
+    assert reread("--key", "app.yaml") == (None, "app.yaml")
+    assert reread("--key", "own.key") == ("own.key", None)
+    assert reread("--cert", "c", "--key", "k") == ("k", None)
+    assert reread("--key", "k", "--prefix", "a/") == ("k", "a/")
+    monkeypatch.setenv("COORD_CERT", "c")
+    assert reread("--key", "k") == ("k", None)
