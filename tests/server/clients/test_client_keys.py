@@ -195,7 +195,7 @@ def test_the_status_names_who_came_with_an_unregistered_key_within_an_hour(monke
         await trio.sleep(6)
         await cluster.network.dial("job", client_url(keys.node.name), SUBPROTOCOL)
         await until(lambda: keys.listener.connections == 1)
-        assert (await client.request(Method.KEY_STATUS, []))[2] == [["", "", 0]]
+        assert (await client.request(Method.KEY_STATUS, []))[2] == [["", "job", 0]]
 
     monkeypatch.setattr("coord.server.clients.client_keys.RECENT_S", 5)
     play(scenario, requires_keys=False)

@@ -15,11 +15,6 @@ _COMMAND: Final = "coord["
 """How the name of the `coord` command begins. Anybody may claim it: this guards against leaks, not against attacks."""
 
 
-def address_of(peer: str) -> str:
-    """Return a peer's address without its port."""
-    return peer.rpartition(":")[0]
-
-
 def is_operator(name: str) -> bool:
     """Return whether a client with this name may use the reserve."""
     return name.startswith(_COMMAND)

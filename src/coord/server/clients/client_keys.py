@@ -14,10 +14,10 @@ from coord.node.clients.connected import RECENT_S
 from coord.node.core.request import Request
 from coord.node.node import Node
 from coord.reasons import Reason, ReasonCode
-from coord.server.clients.admission import address_of
 from coord.server.clients.client_listener import ClientListener
 from coord.transport.http import RefusedError
 from coord.transport.link import Link
+from coord.types import host_of
 
 _CATCH_UP_S: Final = 1.0
 """Less than a client waits for a connection."""
@@ -47,7 +47,7 @@ class ClientKeys:
         if not is_accepted:
             raise RefusedError(403, Reason(unregistered_key(name).text, ReasonCode.OWN_CERTIFICATE))
         if not node.machine.requires_keys:
-            self._note(name, key, address_of(peer))
+            self._note(name, key, host_of(peer))
 
     async def _catch_up(self) -> bool:
         is_applied = trio.Event()
@@ -68,7 +68,7 @@ class ClientKeys:
     def status(self, request: Request) -> None:
         """Handle `key-status`."""
         node = self.node
-        connected = {(link.common_name, link.key, address_of(link.peer)) for link in self.listener.links()}
+        connected = {(link.common_name, link.key, host_of(link.peer)) for link in self.listener.links()}
         for who in connected:
             self._note(*who)
         now = node.clock()

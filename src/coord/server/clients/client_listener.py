@@ -38,7 +38,7 @@ from coord.observe.metrics import Metrics
 from coord.protocol.client_protocol import frame_bytes_max
 from coord.protocol.ops import SUBPROTOCOL
 from coord.protocol.server_protocol import ClientHello, FrameHeads, decode_message, hello
-from coord.server.clients.admission import FairLimit, OperatorReserve, address_of, is_operator
+from coord.server.clients.admission import FairLimit, OperatorReserve, is_operator
 from coord.server.clients.connection import Connection
 from coord.server.clients.pages import Pages
 from coord.server.clients.ui import ReadOnlyConnection, Ui
@@ -49,6 +49,7 @@ from coord.transport.http import AllowedNames, CheckKey, Handler, PageLink, Rout
 from coord.transport.http2.server import Http2Server
 from coord.transport.link import CLOSE_INTERNAL, CLOSE_RESTART, CLOSE_TRY_LATER, Link, LinkClosed, LinkEnd
 from coord.transport.tcp import peer_name
+from coord.types import host_of
 
 SHUTDOWN_GRACE_S: Final = 0.2
 """How long clients have to go elsewhere, after the node has announced its shutdown."""
@@ -220,7 +221,7 @@ class ClientListener:
             on_refused=self._on_refused,
             on_answered=self._on_answered,
             # Only the hello of a native client says whether it is an operator.
-            why_full=lambda peer, is_native: "" if is_native else self._why_full(address_of(peer)),
+            why_full=lambda peer, is_native: "" if is_native else self._why_full(host_of(peer)),
             tls=self.tls,
             certified_hosts=self.certified_hosts,
             allows_plain=not is_tls,
@@ -239,8 +240,8 @@ class ClientListener:
     async def _accept(self, nursery: trio.Nursery, routers: Mapping[bool, Router]) -> None:
         def on_accept(url: Url, sock: socket.socket) -> None:
             peer = peer_name(sock)
-            if self._handshakes.admits(address_of(peer)):
-                self._handshakes.add(address_of(peer))
+            if self._handshakes.admits(host_of(peer)):
+                self._handshakes.add(host_of(peer))
                 nursery.start_soon(self._handshake, sock, peer, routers[url.is_tls], name="connection")
             else:
                 self._refuse_socket(sock)
@@ -266,7 +267,7 @@ class ClientListener:
             sock.send(_FULL)
 
     async def _handshake(self, sock: socket.socket, peer: str, router: Router) -> None:
-        address, operator = address_of(peer), None
+        address, operator = host_of(peer), None
         try:
             if (link := await router.route(sock)) is None:
                 return
@@ -359,7 +360,7 @@ class ClientListener:
         message_bytes_max = node.max_request_bytes + _GRPC_OVERHEAD_BYTES
         # The name in a certificate is that of a user, unless a password or a token comes.
         name, key = (link.common_name, link.key) if self.has_certificate_users else ("", b"")
-        login = Login(name, address=address_of(link.peer), key=b"" if key == self.own_key else key)
+        login = Login(name, address=host_of(link.peer), key=b"" if key == self.own_key else key)
         if isinstance(link, JsonLink):
             server = JsonServer(message_bytes_max, link.plain)
             return JsonConnection(link, node, server, JsonEncoding(node), metrics, login)

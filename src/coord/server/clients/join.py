@@ -24,12 +24,12 @@ from coord.observe.metrics import Metrics
 from coord.protocol.features import REGISTERED_KEYS
 from coord.protocol.invites import Token, claim_hash, parse_token
 from coord.protocol.ops import Method, Op
-from coord.server.clients.admission import address_of
 from coord.server.off_loop import off_loop
 from coord.server.own_requests import ask_own_node, reply_of_own_node
 from coord.server.tls.ca_files import read_ca_state
 from coord.transport.http import HttpRequest, HttpResponse, RefusedError
 from coord.transport.tls.context import certificates_in, read_pem
+from coord.types import host_of
 
 _TIMEOUT_S: Final = 20.0
 _DIAL_S: Final = 5.0
@@ -79,7 +79,7 @@ class JoinService:
             return _json(ca=ca, earlier_ca=earlier, time=time.time(), peer_url=peer_url, timers_ms=self._timers_ms())
         if request.method != "POST":
             raise RefusedError(405, "this path is for 'coord join'", ("Allow", "GET, POST"))
-        if not self._attempts.admit(address_of(peer), trio.current_time()):
+        if not self._attempts.admit(host_of(peer), trio.current_time()):
             pause = "Retry-After", f"{JOIN_FAILURE_PAUSE_S:.0f}"
             raise RefusedError(429, "too many wrong join tokens came from this address: try again later", pause)
         with trio.move_on_after(_TIMEOUT_S):
@@ -108,11 +108,11 @@ class JoinService:
             raise RefusedError(400, "this is no request of 'coord join'")
         # After a linearizable read, this member knows of each token that was made, used or revoked before.
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
-            self._attempts.refund(address_of(peer))
+            self._attempts.refund(host_of(peer))
             raise RefusedError(503, error.text)
         claim = claim_hash(claim, str(url) if REGISTERED_KEYS.is_on(node.machine.version) else "", token.replaces)
         self._is_claimed(token, claim)
-        self._attempts.refund(address_of(peer))
+        self._attempts.refund(host_of(peer))
         self._check_free(token, name, url)
         await self._dial(url)
         await _read(self.config.ca_files[1])  # or the token would be spent in vain
