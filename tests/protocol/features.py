@@ -299,4 +299,5 @@ FEATURES = (
     gated(features.KEPT_LEASES),
     gated(features.SPILLED_KINDS, ("file store kinds",)),
     Change("incidents-by-kind-of-name", 1, ("coord.cddl incidents",)),
+    Change("lost-sessions", 1, ("coord.cddl session-lost",)),
 )

@@ -42,6 +42,7 @@ from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
 from coord.node.writes.audit import Audit
 from coord.protocol.locks import LockWait, check_lock
+from coord.protocol.lost_sessions import REASON_CHARACTERS_MAX, bounded_keys, checked_cause
 from coord.protocol.ops import Method
 from coord.protocol.ranges import RangeRequest, parse_range
 from coord.protocol.requests import CLUSTER_CHANGES, SHAPES, Privilege, check_request
@@ -102,6 +103,7 @@ class Dispatcher(Part):
             Method.LEASE_TIME_TO_LIVE: self._time_to_live,
             Method.LEASE_LEASES: self._lease_list,
             Method.LEASE_KEEP_ALIVE: self._keep_alive,
+            Method.SESSION_LOST: self._session_lost,
             Method.WATCH_CREATE: self._watch_create,
             Method.WATCH_CANCEL: self._watch_cancel,
             Method.WATCH_PROGRESS: self._watch_progress,
@@ -317,6 +319,20 @@ class Dispatcher(Part):
 
         self.reader.park(read, is_over)
         return None
+
+    def _session_lost(self, request: Request, lease: int, cause: str, reason: str, *rest: Any) -> None:
+        # S57: this is only the client's word, so it goes nowhere but into the log.
+        ago_ms, ttl_s, keys = rest
+        self.audit.log_lost_session(
+            request.sink,
+            lease=lease,
+            cause=checked_cause(cause),
+            reason=reason[:REASON_CHARACTERS_MAX],
+            ago_ms=ago_ms,
+            ttl_s=ttl_s,
+            keys=bounded_keys(keys),
+        )
+        self.reader.responder.answer(request, None)
 
     def _watch_create(self, request: Request, *arguments: Any) -> None:
         watch = _parse_watch(request.sink, *arguments)

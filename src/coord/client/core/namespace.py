@@ -249,6 +249,8 @@ WITHOUT_KEYS: Final = frozenset(
         *(Op.QUOTA_SET, Method.QUOTA_LIST),
         *(Op.USER_LIMIT, Method.LIMIT_USE, Method.MEMBER_LIMIT_USE, Method.USER_LEASES),
         *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE, Method.USER_DETAILS),
+        # A report is no call, and `LossReports` adds the namespace itself.
+        Method.SESSION_LOST,
         # These describe the whole cluster. A key in a backup or in a log line stays whole.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS),
     )

@@ -19,6 +19,7 @@ from coord.errors import (
     InvalidArgument,
     Kind,
     OutcomeUnknown,
+    PermissionDenied,
     ProtocolViolation,
     ResourceExhausted,
     SequenceAhead,
@@ -41,6 +42,9 @@ ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 """The default election timeout: by then another node may serve. The first may still answer (S45)."""
 _ATTEMPT_SHARE: Final = 0.25
+_REFUSING: Final = frozenset(
+    (ConnectionCause.CERTIFICATE_REFUSED, ConnectionCause.CERTIFICATE_REQUIRED, ConnectionCause.FORBIDDEN)
+)
 _RELEASE_WITH_ALL_ARGUMENTS: Final = "0.2"
 """No later release has added an argument to an older call."""
 
@@ -101,6 +105,13 @@ def is_clear_refusal(error: ApiError) -> bool:
 def is_at_limit(error: BaseException) -> bool:
     """Return whether a limit of the user has refused a call, which has then changed nothing (S53)."""
     return isinstance(error, ResourceExhausted) and error.text.startswith(REFUSAL_START)
+
+
+def is_refusal(error: Exception | None) -> bool:
+    """Return whether a member was reached, and has turned the client away for its user, its certificate or a limit."""
+    if isinstance(error, ConnectionFailed):
+        return not _REFUSING.isdisjoint(error.causes.values())
+    return needs_login(error) or isinstance(error, PermissionDenied | ResourceExhausted | InvalidArgument)
 
 
 def classify(error: ApiError, *, is_deduplicated: bool, is_in_doubt: bool) -> Verdict:

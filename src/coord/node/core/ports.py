@@ -236,7 +236,7 @@ class Log(Protocol):
 class Refused(Protocol):
     """Called when a request other than a write was refused."""
 
-    def __call__(self, login: Login, method: int, error: ApiError, /) -> None:
+    def __call__(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError, /) -> None:
         """Record who asked for what, and why it was refused."""
 
 

@@ -108,7 +108,7 @@ class Responder(Part):
                 raise error
             self.log("client.request.failed", operation=SHAPES[request.method].name, error=repr(error))
             error = ApiError("coord: internal error, see this node's log", code=Code.INTERNAL)
-        self.on_refused(request.sink.login, request.method, error)
+        self.on_refused(request.sink, request.method, request.arguments, error)
         self.outbox.reply(request.sink, reply_error(request.request_id, self.machine.revision, error))
         return error
 

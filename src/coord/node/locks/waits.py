@@ -147,7 +147,7 @@ class LockWaits(Part):
                 try:
                     self._examine(waiter)
                 except ApiError as error:
-                    self.on_refused(waiter.sink.login, Method.LOCK_WAIT, error)
+                    self.on_refused(waiter.sink, Method.LOCK_WAIT, (), error)
                     self._fail(waiter, error)
             if not due or self.clock() >= ends:
                 return bool(due)

@@ -203,7 +203,7 @@ class LeaderProxy(Part):
             error = None
             if reply.result[0] == _IS_ERROR:
                 error = ApiError.from_wire(decode(reply.result)[3])
-                self.on_refused(pending.request.sink.login, pending.request.method, error)
+                self.on_refused(pending.request.sink, pending.request.method, pending.request.arguments, error)
             tail = reply.result[1 + len(uint(reply.id)) :]
             self.outbox.reply(pending.request.sink, reply.result[:1] + uint(pending.request.request_id) + tail)
             self._note_if_late(pending, error)

@@ -13,7 +13,7 @@ from coord.codec import decode_trusted, encode
 from coord.errors import ApiError, Code, Unavailable
 from coord.limits import LARGE_DELETE_KEYS
 from coord.mvcc.apply_result import Answer, ApplyResult, Changes, Note, RawEvent
-from coord.mvcc.auth.store import SYSTEM, Login, is_auth_error
+from coord.mvcc.auth.store import SYSTEM, is_auth_error
 from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.owners import Deletion, owned_by
@@ -35,11 +35,12 @@ from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, Old
 from coord.protocol.requests import SHAPES, Access, accessed
 from coord.protocol.user_limits import KEEP, Limits
 from coord.protocol.write_batches import writes_of
-from coord.types import AlarmType, PermissionType
+from coord.types import LEASE_ID_MAX, AlarmType, PermissionType
 
 _Sent = tuple[Frame, str, Sink | None]
 """A frame, the address of its client, and that client if it is still connected."""
 _KEYS_SHOWN: Final = 16
+_LEASES_SHOWN: Final = 64
 _LINE_WORK: Final = 10
 _CHANGE: Final = "client.change.made"
 _NOT_BROKEN: Final = dict.fromkeys(("lock", "client", *TAKEN_FIELDS))
@@ -216,11 +217,17 @@ class Audit(Part):
         actor = Actor(0, client_of(sink)["client"] or "", user, sink.login.address)
         self._log_action(actor, ("client.session.lost", fields))
 
-    def log_denied(self, login: Login, method: int, error: ApiError) -> None:
-        """Log that a request which is no write was refused, if that is because of its user."""
+    def log_denied(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError) -> None:
+        """Log that a request which is no write was refused because of its user, or a renewal because of a limit."""
+        login = sink.login
+        is_renewal = method == Method.LEASE_KEEP_ALIVE
+        is_denied = is_auth_error(error) or (is_renewal and error.code == Code.RESOURCE_EXHAUSTED)
         # Without an address, another member has forwarded the request, and logs this itself. So do `Logins`.
-        if login.address and method != Method.AUTHENTICATE and is_auth_error(error):
+        if login.address and method != Method.AUTHENTICATE and is_denied:
             shape = SHAPES.get(method)
+            # A login is checked before the arguments are.
+            asked = arguments[0] if is_renewal and arguments and type(arguments[0]) is list else []
+            leases = [lease for lease in asked[:_LEASES_SHOWN] if type(lease) is int and 0 < lease <= LEASE_ID_MAX]
             self.log(
                 "client.read.denied",
                 peer=login.address,
@@ -228,6 +235,8 @@ class Audit(Part):
                 operation=str(method) if shape is None else shape.name,
                 code=error.code.name.lower(),
                 reason=error.text,
+                client=client_of(sink)["client"],
+                leases=leases or None,
             )
 
     def _log_write(

@@ -82,7 +82,7 @@ class Party:
         try:
             yield from call_until_lost(self, requests.txn([create_revision(self.key) == 0], [put], []))
         except NotFound:
-            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.note_ended()
             self.lease_deadline.check()
             raise
         while True:

@@ -23,6 +23,7 @@ from coord.client.recipes.locks.lease.claims import (
 )
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.locks.lease.keepalive import KeepAlive, is_renewal_due
+from coord.client.recipes.locks.lease.reports import Holder
 from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.runner.aio import run
@@ -62,6 +63,8 @@ class LeaseHolder(LeaseState):
         self._ended = self._loop.event()
         self._claims = Claims()
         self._holders: Holders = {}
+        self._registrars: dict[Holder, None] = {}
+        self._is_reported = False
         self._report_end: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Self:
@@ -115,8 +118,18 @@ class LeaseHolder(LeaseState):
     def _give_up(self, why: str) -> None:
         """Tell all that depends on the session. This has to come before the revocation."""
         self._keepalive.discard(self)
+        self._report_if_lost()
         self.lease_deadline.lose(why)
         self.end()
+
+    def _report_if_lost(self) -> None:
+        """Tell the cluster of a loss, once. After a stall, a holder may leave before `end`, so it calls this first."""
+        if self._is_reported or not self.is_lost or self.lease_deadline.cause is None:
+            return
+        self._is_reported = True
+        holders = [one for one in (*self._claims.claimants(), *self._registrars) if isinstance(one, Holder)]
+        if keys := [key for holder in holders for key in holder.held_keys()]:
+            self._keepalive.reports.add(self.lease_deadline, keys)
 
     async def _revoke_when_unused(self) -> None:
         """Revoke a lost lease, which the cluster may keep for a further TTL, with keys that stand in the client's way.
@@ -158,6 +171,7 @@ class LeaseHolder(LeaseState):
 
     def end(self) -> None:
         """Cancel what depends on the session, because its lease is lost."""
+        self._report_if_lost()
         self._ended.set()
         self._report_end()
         for dependent in tuple(self.dependents):
@@ -206,6 +220,8 @@ class LeaseHolder(LeaseState):
     ) -> bool:
         claimants = list(filter(self._claims.has_key, claimants))
         is_removed = not claimants or self.is_lost  # a key is deleted with its lease
+        if is_removed:
+            self._report_if_lost()
         for claimant in claimants:
             self._claims.leave(claimant, pending_delete=True)  # from now on, any claim may wait for the key
         try:

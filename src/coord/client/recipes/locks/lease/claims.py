@@ -134,6 +134,11 @@ class Claims:
         queue = self._queues.get(key)
         return next(iter(queue.values())) if queue else None
 
+    def claimants(self) -> list[Claimant]:
+        """Return those that have their keys, and have not left."""
+        firsts = (next(iter(queue.values())) for queue in self._queues.values())
+        return [claim.claimant for claim in firsts if not claim.is_pending_delete]
+
     def has_turn(self, claim: Claim) -> bool:
         """Return whether a claim is the first in its queue."""
         return self.first(claim.claimant.key) is claim

@@ -14,6 +14,7 @@ from coord.client.recipes.outages import PAUSE_S, report_wait
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL, Request
 from coord.client.steps import Answer, CallCluster, Pause, Reply, Steps
 from coord.errors import CoordError, PermissionDenied, SessionLost
+from coord.protocol.lost_sessions import LossCause
 from coord.runtime import forks
 from coord.types import LeaseId
 
@@ -54,6 +55,11 @@ class LeaseDeadline:
     _forks: int = field(factory=forks.count)
     stalls: Stalls | None = field(default=None, kw_only=True)
     """When the program kept the client from renewing it."""
+    refusal: str = field(default="", init=False)
+    """Why the cluster has refused a renewal, until it acknowledges one."""
+    cause: LossCause | None = field(default=None, init=False)
+    """None unless it was lost in a way that the cluster is told of."""
+    lost_at: float = field(default=math.inf, init=False)
 
     def acknowledged(self, sent_at: float, ttl_s: int) -> None:
         """Note the acknowledgement of a grant or a renewal that was first sent at `sent_at`."""
@@ -61,7 +67,7 @@ class LeaseDeadline:
             # The process may have been paused while this answer waited. It must not revive a lost lease.
             return
         if ttl_s <= 0:
-            self.lose("the cluster has ended its lease")
+            self.note_ended()
             return
         if self.stalls is not None and not self.ttl_s:
             self.stalls.note_run()  # a stall may begin before the client's thread has heard of this lease
@@ -69,6 +75,7 @@ class LeaseDeadline:
         deadline = sent_at + ttl_s - margin_s(ttl_s)
         self.expires_at = max(self.expires_at, deadline) if self.ttl_s else deadline
         self.ttl_s = ttl_s
+        self.refusal = ""
 
     @property
     def renewed_at(self) -> float:
@@ -76,25 +83,42 @@ class LeaseDeadline:
         return self.expires_at - self.ttl_s + margin_s(self.ttl_s)
 
     def explain_delay(self) -> str:
-        """Return the end of a sentence about an overdue renewal. It is empty unless the program has stalled."""
+        """Return the end of a sentence about an overdue renewal. It is empty without a stall or a refusal."""
+        return self._diagnose()[1]
+
+    def _diagnose(self) -> tuple[LossCause, str]:
+        cause, text = self._diagnose_stalls()
+        if not self.refusal:
+            return cause, text
+        # Without the stall, more renewals would have been refused. So the refusal is the cause.
+        return LossCause.REFUSED, f"{text}{'; and' if text else ', because'} its renewals were refused: {self.refusal}"
+
+    def _diagnose_stalls(self) -> tuple[LossCause, str]:
         if self.stalls is None or self.is_inherited:
-            return ""
+            return LossCause.UNANSWERED, ""
         due_at = self.renewed_at + self.ttl_s / RENEWALS
         until = min(self.clock(), self.expires_at)
         return self.stalls.explain(due_at, until, self.ttl_s / KEEP_ALIVE_ATTEMPTS_PER_TTL)
 
-    def lose(self, why: str) -> None:
+    def lose(self, why: str, cause: LossCause | None = None) -> None:
         """Mark it as lost, unless it is lost already."""
-        self.why_lost = self.why_lost or why
+        if not self.why_lost:
+            self.cause = cause
+            self.lost_at = min(self.clock(), self.expires_at)
+            self.why_lost = why  # last, because another thread reads the others as soon as it sees this
+
+    def note_ended(self) -> None:
+        """Mark it as lost, because the cluster says that the lease is gone."""
+        if not self.is_lost:
+            self.lose("the cluster has ended its lease", LossCause.ENDED)
 
     @property
     def is_lost(self) -> bool:
         """True once it is lost."""
         if not self.why_lost:
             if self.clock() >= self.expires_at:
-                self.lose(
-                    f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s){self.explain_delay()}"
-                )
+                cause, text = self._diagnose()
+                self.lose(f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s){text}", cause)
             elif self.is_inherited:
                 # S21: the parent keeps it, and two processes must not both be the owner.
                 self.why_lost = "it belongs to the process that this one was forked from"

@@ -11,14 +11,17 @@ from attrs import define, field
 from coord.client import requests
 from coord.client.clock import Clock, boot_time
 from coord.client.core.counters import Counters
+from coord.client.core.retry import is_refusal
 from coord.client.driver import Driver
 from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.deadline import RENEWALS
+from coord.client.recipes.locks.lease.reports import LossReports
 from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.locks.lease.watchdog import Watchdog
 from coord.client.recipes.runner.aio import run
 from coord.client.steps import call
+from coord.protocol.ops import Method
 from coord.runtime.loop import Nursery
 
 CLIENT_CLOSED: Final = "the client was closed"
@@ -38,6 +41,12 @@ stop, but the clock for leases goes on.
 def is_renewal_due(sent_at: float, ttl_s: int, now: float) -> bool:
     """Return whether a grant took so long that its session must begin with a renewal, or it could begin as lost."""
     return now >= sent_at + ttl_s / RENEWALS
+
+
+def _note_refusal(sessions: Iterable[LeaseState], error: Exception | None) -> None:
+    if is_refusal(error):
+        for session in sessions:
+            session.lease_deadline.refusal = str(error)
 
 
 @define(eq=False)
@@ -115,6 +124,11 @@ class Renewals:
             if session in self._due:
                 self._due[session] = min(self._due[session], again)
 
+    def in_danger(self) -> list[LeaseState]:
+        """Return the sessions that have less than half of their TTL left."""
+        now = self.clock()
+        return [session for session in self._due if session.lease_deadline.expires_at - now < session.ttl_s / 2]
+
     def remaining_s(self) -> float:
         """Seconds until the first lease is lost, unless it is renewed."""
         return min((session.remaining_s for session in self._due), default=math.inf)
@@ -147,6 +161,7 @@ class KeepAlive:
         self._is_running = False
         self.is_closed = False
         """True once the client is ending its sessions."""
+        self.reports = LossReports(driver, nursery, has_thread=not shares_loop)
         self._stalls = Stalls(clock)
         # A thread cannot follow a simulated clock.
         self._watchdog = (
@@ -192,12 +207,25 @@ class KeepAlive:
         self._renewals.lose_all("the cluster was restored from a backup")
         self._wakeup.set()
 
+    def _find_refusals(self) -> None:
+        """Note the refusals that end no renewal in time, because the client goes on logging in or connecting."""
+        if not (sessions := self._renewals.in_danger()):
+            return
+        core = self._driver.core
+        if core.active is None:
+            _note_refusal(sessions, core.rotation.error("no member accepts this client"))
+        for one in core._open_calls():
+            if one.refusal is not None and not one.is_write and one.code == Method.LEASE_KEEP_ALIVE:
+                leases = set(one.arguments[0])
+                _note_refusal([session for session in sessions if session.lease in leases], one.refusal)
+
     async def _run(self) -> None:
         try:
             while self._renewals:
                 try:
                     self._wakeup = self._loop.event()
                     self._note_run()
+                    self._find_refusals()
                     for session in self._renewals.lost():
                         session.end()
                         self._renewals.discard(session)
@@ -227,7 +255,8 @@ class KeepAlive:
             request = requests.lease_keep_alives([session.lease_deadline.lease for session in sessions], ttl_s)
             reply = await run(self._driver, call(request, timeout=ttl_s))
             self._renewals.answered(sessions, sent_at, reply.answer)
-        except Exception:
+        except Exception as error:
             # Without a valid answer, the leases live until their deadlines.
+            _note_refusal([session for session in sessions if session.lease_deadline.renewed_at < sent_at], error)
             self._renewals.failed(sessions)
         self._wakeup.set()

@@ -9,6 +9,7 @@ from typing import Final
 from attrs import define
 
 from coord.client.clock import Clock, boot_time
+from coord.protocol.lost_sessions import LossCause
 
 STALL_S_MIN: Final = 0.5
 """A busy machine delays a timer by less."""
@@ -56,8 +57,8 @@ class Stalls:
         self.sleeps = (*self.sleeps[-STALLS_KEPT:], new)
         return stall
 
-    def explain(self, since: float, until: float, needed_s: float) -> str:
-        """Return the end of a sentence that says that nothing was renewed in this time; empty without a stall.
+    def explain(self, since: float, until: float, needed_s: float) -> tuple[LossCause, str]:
+        """Return why nothing was renewed in this time, and the end of a sentence that is empty without a stall.
 
         Stalls are called the cause only if they have left the cluster less than `needed_s` to answer.
         """
@@ -66,12 +67,18 @@ class Stalls:
             one for one in self.sleeps if one.late_s(now) >= STALL_S_MIN and one.due_at < until and one.ended_at > since
         ]
         if not stalls:
-            return ""
+            return LossCause.UNANSWERED, ""
         stalled_s = sum(min(one.ended_at, until) - max(one.due_at, since) for one in stalls)
-        return (", because " if until - since - stalled_s < needed_s else "; meanwhile, ") + self.describe(*stalls)
+        cause, text = self._diagnose(*stalls)
+        if until - since - stalled_s < needed_s:
+            return cause, f", because {text}"
+        return LossCause.UNANSWERED, f"; meanwhile, {text}"
 
     def describe(self, *stalls: Sleep) -> str:
         """Say how long these stalls were together, and what has caused the longest."""
+        return self._diagnose(*stalls)[1]
+
+    def _diagnose(self, *stalls: Sleep) -> tuple[LossCause, str]:
         now = self.clock()
         least_s = sum(one.late_s(now) for one in stalls)
         most_s = least_s + sum(one.due_at - one.began_at for one in stalls)
@@ -79,10 +86,11 @@ class Stalls:
         duration = f"for {span} s" if len(stalls) == 1 else f"{len(stalls)} times, for {span} s in all"
         longest = max(stalls, key=lambda one: one.late_s(now))
         if longest.watched_s >= longest.late_s(now) / 3:
-            return f"this program blocked its event loop {duration}, at {longest.place}"
+            return LossCause.BLOCKED, f"this program blocked its event loop {duration}, at {longest.place}"
         if min(longest.cpu_at_end_s, self._cpu_s()) - longest.cpu_at_start_s >= longest.late_s(now) * _BUSY_SHARE:
-            return f"this program blocked the client {duration}, with code that holds the GIL or does not yield"
-        return f"this process was paused {duration}, or a call blocked all its threads"
+            text = f"this program blocked the client {duration}, with code that holds the GIL or does not yield"
+            return LossCause.BLOCKED, text
+        return LossCause.PAUSED, f"this process was paused {duration}, or a call blocked all its threads"
 
     def _cpu_s(self) -> float:
         # Real processor time says nothing about a simulated stall, and would make its text differ from run to run.

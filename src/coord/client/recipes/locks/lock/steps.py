@@ -106,6 +106,10 @@ class Contender:
     def __attrs_post_init__(self) -> None:
         self.key = contender_key(self.prefix, self.lease_deadline.lease)
 
+    def held_keys(self) -> list[bytes]:
+        """Return the keys that it owns. A waiter has none."""
+        return [self.owner_key] if self.is_owner else []
+
     def clone(self, lease_deadline: LeaseDeadline) -> Contender:
         """Return a new contender like this one, under the current lease of its session."""
         return Contender(
@@ -306,7 +310,7 @@ class Contender:
         try:
             return (yield from self.send(request, tries_once))
         except NotFound:
-            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.note_ended()
             self.lease_deadline.check()
             raise
 

@@ -38,6 +38,8 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
     ) -> None:
         super().__init__(registrar, session.lease_deadline.lease)
         self._session = session
+        self._current: LeaseHolder | None = None
+        """The session whose lease the instance has now."""
         self._thread = thread
         self._loop = session.driver.loop
         self._health = health
@@ -55,7 +57,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         await session.claim(claim, claim, task=self._thread)
         self._reset(claim)
         try:
-            registrar.move_to(session.lease_deadline.lease)
+            self._move_to(session)
             if self._schedule is None:
                 # Permanent errors are raised at once. An outage must not keep a service from starting, nor must a lease
                 # that the cluster has just ended (S28).
@@ -66,10 +68,20 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                         raise
             session.nursery.start_soon(self._run)
         except BaseException:
+            self._move_to(None)
             await session.leave(claim)
             raise
         self._is_entered = True
         return self
+
+    def _move_to(self, session: LeaseHolder | None) -> None:
+        if self._current is not None:
+            self._current._report_if_lost()
+            del self._current._registrars[self._registrar]
+        self._current = session
+        if session is not None:
+            session._registrars[self._registrar] = None
+        self._registrar.move_to(0 if session is None else session.lease)
 
     def _reset(self, claim: InstanceClaim) -> None:
         self._claim, self._last_error = claim, ""
@@ -136,7 +148,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                             watch_health, check, self._health, interval_s, timeout_s, self._on_health_changed
                         )
         finally:
-            self._registrar.move_to(0)
+            self._move_to(None)
             self._ended.set()
             self._notify()
 
@@ -154,7 +166,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             session = self._session.clone()
             try:
                 async with session:
-                    self._registrar.move_to(session.lease_deadline.lease)
+                    self._move_to(session)
                     await self._keep_under(session)
             except Exception as error:
                 self._last_error = str(error) or repr(error)
@@ -166,7 +178,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             nursery.start_soon(self._reconcile, session)
             await session.wait_lost()
             nursery.cancel_scope.cancel()
-        self._registrar.move_to(0)
+        self._move_to(None)
         self._last_error = session.lease_deadline.why_lost
         self._notify()
 

@@ -82,6 +82,10 @@ class Registrar:
     def _desired(self) -> bytes | None:
         return self._document if self.is_healthy else None
 
+    def held_keys(self) -> list[bytes]:
+        """Return the key of the instance, if it is in the registry."""
+        return [] if self._actual is None else [self.key]
+
     def set_metadata(self, metadata: Mapping[str, Any] | None) -> None:
         """Replace the metadata. Raises `TypeError` or `ValueError` if it is invalid."""
         self._document = encode_document(self.address, metadata)

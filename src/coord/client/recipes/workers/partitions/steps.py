@@ -64,6 +64,10 @@ class Worker(Contender):
     def __attrs_post_init__(self) -> None:
         self.key = b"%s%s%x" % (self.prefix, _WORKER, self.lease_deadline.lease)
 
+    def held_keys(self) -> list[bytes]:
+        """Return the keys of its partitions."""
+        return sorted(key for key, _ in self._known)
+
     def clone(self, lease_deadline: LeaseDeadline) -> Worker:
         """Return itself, because a worker is entered only once."""
         return self

@@ -369,7 +369,7 @@ class Consumer(Work):
             return
         self._offered = []
         if isinstance(error, NotFound):
-            self.lease_deadline.lose("the cluster has ended its lease")
+            self.lease_deadline.note_ended()
             self.lease_deadline.check()
         if isinstance(error, QuotaExceeded) and not self._is_full:
             self.state.full.keep(self.prefix, self.state.clock(), _FULL_S)
