@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from coord import op
-from coord.errors import ApiError, QuotaExceeded
+from coord.errors import ApiError, LockLost, QuotaExceeded
 from coord.limits import EXPIRIES_WITH_LOCKS_LOGGED_PER_S
 from coord.protocol.ops import Method
 from tests.client.test_namespace import scene
@@ -165,3 +165,19 @@ async def test_a_user_learns_who_deleted_its_keys_and_nothing_of_the_others(clus
     assert summary.endswith("lost the lock app/l.")
     async with cluster.client("outside", user="ann", password="old", namespace="") as outside:
         assert (await outside.incidents(key="secret/")).incidents == []
+
+
+@scene("ann")
+async def test_a_holder_whose_renewals_were_refused_was_not_away(cluster, root, client):
+    await abandon(client, "abandoned", ttl_s=10)
+    with pytest.raises(LockLost):  # noqa: PT012
+        async with client.lock("l"):
+            await root.user_revoke("ann", "app")
+            await trio.sleep_forever()
+    await trio.sleep(5)
+    for asker, name in ((client, "l"), (root, "app/l")):
+        (summary,), _ = await told(asker, lock=name)
+        assert "lost the lock app/l: its renewals were refused for" in summary
+        assert "away" not in summary
+    (summary,), _ = await told(root, lock="app/abandoned")
+    assert summary.endswith("so the client was away.")
