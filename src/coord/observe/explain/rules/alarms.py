@@ -15,6 +15,9 @@ CORRUPT_ADVICE: Final = RiskyAdvice(
     "run 'coord alarm disarm'."
 )
 _RAISED: Final = "alarm.state.raised"
+_SAME_ALARM_S: Final = 2.0
+"""The members log the end of one alarm within this time."""
+_REPLAY_S: Final = 0.2
 
 
 def _is_on(event: Event) -> bool:
@@ -27,14 +30,16 @@ def _times(logs: Logs, alarm: str, *names: str) -> Iterator[tuple[list[Event], f
     for event in logs.named(_RAISED, "alarm.state.cleared", *names):
         if event.text("alarm") not in (alarm, ""):
             continue
-        if times and (_is_on(times[-1][-1]) or event.at_s < times[-1][-1].at_s + 2):
+        if times and (_is_on(times[-1][-1]) or event.at_s < times[-1][-1].at_s + _SAME_ALARM_S):
             times[-1].append(event)
         elif _is_on(event):
             times.append([event])
     for run in times:
         ended_s = inf if _is_on(run[-1]) else run[-1].at_s
         # A member that replays its log applies old alarms within a moment.
-        if ended_s - run[0].at_s >= 0.2 or any(one.name == _RAISED or one.text("role") == "leader" for one in run):
+        if ended_s - run[0].at_s >= _REPLAY_S or any(
+            one.name == _RAISED or one.text("role") == "leader" for one in run
+        ):
             members = {member for one in run for member in (one.text("member"), *one.texts("members")) if member}
             yield run, ended_s, sorted(map(logs.name, members))
 

@@ -9,6 +9,7 @@ from typing import Final
 from coord.observe.explain.clusters import founds
 from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs
+from coord.observe.explain.rules.times import LOADED_S
 
 _CHANGES: Final = {
     "cluster.member.added": ("member_added", "was added"),
@@ -18,6 +19,8 @@ _CHANGES: Final = {
     "node.membership.ended": ("member_removed", "was removed"),
 }
 _REPLAY_S: Final = 5.0
+_AT_ONCE_S: Final = 0.001
+"""A member that joins so soon after it was added ran already."""
 
 
 def _is_news(logs: Logs, event: Event) -> bool:
@@ -28,7 +31,7 @@ def _is_news(logs: Logs, event: Event) -> bool:
     if event.text("role") == "leader":
         return not logs.is_starting(event)
     near = logs.named("raft.leader.found", "raft.state.restored", "snapshot.state.installed",
-                      since_s=at_s - _REPLAY_S, until_s=at_s + 1)  # fmt: skip
+                      since_s=at_s - _REPLAY_S, until_s=at_s + LOADED_S)  # fmt: skip
     return logs.coverage.is_whole(node, at_s - _REPLAY_S, at_s) and not any(one.node == node for one in near)
 
 
@@ -59,7 +62,7 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
     for (kind, words, member, *_), events in same.items():
         name, at_s = logs.other(events[0]), events[0].at_s
         ended_s = logs.joined_s(member) if kind == "member_added" else at_s
-        is_old = kind == "member_added" and (member in founders or ended_s < at_s + 0.001)
+        is_old = kind == "member_added" and (member in founders or ended_s < at_s + _AT_ONCE_S)
         if not is_old and any(_is_news(logs, one) for one in events if one.at_s < at_s + _REPLAY_S):
             cause, alone = f"The member {name} {words}.", frozenset({name})
             yield Finding(

@@ -9,11 +9,15 @@ from typing import Final
 
 from coord.observe.explain.event import ERRORS, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import AT, Finding, Logs, runs
+from coord.observe.explain.rules.times import SETTLING_S
 from coord.reasons import ReasonCode
 
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
 """These tell an index of the store. S3: the log has it on disk."""
 _ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
+_JOIN_S: Final = 60.0
+"""Within this time, a process on an empty directory shows which cluster it is meant for."""
+_SAME_LOSS_S: Final = 10.0
 
 
 def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
@@ -58,7 +62,11 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
 def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
     """Return whether a second process ran on a copy of the directory. The member itself has lost nothing then."""
     near = logs.named(
-        "peer.member.copied", "peer.hello.refused", "peer.link.refused", since_s=at_s - 5, until_s=at_s + 5
+        "peer.member.copied",
+        "peer.hello.refused",
+        "peer.link.refused",
+        since_s=at_s - SETTLING_S,
+        until_s=at_s + SETTLING_S,
     )
     return any(
         name in (one.node, logs.other(one)) and (one.name == "peer.member.copied" or one.text("code") == "copied")
@@ -72,7 +80,7 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
     for what, start in _own_proofs(logs):
         if what == "empty" and logs.knows_voters(start.at_s) and not logs.is_removed(start.node, start.at_s, slack_s=0):
             # A process that names no cluster may be meant for another one.
-            until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + 60)
+            until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + _JOIN_S)
             later = logs.named("cluster.member.added", *ERRORS, since_s=start.at_s, until_s=until_s)
             own = [one for one in later if one.node == start.node]
             is_ours = any(one.cluster or one.reason_code == ReasonCode.OTHER_DIRECTORY for one in own)
@@ -80,7 +88,7 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
     for event in logs.named("cluster.member.emptied"):
         about[logs.other(event)].append(event)
     for name, events in about.items():
-        for run in runs(sorted(events, key=AT), 10, by_node=False):
+        for run in runs(sorted(events, key=AT), _SAME_LOSS_S, by_node=False):
             later = logs.named("cluster.member.promoted", *LINK_UP, since_s=run[-1].at_s)
             back = [one for one in later if logs.other(one) == name][:1]
             cause = f"{name} started with an empty data directory."
@@ -112,7 +120,7 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
             about[logs.other(event)].append(event)
     for name, events in about.items():
         ended_s = -inf
-        for run in runs(events, 5, by_node=False):
+        for run in runs(events, SETTLING_S, by_node=False):
             is_told = run[-1].at_s <= ended_s or all(event.text("code") == "returning" for event in run)
             if not is_told and not _is_copy(logs, name, run[0].at_s):
                 yield (finding := _rollback(logs, name, run))

@@ -14,6 +14,7 @@ from coord.observe.explain.clusters import ends_second_process
 from coord.observe.explain.event import DOWNTIME, ERRORS, HOST_ENDED, LINK_UP, STARTED, Event
 from coord.observe.explain.logs import Logs
 from coord.observe.explain.rules.outages import is_link_up
+from coord.observe.explain.rules.times import JUST_BEFORE_S, NEWS_S, ROUNDING_S
 from coord.reasons import ReasonCode
 
 STALLS: Final = ("loop.wake.delayed", "lease.clock.delayed", "loop.turn.stalled")
@@ -25,6 +26,9 @@ ALIVE_LAG_S: Final = 7.0
 _READY: Final = "node.service.ready"
 _LATE_S: Final = 0.5
 """Others may log the end of a process so much earlier or later than it came."""
+_OUTLIVED_S: Final = 2.0
+"""If a log goes on for so long, its host has told of another process."""
+_SIGNS_MAX: Final = 32
 
 
 @define
@@ -77,7 +81,7 @@ def _is_end(logs: Logs, member: str, event: Event) -> bool:
         # A member that was cut off reads a farewell late. The process's own log is the better witness.
         is_late = logs.coverage.is_whole(member, event.at_s - _LATE_S, event.at_s + _LATE_S)
         return event.text("end") == "peer" and event.reason_code in FAREWELLS and not is_late
-    if event.name == HOST_ENDED and logs.coverage.ran_until(member, event.at_s) > event.at_s + 2:
+    if event.name == HOST_ENDED and logs.coverage.ran_until(member, event.at_s) > event.at_s + _OUTLIVED_S:
         return False
     return event.name in (*STOPS, *ERRORS, HOST_ENDED) and not is_failed_start(logs, event)
 
@@ -124,7 +128,7 @@ def _follows_a_process(logs: Logs, start: Event, is_known: bool) -> bool:
     if first_s > -inf and any(one.node == start.node for one in logs.named(_READY, since_s=first_s, until_s=start.at_s)
                               if one.seq > start.seq and one.at_s < start.at_s):  # fmt: skip
         return False
-    return is_known or logs.coverage.run_at(start.node, first_s - 1e-6)[0] > -inf
+    return is_known or logs.coverage.run_at(start.node, first_s - JUST_BEFORE_S)[0] > -inf
 
 
 def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
@@ -133,13 +137,13 @@ def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
         (one.node, one.name, one.text("direction")) == (event.node, event.name, event.text("direction"))
         and one.name != HOST_ENDED
         and one.at_s + _LATE_S < event.at_s
-        for one in down.signs[-32:]
+        for one in down.signs[-_SIGNS_MAX:]
     )
 
 
 def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
     """Return when a member ran again at the latest, if the lines of its start are missing."""
-    for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + 0.5):
+    for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + NEWS_S):
         is_farewell = logs.other(event) == name and event.reason_code in FAREWELLS
         if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
             return event.at_s
@@ -159,7 +163,7 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
         is_ours = told.text("cluster_id") in ("0", logs.cluster)
         if (told.node, told.number("boot")) == (name, start.number("boot")) and is_ours:
             saved_s = told.at_s - told.seconds()
-            own = logs.events_of(name, saved_s + 0.01, run_s - 1e-6)
+            own = logs.events_of(name, saved_s + ROUNDING_S, run_s - JUST_BEFORE_S)
             links = [one for one in logs.named(*LINK_UP, since_s=saved_s, until_s=run_s) if logs.other(one) == name]
             links = [one for one in links if one.number("boot") != start.number("boot")]
             alive_s = max([saved_s, *(one.at_s for one in (*own, *links))])
@@ -170,4 +174,4 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
 
 def has_booted(events: list[Event], since_s: float) -> bool:
     """Return whether the events of a downtime show that its host has booted after this time."""
-    return any(one.at_s - one.seconds("uptime_ms") >= since_s - 0.01 for one in events if "uptime_ms" in one.line)
+    return any(one.at_s - one.seconds("uptime_ms") >= since_s - ROUNDING_S for one in events if "uptime_ms" in one.line)

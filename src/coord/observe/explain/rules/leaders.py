@@ -11,8 +11,16 @@ from typing import Final
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.leaderless import known_down, known_until_s, leaderless_spans
-from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_S, VOTES, unheard_since_s
+from coord.observe.explain.rules.outages import (
+    ALMOST_TIMEOUT_S,
+    LEADER_KNOWN,
+    PROMPT_S,
+    TIMEOUT_S,
+    VOTES,
+    unheard_since_s,
+)
 from coord.observe.explain.rules.successors import first_stop_s, is_stopped
+from coord.observe.explain.rules.times import NEWS_S
 from coord.reasons import ReasonCode
 
 ELECTION: Final = (
@@ -22,6 +30,17 @@ ELECTION: Final = (
 _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
+_LEADER_SEARCH_S: Final = 600.0
+"""How far back the last leader is looked for."""
+_REELECTION_S: Final = 10.0
+"""Voters that are back have a leader within this time."""
+_ELECTION_S_MAX: Final = 30.0
+_ELECTION_TERMS_MAX: Final = 3
+_ELECTION_EVENTS_MAX: Final = 30
+"""These three limit what counts as the election of one leader."""
+_CAUSE_S: Final = 2 * TIMEOUT_S
+"""An election follows its cause within this time."""
+_CURRENT_S: Final = 3 * TIMEOUT_S
 
 
 def lost_quorums(logs: Logs) -> Iterator[Finding]:
@@ -43,7 +62,7 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
             if lost_s >= logs.replaced_s or is_stopped(logs, logs.voters(lost_s), lost_s):
                 continue
             known_s = min(known_s, first_stop_s(logs, lost_s))  # from then on, the other cluster may take the writes
-            if began_s >= told_s and min(known_s, until_s) - lost_s >= 0.9 * TIMEOUT_S:
+            if began_s >= told_s and min(known_s, until_s) - lost_s >= ALMOST_TIMEOUT_S:
                 found = _lost_quorum(logs, lost_s, known_s, until_s, causes)
                 told_s = found.ended_s
                 yield found
@@ -58,7 +77,7 @@ def _first_leader_s(logs: Logs, began_s: float, ended_s: float) -> float:
 
 def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> bool:
     """A leader without a quorum steps down. If it did not, it had other voters than the logs show."""
-    known = logs.named(*LEADER_KNOWN, since_s=began_s - 10 * _TOGETHER_S, until_s=began_s)
+    known = logs.named(*LEADER_KNOWN, since_s=began_s - _LEADER_SEARCH_S, until_s=began_s)
     if not known:
         return False
     leader = _leader(logs, last := max(known, key=lambda one: one.term))
@@ -96,7 +115,9 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
     """There was no leader until `known_s` at least. The causes lasted until `until_s`."""
     causes = [one for one in causes if one.began_s < known_s and began_s < one.ended_s]
     # Between the repeats of a cause, the same leader may have had its quorum again.
-    ended_s, election_s = (known_s, PROMPT_S) if any(one.is_repeated for one in causes) else (max(known_s, until_s), 10)
+    ended_s, election_s = (
+        (known_s, PROMPT_S) if any(one.is_repeated for one in causes) else (max(known_s, until_s), _REELECTION_S)
+    )
     back = logs.named(*LEADER_KNOWN, since_s=known_s - PROMPT_S, until_s=ended_s + election_s)[:1]
     ended_s = back[0].at_s if back else ended_s
     voters = logs.voters(began_s)
@@ -104,7 +125,7 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
     cause = f"Without {listed(away)}, too few of the {len(voters)} voters could reach each other."
     if ended_s < inf:
         is_exact = ended_s < known_s + PROMPT_S and not any(one.is_unwitnessed for one in causes)
-        is_exact &= any(one.began_s > began_s - 2 * TIMEOUT_S for one in causes)
+        is_exact &= any(one.began_s > began_s - _CAUSE_S for one in causes)
         cause += _pause(known_s - began_s, is_exact=is_exact)
     advice = "Keep members on hosts and networks that do not fail together, and stop only one at a time."
     dead = {one.node for one in causes if one.ended_s == inf and one.kind in ("member_died", "start_failed")}
@@ -167,9 +188,9 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
             terms[event.term] = event
     firsts = sorted(terms.values(), key=lambda event: event.at_s)
     for before, event in zip([None, *firsts], firsts, strict=False):
-        since_s = max(before.at_s if before else -inf, event.at_s - 30)
-        events = logs.named(*ELECTION, since_s=since_s, until_s=event.at_s + 0.5)
-        events = [one for one in events if event.term - 3 <= one.term <= event.term]
+        since_s = max(before.at_s if before else -inf, event.at_s - _ELECTION_S_MAX)
+        events = logs.named(*ELECTION, since_s=since_s, until_s=event.at_s + NEWS_S)
+        events = [one for one in events if event.term - _ELECTION_TERMS_MAX <= one.term <= event.term]
         lost = [one for one in events if one.name == "raft.leader.lost" and one.at_s <= event.at_s]
         # A member that lost the leader and found it again has no part in this change.
         lost = [one for one in {one.node: one for one in lost}.values() if _is_next(logs, one, event)]
@@ -182,7 +203,7 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         new = _leader(logs, event)
         change = f"{new} took over from {old}" if new != old else f"{new} was elected again"
         change += f" (term {event.term})."
-        earlier = [one for one in events[-30:] if one.term < event.term or one.at_s <= event.at_s]
+        earlier = [one for one in events[-_ELECTION_EVENTS_MAX:] if one.term < event.term or one.at_s <= event.at_s]
         is_asked = any(
             one.name == "raft.transfer.started" or one.reason_code == ReasonCode.LEADER_TRANSFER for one in earlier
         )
@@ -192,8 +213,8 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         if lost and is_prompt and new != old and not logs.coverage.is_whole(old, lost_s, event.at_s):
             is_asked |= any(one.kind == "member_restarted" and 0 < one.began_s - event.at_s < TIMEOUT_S for one in near)
         causes = [one for one in near if one.began_s <= event.at_s or (is_asked and one.is_down)]
-        causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + 0.5]
-        far = [one for one in events if one.name == "raft.leader.far" and one.at_s > event.at_s - 2 * TIMEOUT_S]
+        causes = [one for one in causes if not is_asked or lost_s <= one.ended_s + NEWS_S]
+        far = [one for one in events if one.name == "raft.leader.far" and one.at_s > event.at_s - _CAUSE_S]
         if cause := next((one for one in causes if one.kind == "quorum_lost"), causes[0] if causes else None):
             cause.elections += [one for one in events if one.at_s >= cause.began_s - TIMEOUT_S]
             if not cause.costs and cause.kind != "quorum_lost":
@@ -239,7 +260,7 @@ def _is_next(logs: Logs, earlier: Event, elected: Event) -> bool:
 
 def _is_current(logs: Logs, fault: Finding, at_s: float) -> bool:
     """A fault whose end may be among the missing lines causes nothing long after its last sign."""
-    is_recent = any(one.at_s > at_s - 3 * TIMEOUT_S for one in fault.events)
+    is_recent = any(one.at_s > at_s - _CURRENT_S for one in fault.events)
     return fault.ended_s < inf or is_recent or logs.would_show_end(fault, at_s)
 
 

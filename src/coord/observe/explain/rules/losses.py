@@ -18,6 +18,7 @@ from coord.observe.explain.rules.actions import (
     sentence_about,
     who_of,
 )
+from coord.observe.explain.rules.times import LOADED_S
 
 _REPEATS_S: Final = 3_600.0
 _SEARCH_S: Final = 600.0
@@ -39,6 +40,8 @@ _CHANGED: Final = {
     "role_revoke": "removed the permission for {keys} from the role {role}, which {user} had",
     "role_grant": "narrowed the permission for {keys} of the role {role}, which {user} had",
 }
+_EXPIRY_S_MAX: Final = 60.0
+"""The line about a holder can follow the delete of its keys by so much."""
 
 
 def dropped_history(logs: Logs) -> Iterator[Finding]:
@@ -100,7 +103,7 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     revision = int(largest.number("revision"))
     events = list(run)
     if largest.text("operation") == "lease_expire":
-        near = logs.named("lease.holder.expired", since_s=largest.at_s - 1, until_s=largest.at_s + 60)
+        near = logs.named("lease.holder.expired", since_s=largest.at_s - LOADED_S, until_s=largest.at_s + _EXPIRY_S_MAX)
         holders = [one for one in near if one.text("lease") == lease and one.text("peer")][:1]
         cause = f"The lease {lease}{''.join(f' of {who_of(one)}' for one in holders)} expired, which deleted "
         cause += deleted_keys(largest)

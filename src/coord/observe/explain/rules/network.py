@@ -14,6 +14,7 @@ from coord.observe.explain.event import LINK_UP, Event, listed, span
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import STALLS
 from coord.observe.explain.rules.outages import (
+    ALMOST_TIMEOUT_S,
     LEADER_KNOWN,
     PROMPT_S,
     TIMEOUT_S,
@@ -26,10 +27,27 @@ from coord.observe.explain.rules.outages import (
 )
 from coord.observe.explain.rules.processes import pause_advice, was_waiting
 from coord.observe.explain.rules.refusals import is_tls_refusal
+from coord.observe.explain.rules.times import NEWS_S, REACTION_S, SETTLING_S
 
 _ELECTION_OVER: Final = (*LEADER_KNOWN, "raft.election.lost", "raft.term.advanced")
 Link = tuple[str, str]
 """A sender and a receiver."""
+_STALL_S_MIN: Final = 0.4
+"""A stall of this length can cause an election timeout."""
+_STARTING_S: Final = 2 * TIMEOUT_S
+_REFUSAL_SEARCH_S: Final = 3_600.0
+"""A refusal is logged once, however long it lasts."""
+_IN_FLIGHT_S: Final = 0.3
+"""A message that arrives so soon after the beginning of a fault may have been sent before it."""
+_FIRST_VOTES_S: Final = 3.5
+"""Later votes may be those of a fault that has changed."""
+_SKEW_S: Final = 0.06
+"""Aligned clocks may still differ by so much."""
+_FOLLOWS_S: Final = 2.2
+"""Longer than any election timeout."""
+_AT_ONCE_S: Final = PROMPT_S / 4
+_WAKE_S_MAX: Final = 60.0
+"""How long after an outage the line of a stall is looked for."""
 
 
 def _is_explained(logs: Logs, outage: Outage) -> bool:
@@ -40,7 +58,7 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
     has_joined = logs.joined_s(first.text("member")) < inf
     if first.name == "peer.link.failed" and any(
         (one.kind == "member_added" and not has_joined)
-        or (one.kind in ("member_added", "cluster_founded") and outage.ended_s <= one.ended_s + 5)
+        or (one.kind in ("member_added", "cluster_founded") and outage.ended_s <= one.ended_s + SETTLING_S)
         for one in logs.about([outage.receiver], first.at_s)
     ):
         return True  # the member had not been started yet
@@ -49,16 +67,16 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
     causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
     if first.name.startswith("raft.") or first.text("end") == "silent":
         stalls = logs.named(*STALLS, since_s=first.at_s - TIMEOUT_S, until_s=first.at_s + TIMEOUT_S)
-        if first.name.startswith("raft.") and any(one.node in ends and one.seconds() > 0.4 for one in stalls):
+        if first.name.startswith("raft.") and any(one.node in ends and one.seconds() > _STALL_S_MIN for one in stalls):
             return True
         # A member that has just started first asks the others what they know. Raft's messages wait meanwhile.
-        starts = logs.named("raft.state.restored", since_s=first.at_s - 2 * TIMEOUT_S, until_s=first.at_s)
+        starts = logs.named("raft.state.restored", since_s=first.at_s - _STARTING_S, until_s=first.at_s)
         if first.name.startswith("raft.") and any(one.node == outage.sender and one.term for one in starts):
             return True
         # Members that both run hear each other within a second. So only a fault in that time explains a timeout.
         return any(one.began_s <= first.at_s <= logs.may_last_until_s(one) + PROMPT_S + TIMEOUT_S for one in causes)
     # A link that breaks after a fault has ended is a new symptom.
-    return any(outage.began_s <= one.ended_s + 0.5 for one in causes)
+    return any(outage.began_s <= one.ended_s + NEWS_S for one in causes)
 
 
 def _has_arrived(logs: Logs, dial: Event) -> bool:
@@ -73,7 +91,7 @@ def _has_arrived(logs: Logs, dial: Event) -> bool:
 def _is_refused(logs: Logs, outage: Outage) -> bool:
     """Members that refuse each other have no link, but their network works."""
     at_s, ends = outage.events[0].at_s, {outage.sender, outage.receiver}
-    refusals = logs.named("peer.link.refused", since_s=at_s - 3_600, until_s=at_s + PROMPT_S)
+    refusals = logs.named("peer.link.refused", since_s=at_s - _REFUSAL_SEARCH_S, until_s=at_s + PROMPT_S)
     return any({one.node, logs.other(one)} == ends and logs.end_of([one]) >= outage.began_s for one in refusals)
 
 
@@ -87,7 +105,7 @@ def broken_links(logs: Logs) -> Iterator[Finding]:
             yield from _judge(logs, group)
             group = []
         group.append(outage)
-        until_s = max(until_s, outage.ended_s if outage.ended_s < inf else outage.events[-1].at_s + 5)
+        until_s = max(until_s, outage.ended_s if outage.ended_s < inf else outage.events[-1].at_s + SETTLING_S)
     if group:
         yield from _judge(logs, group)
 
@@ -95,20 +113,20 @@ def broken_links(logs: Logs) -> Iterator[Finding]:
 def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) -> set[Link]:
     """Return the directions that are proven to have worked during the outages."""
     working = set()
-    until_s = min(began_s + 3.5, ended_s - PROMPT_S)
-    for asked in logs.named("raft.election.started", since_s=began_s + 0.3, until_s=until_s):
+    until_s = min(began_s + _FIRST_VOTES_S, ended_s - PROMPT_S)
+    for asked in logs.named("raft.election.started", since_s=began_s + _IN_FLIGHT_S, until_s=until_s):
         # A request that was answered came after the fault. An answer that repeats is logged only once.
-        answers = logs.named("raft.vote.received", since_s=began_s + 0.3, until_s=asked.at_s + PROMPT_S)
+        answers = logs.named("raft.vote.received", since_s=began_s + _IN_FLIGHT_S, until_s=asked.at_s + PROMPT_S)
         answered = {logs.name(one.text("voter")) for one in answers if one.node == asked.node}
         found = logs.named(*_ELECTION_OVER, since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
         is_over = asked.is_end or any(one.node == asked.node for one in found)
         if is_over or not logs.coverage.is_whole(asked.node, began_s, asked.at_s + PROMPT_S):
             continue
-        for vote in logs.named(*VOTES, since_s=asked.at_s - 0.06, until_s=min(asked.at_s + 0.1, until_s)):
+        for vote in logs.named(*VOTES, since_s=asked.at_s - _SKEW_S, until_s=min(asked.at_s + REACTION_S, until_s)):
             if logs.name(vote.text("candidate")) == asked.node and vote.node not in answered and not vote.is_end:
                 working.add((asked.node, vote.node))
     ends: dict[Link, list[Event]] = defaultdict(list)
-    for lost in logs.named("peer.link.lost", since_s=began_s, until_s=min(began_s + 5, ended_s - PROMPT_S)):
+    for lost in logs.named("peer.link.lost", since_s=began_s, until_s=min(began_s + SETTLING_S, ended_s - PROMPT_S)):
         ends[lost.node, logs.other(lost)].append(lost)
     links = {(one.sender, one.receiver) for one in outages if one.events[0].name.startswith("peer.")}
     for sender, receiver in links:
@@ -121,8 +139,8 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         # A link that stays up for seconds carries its pings.
         # A follower that keeps its leader hears it, and that shows sooner.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
-        keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + 2.2))
-        proof_s = 2.2 if keeps else PEER_PING_IDLE_S + PEER_PING_TIMEOUT_S + PROMPT_S
+        keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + _FOLLOWS_S))
+        proof_s = _FOLLOWS_S if keeps else PEER_PING_IDLE_S + PEER_PING_TIMEOUT_S + PROMPT_S
         is_seen = _stays_up(logs, (receiver, sender), began_s, max(began_s + proof_s, told_s))
         if (receiver, sender) not in links and ended_s - began_s > proof_s and is_seen:
             working.add((receiver, sender))
@@ -142,7 +160,7 @@ def _has_told_its_end(ours: list[Event], theirs: list[Event]) -> bool:
     silent = [one.at_s for one in ours if one.text("end") == "silent"]
     if not silent or {one.text("end") for one in theirs} != {"broken"}:
         return False
-    within_s = PROMPT_S if len(silent) == 2 else PROMPT_S / 4
+    within_s = PROMPT_S if len(silent) == 2 else _AT_ONCE_S
     return any(abs(one.at_s - at_s) < within_s for one in theirs for at_s in silent)
 
 
@@ -168,7 +186,7 @@ def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
     # A process that wakes up logs its stall only after the messages that have waited.
     since_s = (outage.began_s + first.at_s) / 2
     last_s = coverage.whole_until(name, since_s)
-    own = [one for one in logs.events_of(name, since_s, min(last_s, outage.ended_s + 60)) if not one.is_end]
+    own = [one for one in logs.events_of(name, since_s, min(last_s, outage.ended_s + _WAKE_S_MAX)) if not one.is_end]
     # Only a process that runs counts the ticks of a timeout.
     return not own or own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
 
@@ -178,14 +196,14 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     first, coverage = outage.events[0], logs.coverage
     if first.node == name:
         return True
-    if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + 0.9 * TIMEOUT_S:
+    if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + ALMOST_TIMEOUT_S:
         return False
     if was_waiting(logs, name, first.at_s) or not _excludes_pause(logs, name, outage):
         return False
     # A whole log would show a pause or a restart. A process that runs also logs a link that breaks.
     if first.text("end") != "broken" and coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
         return True
-    until_s = min(outage.ended_s - PROMPT_S, first.at_s + 5)
+    until_s = min(outage.ended_s - PROMPT_S, first.at_s + SETTLING_S)
     signs = logs.named("peer.link.lost", "peer.link.failed", since_s=outage.began_s, until_s=until_s)
     return first.name.startswith("peer.") and any(
         (one.node, logs.other(one)) == (name, first.node) and one.text("end") in ("silent", "broken", "")
@@ -262,7 +280,7 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     began_s, ended_s = outages[0].began_s, max(one.ended_s for one in outages)
     events = [event for outage in outages for event in outage.events]
     dials = {event.line.get("is_unanswered") is True for event in events if "is_unanswered" in event.line}
-    votes = logs.named(*VOTES, since_s=began_s + 0.5, until_s=ended_s + PROMPT_S)
+    votes = logs.named(*VOTES, since_s=began_s + NEWS_S, until_s=ended_s + PROMPT_S)
     has_campaigned = any(logs.name(vote.text("candidate")) == name for vote in votes)
     ends = {event.text("end") for event in events} - {""}
     cause = f"{name} did not answer {listed(sorted({one.events[0].node for one in outages}))}"

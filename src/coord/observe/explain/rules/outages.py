@@ -12,6 +12,7 @@ from attrs import define
 from coord.limits import PEER_PING_TIMEOUT_S
 from coord.observe.explain.event import LINK_UP, Event
 from coord.observe.explain.logs import Logs
+from coord.observe.explain.rules.times import JUST_BEFORE_S, REACTION_S
 from coord.reasons import ReasonCode
 
 LEADER_KNOWN: Final = ("raft.leader.found", "raft.election.won")
@@ -24,6 +25,13 @@ _SUSPECTED: Final = ReasonCode.LEADER_SUSPECTED
 LEADER_UNHEARD: Final = (ReasonCode.ELECTION_TIMEOUT, _SUSPECTED)
 _START_S: Final = 60.0
 """Members of a new cluster start so far apart."""
+ALMOST_TIMEOUT_S: Final = 0.9 * TIMEOUT_S
+"""A timeout can seem so short, because it is counted in ticks."""
+_UNHEARD_S_MIN: Final = 0.85
+"""A follower that times out has not heard its leader for so long at least."""
+_SILENCE_SEARCH_S: Final = 86_400.0
+_LEADER_SEARCH_S: Final = 30.0
+"""The next leader is mostly found within this time, which spares a search of all events."""
 
 
 @define(eq=False)
@@ -60,7 +68,7 @@ def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Even
     """Return since when the others had no link with a member that has just started, and their events."""
     lost: list[Event] = []
     names = ("peer.link.lost", "peer.link.failed", *LINK_UP)
-    for event in reversed(logs.named(*names, since_s=at_s - 86_400, until_s=at_s - 1e-6)):
+    for event in reversed(logs.named(*names, since_s=at_s - _SILENCE_SEARCH_S, until_s=at_s - JUST_BEFORE_S)):
         if logs.other(event) == member:
             if is_link_up(event):
                 break
@@ -123,7 +131,7 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
 
 
 def _next_leader(logs: Logs, event: Event) -> list[Event]:
-    for within_s in (30, inf):
+    for within_s in (_LEADER_SEARCH_S, inf):
         for later in logs.named(*LEADER_KNOWN, since_s=event.at_s, until_s=event.at_s + within_s):
             if later.node == event.node:
                 return [later]
@@ -141,7 +149,9 @@ def unheard_since_s(lost: Event) -> float:
 def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     """A leader that hardly gets a processor sends no heartbeat either. So another voter must confirm a cut."""
     node, at_s = lost.node, lost.at_s
-    soon = logs.named("raft.election.started", "raft.vote.received", *LEADER_KNOWN, since_s=at_s, until_s=at_s + 0.1)
+    soon = logs.named(
+        "raft.election.started", "raft.vote.received", *LEADER_KNOWN, since_s=at_s, until_s=at_s + REACTION_S
+    )
     own = [one for one in soon if one.node == node]
     heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
@@ -178,7 +188,7 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
         elif event.reason_code in LEADER_UNHEARD:
             leader = logs.name(event.text("leader"))
             # A leader that has stepped down or restarted sends nothing, although its links work.
-            silent_s = 0.0 if event.reason_code == _SUSPECTED else 0.85  # suspicion needs no timeout
+            silent_s = 0.0 if event.reason_code == _SUSPECTED else _UNHEARD_S_MIN  # suspicion needs no timeout
             if resigned_s.get((leader, event.term), inf) < at_s - silent_s:
                 continue
             unheard = _unheard_by_follower(logs, event, leader)

@@ -24,6 +24,7 @@ from coord.observe.explain.rules.downtimes import (
 )
 from coord.observe.explain.rules.outages import LEADER_UNHEARD, PROMPT_S, is_link_up, silent_since
 from coord.observe.explain.rules.successors import answers_without_serving, without_stops
+from coord.observe.explain.rules.times import JUST_BEFORE_S, LOADED_S, NEWS_S, REACTION_S, SETTLING_S
 from coord.reasons import ReasonCode
 
 _MISSED_S_MIN: Final = 0.3
@@ -39,6 +40,9 @@ _HOST_CAUSES: Final = {
     "memory": ("{0} was killed because it ran out of memory (OOM).", "Give {0} more memory, or raise MemoryMax=."),
     "timeout": ("{0} took too long to start or stop, so systemd ended it at its timeout.", _READ_LOG),
 }
+_SECOND_BOOT: Final = 2
+_REMOVAL_LAG_S: Final = 10.0
+"""A witness can apply a removal so long after the member has ended."""
 
 
 def ended_processes(logs: Logs) -> Iterator[Finding]:
@@ -49,7 +53,7 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
         # The restart was a part of it.
         for down in reversed(downs):
             is_same = not {one for one in down.events if one.name == STARTED}.isdisjoint(loss.events)
-            is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + 5
+            is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + SETTLING_S
             if is_same or (is_near and down.kind != "member_died"):
                 loss.began_s, loss.events = down.began_s, down.events + loss.events
                 loss.ended_s = max(loss.ended_s, down.ended_s)
@@ -64,7 +68,7 @@ def _was_removed(logs: Logs, down: Finding) -> bool:
     """The others may log a removal just after its member has ended. But no removal kills a process."""
     has_failed = any(one.name in ERRORS or one.reason_code == ReasonCode.NODE_FAILED for one in down.events)
     is_killed = down.kind == "member_died" and not has_failed
-    return logs.is_removed(down.node or "", down.began_s, slack_s=0 if is_killed else 0.5)
+    return logs.is_removed(down.node or "", down.began_s, slack_s=0 if is_killed else NEWS_S)
 
 
 def _tells_removal(event: Event) -> bool:
@@ -77,19 +81,19 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     # A host that loses its power closes no link. The others have missed it for long when its port refuses them.
     began_s, lost = silent_since(logs, name, first.at_s)
     last_s = logs.coverage.ran_until(name, began_s)
-    if down.signs and (first.node == name or last_s > began_s + 1):
+    if down.signs and (first.node == name or last_s > began_s + LOADED_S):
         began_s = first.at_s
     elif last_s < first.at_s:
         began_s = max(began_s, last_s)
     if first.name == STARTED:
-        lived = logs.events_of(name, began_s, logs.coverage.run_at(name, first.at_s)[0] - 1e-6)
+        lived = logs.events_of(name, began_s, logs.coverage.run_at(name, first.at_s)[0] - JUST_BEFORE_S)
         began_s = lived[-1].at_s if lived else began_s
-    ups = logs.named(*LINK_UP, since_s=first.at_s - 0.5, until_s=first.at_s - 1e-6)
-    linked_s = max((one.at_s for one in ups if logs.other(one) == name), default=first.at_s - 0.5)
+    ups = logs.named(*LINK_UP, since_s=first.at_s - NEWS_S, until_s=first.at_s - JUST_BEFORE_S)
+    linked_s = max((one.at_s for one in ups if logs.other(one) == name), default=first.at_s - NEWS_S)
     # A busy host closes the sockets of a dead process slowly. But a link that came up since is its successor's.
-    again = logs.named(*LINK_UP, since_s=first.at_s, until_s=first.at_s + 0.5)
+    again = logs.named(*LINK_UP, since_s=first.at_s, until_s=first.at_s + NEWS_S)
     is_back = down.start or any(logs.other(one) == name for one in again)
-    near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + (0.1 if is_back else 0.5))
+    near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + (REACTION_S if is_back else NEWS_S))
     lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
     if first.name == STARTED:
         # A witness that has a link to the new process tells of that one.
@@ -141,7 +145,7 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
 
 def _ends_setup(logs: Logs, down: Downtime, at_s: float) -> bool:
     """`coord init` enables authentication in a first process, and then starts the node for its clients."""
-    if not down.start or down.start.number("boot") != 2 or logs.voters(at_s) != {down.member}:
+    if not down.start or down.start.number("boot") != _SECOND_BOOT or logs.voters(at_s) != {down.member}:
         return False
     changes = logs.named("client.access.changed", since_s=at_s - _SETUP_S, until_s=at_s)
     return any(one.text("operation") == "auth_enable" for one in changes)
@@ -187,7 +191,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
 
 def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
     """Return whether the log of the process before has a part of its shutdown."""
-    before_s = logs.coverage.run_at(start.node, start.at_s)[0] - 1e-6
+    before_s = logs.coverage.run_at(start.node, start.at_s)[0] - JUST_BEFORE_S
     since_s = max(logs.coverage.run_at(start.node, before_s)[0], logs.coverage.ran_since(start.node, before_s))
     steps = logs.named(STOPS[0], _FINISHED, STARTED, since_s=since_s, until_s=start.at_s)
     own = [one.name for one in steps if one.node == start.node and one is not start]
@@ -198,7 +202,7 @@ def _has_own_log(logs: Logs, down: Downtime) -> bool:
     """Return whether the member's log is whole from the process that ended to the next."""
     if not down.start or down.start.name != STARTED or down.skips_boots:
         return False
-    before_s = logs.coverage.run_at(down.member, down.start.at_s)[0] - 1e-6
+    before_s = logs.coverage.run_at(down.member, down.start.at_s)[0] - JUST_BEFORE_S
     since_s = down.served_s if was_waiting(logs, down.member, before_s) else before_s
     return logs.coverage.is_whole(down.member, min([since_s, *(one.at_s for one in down.signs)]), down.start.at_s)
 
@@ -210,13 +214,15 @@ def _would_show_shutdown(logs: Logs, down: Downtime) -> bool:
     # What took the lines of another member at that time may have taken the last ones of this process too.
     if not down.signs and any(logs.coverage.is_in_gap(node, down.start.at_s) for node in logs.nodes):
         return False
-    since_s = logs.coverage.ran_since(down.member, logs.coverage.run_at(down.member, down.start.at_s)[0] - 1e-6)
+    since_s = logs.coverage.ran_since(
+        down.member, logs.coverage.run_at(down.member, down.start.at_s)[0] - JUST_BEFORE_S
+    )
     return since_s == -inf or logs.coverage.ran_until(down.member, since_s) > since_s + _SHUTDOWN_S
 
 
 def _is_confirmed(lost: Event, signs: list[Event]) -> bool:
     """The end of a link may be old news, or that of a copy. Only a port that refuses just then shows more."""
-    return any((one.name, one.node) == (GONE, lost.node) and abs(one.at_s - lost.at_s) < 0.5 for one in signs)
+    return any((one.name, one.node) == (GONE, lost.node) and abs(one.at_s - lost.at_s) < NEWS_S for one in signs)
 
 
 def _may_be_removed(logs: Logs, down: Downtime) -> bool:
@@ -227,7 +233,9 @@ def _may_be_removed(logs: Logs, down: Downtime) -> bool:
         return down.back is None or is_new or logs.was_ever_removed(down.member)
     member, later = gone.text("member"), logs.named(*LINK_UP, "peer.link.failed", since_s=gone.at_s)
     is_back = any(is_link_up(one) and one.text("member") == member for one in later)
-    is_voter = logs.knows_voters(gone.at_s, among=member) and not logs.is_removed(down.member, gone.at_s, slack_s=10)
+    is_voter = logs.knows_voters(gone.at_s, among=member) and not logs.is_removed(
+        down.member, gone.at_s, slack_s=_REMOVAL_LAG_S
+    )
     return not is_back and not is_voter
 
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from coord.observe.explain.event import LINK_UP, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
 
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key")
@@ -21,6 +22,10 @@ _TLS_ADVICE: Final[dict[str, str]] = {
     ReasonCode.OWN_CERTIFICATE: _RENEW,
     ReasonCode.PEER_CERTIFICATE: _RENEW,
 }
+_CHANGE_SEARCH_S: Final = 3 * _PASSING_S
+"""A change of members causes refusals for so long."""
+_OF_STARTS: Final = ("not-ready", "returning")
+"""These pass without a change of members."""
 
 
 def is_tls_refusal(event: Event) -> bool:
@@ -36,13 +41,13 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
     """`tls_refused`, for members and for callers at any port."""
     dials = [event for event in logs.named("peer.link.failed", "peer.link.refused") if _tls_reason(event)]
     members: list[Finding] = []
-    for run in runs(dials, 70, by_node=False):
+    for run in runs(dials, RETRIES_S, by_node=False):
         # With a foreign CA both sides refuse, so the member in most pairs comes before the one that is blamed most.
         pairs = Counter(name for pair in {frozenset((one.node, logs.other(one))) for one in run} for name in pair)
         blamed = Counter(logs.other(one) if one.reason_code == ReasonCode.PEER_CERTIFICATE else one.node for one in run)
         name = max(sorted(pairs), key=lambda one: (pairs[one], blamed[one]))
         told = next((one for one in run if one.node != name), run[0])
-        later = logs.named(*LINK_UP, since_s=run[-1].at_s - 0.01)
+        later = logs.named(*LINK_UP, since_s=run[-1].at_s - ROUNDING_S)
         back = [one for one in later if (one.node, logs.other(one)) == (run[-1].node, logs.other(run[-1]))]
         back = [one for one in back if one.name == "peer.link.opened"][:1]
         cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
@@ -66,12 +71,12 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
     callers: dict[tuple[str, str], list[Event]] = defaultdict(list)
     for event in logs.named("client.connection.refused", "peer.connection.refused"):
         is_member = event.name.startswith("peer.") and any(
-            one.began_s - 5 <= event.at_s <= one.ended_s + 5 for one in members
+            one.began_s - SETTLING_S <= event.at_s <= one.ended_s + SETTLING_S for one in members
         )
         if _tls_reason(event) and not is_member:
             callers[event.text("peer").rpartition(":")[0], _tls_reason(event)].append(event)
     for (host, _), events in callers.items():
-        for run in runs(events, 70, by_node=False):
+        for run in runs(events, RETRIES_S, by_node=False):
             cause = f"TLS with a caller at {host or 'an unknown address'} failed at {listed(one.node for one in run)}: "
             cause += f"{_tls_reason(run[0])}. Refused connections: {count_of(run)}."
             yield Finding(
@@ -96,7 +101,7 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
         elif event not in told and event.reason_code != ReasonCode.HELLO_TIMEOUT:  # a cut or a pause causes that
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
-        for run in runs(events, 70, by_node=False):
+        for run in runs(events, RETRIES_S, by_node=False):
             began_s, ended_s = run[0].at_s, max(logs.end_of([event]) for event in run)
             sides = [_sides(logs, event) for event in run]
             # With another cluster's data both sides refuse. The odd one is in most pairs.
@@ -136,10 +141,10 @@ def _accepted_s(logs: Logs, name: str, refusal: Event) -> float:
 def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
     """A cut can hold up the hello of a process until its successor runs. It then looks like that of a copy."""
     first = run[0]
-    is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + 1 for one in run)
+    is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + LOADED_S for one in run)
     if first.text("code") not in _COPIED or not is_one_moment:
         return False
-    links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - 1, until_s=first.at_s + 1)
+    links = logs.named(*LINK_UP, "peer.link.failed", since_s=first.at_s - LOADED_S, until_s=first.at_s + LOADED_S)
     return any(logs.other(one) == name for one in links) or any(one.is_down for one in logs.causes([name], first.at_s))
 
 
@@ -159,11 +164,11 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     )
     if max(*known_s, *(one.seconds("lasted_ms") for one in run)) >= _PASSING_S:
         return False
-    since_s = first.at_s - 3 * _PASSING_S
+    since_s = first.at_s - _CHANGE_SEARCH_S
     changes = logs.named(
         "cluster.member.added", "cluster.member.removed", since_s=since_s, until_s=run[-1].at_s + _PASSING_S
     )
-    return code in _PASSING[:2] or bool(changes) or not logs.coverage.is_whole(first.node, since_s, first.at_s)
+    return code in _OF_STARTS or bool(changes) or not logs.coverage.is_whole(first.node, since_s, first.at_s)
 
 
 def _sides(logs: Logs, event: Event) -> tuple[str, str]:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from coord.observe.explain.event import listed
 from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.holders import clients_of
 from coord.reasons import ReasonCode
+
+_SAME_READER_S: Final = 30.0
+"""Signs that are no further apart are one incident."""
 
 
 def slow_readers(logs: Logs) -> Iterator[Finding]:
@@ -17,7 +21,7 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
         for event in logs.named("watch.client.lagging", "client.connection.evicted", "client.connection.dropped")
         if event.name != "client.connection.dropped" or event.reason_code == ReasonCode.SLOW_READER
     ]
-    for run in runs(signs, 30):
+    for run in runs(signs, _SAME_READER_S):
         named = [event for event in run if event.text("client")] or [event for event in run if event.text("peer")]
         clients = listed(name for event in named or run for name in clients_of(event))
         cause = f"{clients} read too slowly from {run[0].node}."

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
+from typing import Final
 
 from coord.observe.explain.clusters import ends_second_process
 from coord.observe.explain.event import ERRORS, HOST_ENDED, LINK_UP, STARTED, Event, counted
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.downtimes import is_failed_start, next_sign_of_life
+from coord.observe.explain.rules.times import LOADED_S
+
+_ERRORS_SHOWN: Final = 3
 
 
 def failed_starts(logs: Logs) -> Iterator[Finding]:
@@ -29,7 +33,7 @@ def failed_starts(logs: Logs) -> Iterator[Finding]:
 
 def _is_second(logs: Logs, failure: Event) -> bool:
     """Return whether the member's own process ran beside the one that failed."""
-    return ends_second_process(failure) or logs.coverage.ran_until(failure.node, failure.at_s) > failure.at_s + 1
+    return ends_second_process(failure) or logs.coverage.ran_until(failure.node, failure.at_s) > failure.at_s + LOADED_S
 
 
 def waiting_starts(logs: Logs) -> Iterator[Finding]:
@@ -59,14 +63,15 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
     told = [one for one in events if one.text("error")] or events
     errors = list(dict.fromkeys((one.text("error") or one.text("text")).rstrip(".") for one in told))
     tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
-    cause = f"{name} failed to start{' ' + counted(tries, 'time') if tries > 1 else ''}: {'; '.join(errors[-3:])}."
+    often = f" {counted(tries, 'time')}" if tries > 1 else ""
+    cause = f"{name} failed to start{often}: {'; '.join(errors[-_ERRORS_SHOWN:])}."
     alone, last_s, advice = frozenset({name}), events[-1].at_s, ""
     if _is_second(logs, events[-1]):
         cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
         advice = "Leave that one and its data alone, if it serves."
     elif ended_s < inf:
         # Without the lines of a start, the process that ran later may have run all along.
-        ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + 1)
+        ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + LOADED_S)
         cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
     remedy = f"Mend what the error names, and start {name} again."
     return Finding(

@@ -8,6 +8,7 @@ from typing import Final
 
 from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_text, runs
+from coord.observe.explain.rules.times import RETRIES_S
 
 _DELAYED: Final = "client.limit.delayed"
 _REFUSED: Final = "client.limit.refused"
@@ -21,7 +22,7 @@ def limited_users(logs: Logs) -> Iterator[Finding]:
     for event in logs.named(*EVENTS):
         by_limit[event.text("user"), event.text("limit")].append(event)
     for (user, limit), events in by_limit.items():
-        for run in runs(events, 70, by_node=False):
+        for run in runs(events, RETRIES_S, by_node=False):
             refused = [event for event in run if event.name == _REFUSED]
             allowed = f"{max(event.number('allowed') for event in run):.0f} {_UNITS.get(limit, limit)}"
             cause = f"The user {user} was {'refused' if refused else 'slowed'} at {listed(one.node for one in run)}: "
