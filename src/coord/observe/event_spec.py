@@ -52,6 +52,8 @@ class EventSpec:
     limited: bool = False
 
 
+CLOCK_JUMP_S: Final = 1.0
+"""A clock that is set by less has not jumped."""
 LONG_STALL_S: Final = 0.8
 """A shorter stall costs no leader, and is common on a busy machine."""
 LONG_STALL_QUIET_S: Final = 5.0

@@ -204,9 +204,15 @@ _warn("loop.turn.stalled",
 _warn("loop.wake.delayed",
       "A tick came this late, so the process stalled at least as long. The fields are those of `loop.turn.stalled`.",
       ms=FLOAT, cause=TEXT, cpu_ms=FLOAT, disk_ms=FLOAT, was_stopped=BOOL)
+_warn("node.clock.jumped",
+      "The host's clock was set `ahead` or `back` by this time. Leases and elections do not depend on it.",
+      direction=TEXT, ms=FLOAT)
 _warn("node.load.high",
-      "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most.",
-      busy_percent=INT, requests=INT, clients=TEXTS)
+      "Clients have kept the main loop busy for seconds. `requests` counts those of a second, and `clients` made most. "
+      "If costly requests took half of the time, `client` took most of that: `client_percent` of all the time, mainly "
+      "with this `operation` on this `prefix`.",
+      busy_percent=INT, requests=INT, clients=TEXTS, client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, prefix=KEY,
+      client_percent=INT)
 _error("loop.watchdog.withheld",
        "The node is stuck, and stops feeding the watchdog of systemd, which then restarts it.",
        reason=TEXT)
@@ -638,7 +644,7 @@ _BACKED_UP: Final = ("backup.file.finished",)
 CONDITIONS: Final[dict[str, Condition]] = {
     "node.directory.full": Condition(),
     "node.arrival.waiting": Condition(("reasons",), ("node.arrival.founding", "node.arrival.joined"), quiet_s=65),
-    "node.load.high": Condition(),
+    "node.load.high": Condition(("client", "user", "peer")),
     "node.service.suspended": Condition(("reason",), quiet_s=3),
     "node.disk.stuck": Condition(("file",), quiet_s=5),
     "node.past.unwritten": Condition(),

@@ -15,6 +15,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -25,7 +26,7 @@ from structlog.dev import ConsoleRenderer
 from structlog.typing import EventDict, Processor
 
 from coord.observe.conditions import Conditions, Fields
-from coord.observe.event_spec import LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
+from coord.observe.event_spec import CLOCK_JUMP_S, LIMITED_PER_S, RENDER, EventSpec, Level, clip, show_id
 from coord.observe.events import CATALOGUE, CONDITIONS, check_event
 from coord.observe.output import DescriptorOutput, MemoryOutput, Output
 from coord.observe.recent import RecentEvents, event_of, source_of
@@ -36,6 +37,8 @@ _PRIORITIES: Final = {Level.DEBUG: b"<7>", Level.INFO: b"<6>", Level.WARN: b"<4>
 """journald takes these off a line, and files it with that priority of syslog."""
 _ENDED: Final = "log.condition.ended"
 _DROPPED: Final = "log.lines.dropped"
+_READING_S_MAX: Final = 0.1
+"""If it takes longer to read two clocks, the process was paused between them."""
 
 
 @frozen
@@ -57,6 +60,7 @@ class Log:
     `context` is called for every line. The node sets it as soon as it knows its identity. `seq` grows by one a line,
     and orders lines with equal timestamps. `recent` keeps the lines from `info` upwards as JSON, whatever is written.
     `advise` may change the fields of a line, so that its advice fits the place where the node runs.
+    With `uptime_s`, it logs each jump of the wall clock against that one.
     """
 
     def __init__(
@@ -69,7 +73,10 @@ class Log:
         priorities: bool = False,
         now_ns: Callable[[], int] = time.time_ns,
         clock: Callable[[], float] = time.monotonic,
+        uptime_s: Callable[[], float] | None = None,
     ) -> None:
+        self._uptime_s = uptime_s
+        self._booted_s: float | None = None
         self._output = output
         self._level = level
         self._has_priorities = priorities
@@ -104,6 +111,7 @@ class Log:
         """Write `event` with its fields, if its level is wanted. Never waits and never raises."""
         spec = CATALOGUE.get(event)
         if spec is None or spec.level > Level.DEBUG or self._level is Level.DEBUG:
+            self._check_clock()
             self._events.msg(event, spec=spec, level=Level.WARN if spec is None else spec.level, fields=fields)
         if self._output.dropped and event != _DROPPED and self._output.pump():
             lines, self._output.dropped = self._output.dropped, 0
@@ -138,6 +146,7 @@ class Log:
 
         At the end of the process a `timeout_s` gives a slow reader its last chance.
         """
+        self._check_clock()
         while self._deferred:
             self._deferred.popleft()()
         self._conditions.end_quiet(self._clock())
@@ -145,7 +154,21 @@ class Log:
 
     def end_conditions(self) -> None:
         """Write the counts of all conditions that still last, because the process ends."""
+        self._check_clock()
         self._conditions.end_all(self._clock())
+
+    def _check_clock(self) -> None:
+        """Log a jump before any other line has the new time, so that a reader knows which lines to correct."""
+        if self._uptime_s is None:
+            return
+        uptime_s = self._uptime_s()
+        booted_s = self._now_ns() / 1e9 - uptime_s
+        if self._uptime_s() - uptime_s > _READING_S_MAX:
+            return
+        by_s = 0.0 if self._booted_s is None else booted_s - self._booted_s
+        self._booted_s = booted_s
+        if abs(by_s) >= CLOCK_JUMP_S:
+            self("node.clock.jumped", direction="ahead" if by_s > 0 else "back", ms=abs(by_s) * 1000)
 
     def _write_end(self, event: str, fields: Fields) -> None:
         # With the level of the start, so that no filter shows one without the other.
@@ -293,6 +316,8 @@ def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
         console=form == "console" or (form == "auto" and terminal),
         colors=terminal and not environ.get("NO_COLOR") and environ.get("TERM") != "dumb",
         priorities=is_journal(environ),
+        # Unlike `time.monotonic`, these go on while the host sleeps. The second does so on macOS.
+        uptime_s=partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)),
     )
     logging.basicConfig(handlers=[_LibraryHandler(log)], level=logging.WARNING, force=True)
     logging.captureWarnings(True)  # `warnings` would write to stderr itself, and wait for it

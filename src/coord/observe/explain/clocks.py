@@ -138,6 +138,20 @@ class _Partners:
         return self._first_links >= {one, other} and (one in self._process or other in self._process)
 
 
+def first_links(events: Sequence[Event], coverage: Coverage) -> Iterator[tuple[Event, Event]]:
+    """Yield the two events of each link that is the first of two processes, however far their times are apart."""
+    partners = _Partners(events, coverage)
+    ends: dict[tuple[str, str, str], list[Event]] = defaultdict(list)
+    for event in events:
+        if event.name in LINK_UP:
+            ends[event.name, event.node, partners.other(event)].append(event)
+    for (name, node, other), opened in ends.items():
+        accepted = ends.get((LINK_UP[1], other, node), []) if name == LINK_UP[0] else []
+        for our, their in product(opened[-_REPEATS_MAX:], accepted[-_REPEATS_MAX:]):
+            if partners.are_sure(our, their) and partners.may_be(our, their):
+                yield our, their
+
+
 def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float]:
     """Return by how many seconds each node's clock is ahead of the clock in the middle. `coverage` has no offsets."""
     partners = _Partners(events, coverage)

@@ -19,6 +19,7 @@ from coord.observe.explain.evidence import SAYS
 from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, read_seq
 from coord.observe.explain.hidden_gaps import hidden_gaps
 from coord.observe.explain.incident import Incident
+from coord.observe.explain.jumps import Jump, Line, SteadyClock, moved, remove_jumps
 from coord.observe.explain.logs import Finding, Logs, count_text
 from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
@@ -113,6 +114,7 @@ class Explainer:
         self._may_miss_lock = False
         self._has_more_nodes = False
         self._nodes: dict[str, Numbering] = {}
+        self._clocks: dict[str, SteadyClock] = {}
         self._pools: dict[str, dict[tuple[str, str, float, int, str], Event]] = defaultdict(dict)
         """A flood of one event must not push out the others."""
         self._dropped_until_s: dict[str, float] = {}
@@ -140,15 +142,22 @@ class Explainer:
                 self._has_more_nodes = True
                 return False
             self._nodes.setdefault(node, Numbering(node))
-        if at_s > self._until_s + _MARGIN_S:
-            return True
-        cluster, seq, level = read_cluster(line.get("cluster")), read_seq(line.get("seq")), level_of(name, line)
+            self._clocks.setdefault(node, SteadyClock(node))
+        read = Line(name, at_s, read_cluster(line.get("cluster")), read_seq(line.get("seq")), line)
+        for timed in self._clocks[node].take(read):
+            self._add(node, *timed)
+        return True
+
+    def _add(self, node: str, read: Line, at_s: float) -> None:
+        name, logged_s, cluster, seq, line = read
+        if min(at_s, logged_s) > self._until_s + _MARGIN_S:
+            return
+        level = level_of(name, line)
         if seq:
             self._nodes[node].add(cluster, at_s, seq, not level)
         line = translated(name, line)
         if level or self._is_read(name, line):
             self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))
-        return True
 
     def _is_read(self, name: str, line: Mapping[str, object]) -> bool:
         """Return whether the rules need a line of the level info. With `--audit`, most lines are those of writes."""
@@ -181,12 +190,19 @@ class Explainer:
 
     def steps(self) -> Generator[None, None, list[Incident]]:
         """Return the incidents, oldest first. Yields after each short piece of work."""
+        for node, clock in self._clocks.items():
+            for timed in clock.flush():
+                self._add(node, *timed)
         events = [event for pool in self._pools.values() for event in pool.values()]
         events.sort(key=lambda event: (event.logged_s, event.node, event.seq))
         runs: list[Run] = []
         for numbering in self._nodes.values():
             yield
             runs += numbering.runs()
+        for node, clock in self._clocks.items():
+            if clock.ahead_s:
+                events = moved(events, runs, node, clock.ahead_s)
+                yield
         clusters = {name: Cluster() for name in self.present} | split_clusters(runs, events)
         named = sorted(filter(None, clusters))
         self.unseen, self.changes, self.warnings, self.notes = list(self._left_out(named)), [], [], []
@@ -220,11 +236,14 @@ class Explainer:
     def _apply(self, rules: Sequence[Rule], name: str, cluster: Cluster) -> Generator[None, None, Logs]:
         yield
         kept_since_s = self._dropped_until_s.get("", -inf)
+        jumps = remove_jumps(cluster, list(self._own_jumps(cluster)), kept_since_s) if rules is RULES else []
+        yield
         offsets = find_offsets(cluster.events, Coverage(cluster.runs, {}, kept_since_s)) if rules is RULES else {}
         for event in cluster.events:
             event.at_s = event.logged_s - offsets.get(event.node, 0.0) - event.seconds("quiet_ms")
         yield
         logs = Logs(name, cluster, Coverage(cluster.runs, offsets, kept_since_s), offsets)
+        self.notes += [jump.note(offsets.get(jump.node, 0.0)) for jump in jumps]
         logs.has_quorum_now = self.present[name].has_quorum if name in self.present else None
         yield
         for before, until_s in hidden_gaps(logs) if rules is RULES else ():
@@ -240,6 +259,14 @@ class Explainer:
             for finding in found:
                 logs.add(finding)
         return logs
+
+    def _own_jumps(self, cluster: Cluster) -> Iterator[Jump]:
+        for node, clock in self._clocks.items():
+            runs = [run.stretches for run in cluster.runs if run.node == node]
+            for jump in clock.jumps:
+                at_s = jump.at_s + clock.ahead_s
+                if any(run[0].first_s <= at_s <= run[-1].last_s for run in runs):
+                    yield jump._replace(at_s=at_s)
 
     def _as_asked(self, rule: Rule) -> Rule:
         """A question for a session's id also wants the expiry of a lease that held no lock."""

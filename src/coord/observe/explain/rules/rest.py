@@ -12,12 +12,13 @@ from coord.observe.events import CATALOGUE, CONDITIONS
 from coord.observe.explain.event import Event, counted, level_of, listed
 from coord.observe.explain.evidence import SAYS, own_fields
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
+from coord.observe.explain.rules.times import LOADED_S
 
 _OF_LINKS: Final = ("peer.link.lost", "peer.link.failed", "peer.process.gone")
 _OF_LEADERS: Final = ("raft.leader.lost", "raft.quorum.lost", "cluster.leader.missing")
 _COMMON: Final = (
     "config.", "raft.", "wal.tail.torn", "node.descriptors.limited", "tls.key.slow", "tls.setting.weak",
-    "client.request.slow", "http.check.failed", "cluster.member.refused", "watch.stream.canceled",
+    "client.request.slow", "http.check.failed", "cluster.member.refused", "watch.stream.canceled", "node.clock.jumped",
 )  # fmt: skip
 """Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
 _OF_FAULTS: Final = ("node.service.", "node.past.", "node.directory.full", "snapshot.", "peer.link.congested")
@@ -32,7 +33,7 @@ def _may_lack_quorum(logs: Logs, event: Event) -> bool:
     if event.name != "cluster.leader.missing":
         return False
     is_long = logs.end_of([event]) - event.at_s + event.seconds() > _ELECTION_S_MAX
-    return is_long and not logs.coverage.has_no_gap(event.node, event.at_s - event.seconds() - 1, event.at_s)
+    return is_long and not logs.coverage.has_no_gap(event.node, event.at_s - event.seconds() - LOADED_S, event.at_s)
 
 
 def _is_symptom(logs: Logs, event: Event) -> bool:

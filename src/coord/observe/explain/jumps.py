@@ -1,0 +1,231 @@
+"""Takes the jumps of a node's clock out of its log, so that one offset fits all its lines.
+
+`SteadyClock` finds those that the log itself shows, while it is read. `remove_jumps` finds the others, by the links
+between the nodes. Both keep the newest times, because these are comparable with the present.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from math import inf
+from typing import Final, NamedTuple
+
+from attrs import define, evolve, field
+
+from coord.observe.event_spec import CLOCK_JUMP_S
+from coord.observe.explain.clocks import first_links
+from coord.observe.explain.clusters import Cluster
+from coord.observe.explain.coverage import Coverage, Run
+from coord.observe.explain.event import DOWNTIME, STARTED, Event, show_second, span
+from coord.observe.explain.fields import read_fields
+
+JUMPED: Final = "node.clock.jumped"
+_START_LINES: Final = 32
+"""Within so many lines, a process has logged its `boot` and its downtime."""
+_IN_ORDER_MIN: Final = 3
+"""Among shuffled lines, the numbers of two processes can fit by chance."""
+_JUMPS_MAX: Final = 16
+"""Of one node's own log, and of those that the links show."""
+_STEP_S: Final = 0.001
+"""Keeps two lines in their order, if the time between them is unknown."""
+_ROUND_TRIP_S_MAX: Final = 0.5
+_DRIFT: Final = 1e-4
+"""Two clocks that nobody sets move apart by up to this share of the time."""
+
+
+class Jump(NamedTuple):
+    """`at_s` is the time of the first line after it. `by_s` is negative for a jump back."""
+
+    node: str
+    at_s: float
+    by_s: float
+
+    def note(self, offset_s: float) -> str:
+        """Return a sentence for the report."""
+        how = f"{'ahead' if self.by_s > 0 else 'back'} by about {span(abs(self.by_s))}"
+        return f"The clock of {self.node} jumped {how}, before {show_second(self.at_s - offset_s)}."
+
+
+class Line(NamedTuple):
+    """A line before its fields are read."""
+
+    name: str
+    at_s: float
+    cluster: str
+    seq: int
+    fields: Mapping[str, object]
+
+
+@define
+class SteadyClock:
+    """Gives the lines of one node the times that its clock would have shown without a jump.
+
+    Time also goes back where an older file follows, or the log of a copy. So it takes a proof that a line is the next.
+    """
+
+    node: str
+    jumps: list[Jump] = field(factory=list)
+    ahead_s: float = 0.0
+    """By how much the clock of the newest line is ahead of these times."""
+    _shift_s: float = 0.0
+    _newest_s: float = -inf
+    _last: Line | None = None
+    _in_order: int = 0
+    """How many of the last lines have followed their predecessors."""
+    _start: Line | None = None
+    _held: list[Line] = field(factory=list)
+    """The first lines of a process that seems to begin before the last one has ended."""
+
+    def take(self, line: Line) -> Iterator[tuple[Line, float]]:
+        """Yield the lines whose times are known now, each with that time."""
+        if self._held and (line.seq <= self._held[-1].seq or len(self._held) >= _START_LINES):
+            yield from self.flush()
+        if self._held or (line.seq == 1 and self._goes_back(line)):
+            self._held.append(line)
+        else:
+            yield line, self._time_of(line, is_next=False)
+
+    def flush(self) -> Iterator[tuple[Line, float]]:
+        """Yield the lines that are held back."""
+        is_next = self._holds_next_boot()
+        held = self._held
+        self._held = []
+        for line in held:
+            yield line, self._time_of(line, is_next=is_next and line is held[0])
+
+    def _goes_back(self, line: Line) -> bool:
+        return self._last is not None and line.at_s <= self._last.at_s - CLOCK_JUMP_S
+
+    def _holds_next_boot(self) -> bool:
+        start = next((one for one in self._held if one.name == STARTED), None)
+        if start is None or self._start is None:
+            return False
+        old = _event(self._start)
+        new = _event(start)
+        # A copy of a running member's directory has the next `boot` too.
+        is_copy = any(one.name == DOWNTIME and one.fields.get("state") == "serving" for one in self._held)
+        is_copy &= start.at_s > self._start.at_s
+        is_same = old.text("incarnation") == new.text("incarnation")
+        return is_same and new.number("boot") == old.number("boot") + 1 and not is_copy
+
+    def _time_of(self, line: Line, *, is_next: bool) -> float:
+        last = self._last
+        if not line.seq:
+            return line.at_s - self._shift_s
+        if last is not None and line.name == JUMPED and line.seq > last.seq:
+            told = _event(line)
+            self._jump(line, told.seconds() * (-1 if told.text("direction") == "back" else 1))
+        elif last is not None and self._goes_back(line):
+            is_next |= line.seq == last.seq + 1 and last.cluster in ("", line.cluster)
+            if is_next and self._in_order >= _IN_ORDER_MIN:
+                self._jump(line, line.at_s - last.at_s - _STEP_S)
+            else:
+                self._shift_s = 0.0
+        self._in_order = self._in_order + 1 if last is not None and line.seq in (1, last.seq + 1) else 0
+        self._last = line
+        if line.name == STARTED:
+            self._start = line
+        at_s = line.at_s - self._shift_s
+        if at_s >= self._newest_s:
+            self._newest_s = at_s
+            self.ahead_s = self._shift_s
+        return at_s
+
+    def _jump(self, line: Line, by_s: float) -> None:
+        self._shift_s += by_s
+        if (jump := Jump(self.node, line.at_s - self._shift_s, by_s)) not in self.jumps:
+            self.jumps = [*self.jumps, jump][-_JUMPS_MAX:]
+
+
+def _event(line: Line) -> Event:
+    return Event(line.name, "", line.at_s, line.at_s, read_fields(line.name, line.fields), line.cluster, line.seq)
+
+
+def moved(events: Iterable[Event], runs: Iterable[Run], node: str, by_s: float, until_s: float = inf) -> list[Event]:
+    """Move the lines of a node before a time. Runs are changed, and events copied: a later search reads them again."""
+    for one in (stretch for run in runs if run.node == node for stretch in run.stretches):
+        one.first_s += by_s * (one.first_s < until_s)
+        one.last_s += by_s * (one.last_s < until_s)
+    later = (
+        evolve(one, logged_s=one.logged_s + by_s) if one.node == node and one.logged_s < until_s else one
+        for one in events
+    )
+    return sorted(later, key=lambda event: (event.logged_s, event.node, event.seq))
+
+
+class _Reading(NamedTuple):
+    """A node's clock was so far ahead of another, at two times of its own."""
+
+    first_s: float
+    last_s: float
+    ahead_s: float
+
+
+def _readings(cluster: Cluster, kept_since_s: float) -> dict[str, list[list[_Reading]]]:
+    """Return the readings of each node against each other one. Only links in both directions exclude a delay."""
+    links: dict[tuple[str, str], list[tuple[Event, float]]] = defaultdict(list)
+    for one, other in first_links(cluster.events, Coverage(cluster.runs, {}, kept_since_s)):
+        links[one.node, other.node].append((one, one.logged_s - other.logged_s))
+        links[other.node, one.node].append((other, other.logged_s - one.logged_s))
+    readings: dict[str, list[list[_Reading]]] = defaultdict(list)
+    for (node, _), found in sorted(links.items()):
+        found.sort(key=lambda link: link[0].logged_s)
+        readings[node].append(
+            [
+                _Reading(one.logged_s, other.logged_s, (one_s + other_s) / 2)
+                for (one, one_s), (other, other_s) in pairwise(found)
+                if one.name != other.name and abs(one_s - other_s) <= _ROUND_TRIP_S_MAX
+            ]
+        )
+    return readings
+
+
+def _jump_between(cluster: Cluster, node: str, old: _Reading, new: _Reading, known: Sequence[Jump]) -> Jump | None:
+    """Return the jump that would explain two readings. It is where one is known, or else in the longest silence."""
+    by_s = new.ahead_s - old.ahead_s
+    places = [one.at_s for one in known if one.node == node and old.last_s < one.at_s <= new.first_s]
+    if abs(by_s) < (_ROUND_TRIP_S_MAX / 2 if places else CLOCK_JUMP_S) + _DRIFT * (new.first_s - old.last_s):
+        return None
+    times = {one.logged_s for one in cluster.events if one.node == node}
+    for one in (stretch for run in cluster.runs if run.node == node for stretch in run.stretches):
+        times |= {one.first_s, one.last_s}
+    silences = [
+        (until_s in places, until_s - since_s, until_s)
+        for since_s, until_s in pairwise(sorted(at_s for at_s in times if old.last_s <= at_s <= new.first_s))
+        if until_s - since_s > by_s - _ROUND_TRIP_S_MAX / 2
+    ]
+    if not silences:
+        return None
+    _, silent_s, at_s = max(silences)
+    return Jump(node, at_s, min(by_s, silent_s - _STEP_S))
+
+
+def _likeliest(cluster: Cluster, known: Sequence[Jump], kept_since_s: float) -> Jump | None:
+    """Two clocks do not show which of them has jumped. It is the one that has moved against most others."""
+    found: list[tuple[int, bool, float, Jump]] = []
+    for node, others in _readings(cluster, kept_since_s).items():
+        steps = [step for readings in others for step in pairwise(readings)]
+        for jump in filter(None, (_jump_between(cluster, node, old, new, known) for old, new in steps)):
+            seen_s = [new.ahead_s - old.ahead_s for old, new in steps if old.last_s < jump.at_s <= new.first_s]
+            support = sum(1 if abs(by_s - jump.by_s) < abs(by_s) else -1 for by_s in seen_s)
+            found.append((support, any(one[:2] == jump[:2] for one in known), jump.by_s, jump))
+    return max(found)[-1] if found and max(found)[0] > 0 else None
+
+
+def remove_jumps(cluster: Cluster, known: Sequence[Jump], kept_since_s: float) -> list[Jump]:
+    """Correct the cluster's lines, and return all jumps. The links also tell the true size of the `known` ones."""
+    jumps = list(known)
+    for _ in range(_JUMPS_MAX):
+        if (new := _likeliest(cluster, jumps, kept_since_s)) is None:
+            break
+        cluster.events = moved(cluster.events, cluster.runs, new.node, new.by_s, new.at_s)
+        same = [one for one in jumps if one[:2] == new[:2]]
+        jumps = [
+            one._replace(at_s=one.at_s + new.by_s) if one.node == new.node and one.at_s < new.at_s else one
+            for one in jumps
+            if one not in same
+        ]
+        jumps.append(new._replace(by_s=new.by_s + sum(one.by_s for one in same)))
+    return sorted(one for one in jumps if abs(one.by_s) >= CLOCK_JUMP_S)
