@@ -276,3 +276,20 @@ def test_a_farewell_that_was_held_up_does_not_date_a_stop() -> None:
         line(9.005, "n1", "peer.link.opened", name="n2", member="b", boot=2),
     ]
     assert [one.kind for one in explain(lines)] == ["unknown"]
+
+
+def test_an_overload_names_the_client_that_took_the_time_and_no_victim_also_beside_a_stall() -> None:
+    load = {"requests": 80, "clients": ["victim at 10.0.0.8"], "began": True, "operation": "range"}
+    lines = [
+        line(0, "n1", "loop.wake.delayed", ms=1000, cause="processor"),
+        line(1, "n1", "node.load.high", client="export", client_percent=95, **load),
+        line(3, "n1", "node.load.high", client="dashboard", user="ops", prefix="pods/", client_percent=80, **load),
+        line(11, "n1", "log.condition.ended", condition="node.load.high", began_seq=2, quiet_ms=10_000),
+        line(60, "n1", "wal.segment.released"),
+    ]
+    (incident,) = (one for one in explain(lines) if one.kind == "overload")
+    assert incident.summary == (
+        "n1 had more work than time, with 80 requests a second. The costliest requests came from the user ops "
+        "(dashboard), and took 80 % of the time of n1 (range of pods/)."
+    )
+    assert incident.ended_s is None

@@ -222,13 +222,14 @@ class Dispatcher(Part):
 
     def _reply_from(self, sink: SlicedSink, request_id: int, view: View) -> None:
         began = self.clock()
+        keys = [request.key for request, _ in view.ranges[:1]]
 
         def note_if_late() -> None:
             if (took_s := self.clock() - began) >= LATE_S:
-                keys = [request.key for request, _ in view.ranges[:1]]
                 self.reader.slow.read_answered(cast("Sink", sink), _RANGE, keys, {"send": took_s}, error=view.error)
 
         view.on_close, view.user = note_if_late, cast("Sink", sink).login.name
+        view.on_spent = partial(self.context.client_times.add, cast("Sink", sink), _RANGE, keys)
         sink.reply_from(request_id, view)
 
     def _txn(self, request: Request) -> None:

@@ -253,6 +253,18 @@ def test_slices_that_are_too_short_to_count_alone_are_charged_together(slices, m
     play(scenario)
 
 
+def test_the_time_of_slices_counts_for_their_client_also_without_a_user(slices):
+    async def scenario(host, node):
+        node.reader.shares.clock = lambda: len(slices) * 0.001
+        client = await open_list(node)
+        await client.run(0.5)
+        (time,) = node.context.client_times.take()
+        assert (time.peer, time.operation, time.prefix) == ("client:1", "range", b"k")
+        assert time.spent_s == pytest.approx(0.05)
+
+    play(scenario)
+
+
 @pytest.fixture(scope="module")
 def pairs(ask: Ask) -> list[Any]:
     """More than one reply of coord's own protocol can hold."""

@@ -9,6 +9,7 @@ from typing import Any
 from attrs import Factory, define, field, frozen
 
 from coord.mvcc.machine import StateMachine
+from coord.node.core.client_times import ClientTimes
 from coord.node.core.line_rates import LineRates
 from coord.node.core.loop import Loop
 from coord.node.core.options import Environment, Options
@@ -37,6 +38,7 @@ class Context:
     life_cycle: LifeCycle
     on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
     """Each is called when a client has gone. A part that keeps something for clients adds its `forget` here."""
+    client_times: ClientTimes = Factory(ClientTimes)
     line_rates: LineRates = Factory(lambda self: LineRates(self.env.log, self.env.clock), takes_self=True)
 
 

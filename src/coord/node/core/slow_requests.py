@@ -71,6 +71,8 @@ class SlowRequests:
     sending: list[_Answered] = field(factory=list)
     commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
     """Up to which index entries were committed, and when."""
+    logged: int = 0
+    """How many requests were slow."""
     _syncs: deque[_Sync] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
     """In the order of time and of the log. So an overloaded node, whose requests are all late, scans nothing."""
     _total_s: float = 0.0
@@ -110,7 +112,7 @@ class SlowRequests:
             "apply": now - committed_at,
         }
         who = client_of(sink) if sink else {"client": None, "user": frame.principal or None, "peer": address or None}
-        fields = {**who, **_describe(*_first_write(frame), error), "requests": requests, "bytes": len(frame.body)}
+        fields = {**who, **describe(*first_write(frame), error), "requests": requests, "bytes": len(frame.body)}
         self.sending.append(_Answered(sink, fields, spent_s, now))
 
     def read_answered(
@@ -129,7 +131,7 @@ class SlowRequests:
         # Large answers that are on time must not use up the records of a second.
         has_room = self._admits(now) if is_late else len(self.sending) < SLOW_REQUESTS_PER_S_MAX
         if has_room and sink.login is not SYSTEM:
-            fields = {**client_of(sink), **_describe(method, arguments, error), "requests": 1, "bytes": size_bytes}
+            fields = {**client_of(sink), **describe(method, arguments, error), "requests": 1, "bytes": size_bytes}
             self.sending.append(_Answered(sink, fields, spent_s, now))
 
     def turn(self) -> bool:
@@ -143,6 +145,7 @@ class SlowRequests:
             elif (total_s := sum(one.spent_s.values()) + send_s) >= SLOW_REQUEST_S:
                 spent_s = {**one.spent_s, "send": one.spent_s.get("send", 0.0) + send_s}
                 stages = {f"{stage}_ms": round(spent_s.get(stage, 0.0) * 1000, 1) for stage in _STAGES}
+                self.logged += 1
                 self.log("client.request.slow", **one.fields, ms=round(total_s * 1000, 1), **stages)
         return False
 
@@ -169,14 +172,15 @@ class SlowRequests:
         return self._count <= SLOW_REQUESTS_PER_S_MAX
 
 
-def _first_write(frame: Frame) -> tuple[Any, Any]:
+def first_write(frame: Frame) -> tuple[Any, Any]:
+    """Return the operation and the arguments of a frame's first write, unless it takes long to decode them."""
     if frame.decoded is None and len(frame.body) > _DECODED_BYTES_MAX:
         return 0, ()
     _, op, _, arguments = next(iter(writes_of(frame.decoded or decode_trusted(frame.body))))
     return op, arguments
 
 
-def _describe(code: Any, arguments: Any, error: ApiError | None) -> dict[str, object]:
+def describe(code: Any, arguments: Any, error: ApiError | None) -> dict[str, object]:
     """Return what a request did. Of its arguments only a key is shown, because others hold values and passwords."""
     shape = SHAPES.get(code) if isinstance(code, int) else None
     key = None

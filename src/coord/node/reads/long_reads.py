@@ -20,6 +20,7 @@ from attrs import define, field
 from coord.limits import RANGES_COLLECTED_MAX, REPLY_BYTES_MAX, REQUESTS_OPEN_PER_CONNECTION
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.slicing import Steps
+from coord.node.core.client_times import COSTLY_S, ClientTimes
 from coord.node.core.ports import Sink
 from coord.node.core.request import Request
 from coord.node.reads.shares import Shares
@@ -43,6 +44,7 @@ class LongReads:
 
     machine: StateMachine
     shares: Shares
+    times: ClientTimes
     succeed: Callable[[Request, bytes], None]
     fail: Callable[[Request, Exception], None]
     are_buffers_tight: Callable[[], bool]
@@ -101,6 +103,8 @@ class LongReads:
             sent_bytes = self._advance(read, steps, clock, deadline)
             began, now = now, clock()
             self.shares.charge(read.sink.login.name, now - began, sent_bytes)
+            if now - began >= COSTLY_S:
+                self.times.add(read.sink, read.method, read.arguments, now - began)
             if sent_bytes:
                 self.shares.finish(read.sink.login.name, (other.sink.login.name for other in self))
             if now >= deadline:

@@ -43,6 +43,8 @@ class View:
     on_close: Callable[[], None] | None = None
     user: str = ""
     """Whose share of the loop the slices use."""
+    on_spent: Callable[[float], None] | None = None
+    """Counts the seconds that slices took for their client."""
 
     def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
         """Read one of the ranges, with the same result each time. Call `check` before each step."""

@@ -21,6 +21,7 @@ from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import Answer, ApplyResult, PutRun
 from coord.mvcc.machine import read_entry
 from coord.mvcc.slicing import Steps
+from coord.node.core.client_times import COSTLY_S
 from coord.node.core.context import Part
 from coord.node.core.ports import Sink
 from coord.node.core.replies import reply_answer
@@ -66,6 +67,8 @@ class Applier(Part):
     _steps: Steps[None] | None = None
     """The rest of the first entry, if that is half applied."""
     _was_awaited: bool = False
+    _writers: Sequence[Waiter] = ()
+    """Who waits here for the entry that is being applied."""
     _nursery: trio.Nursery = field(init=False)
     _is_stopping: trio.Event = field(factory=trio.Event)
     _has_stopped: trio.Event = field(factory=trio.Event)
@@ -129,25 +132,37 @@ class Applier(Part):
         """Apply entries until the turn's time is up. Return True if more wait and can be applied."""
         if not self.queue or self.is_held or (self.must_wait() if self._steps is None else self.store.must_spill):
             return False
-        self.began_at = self.clock()
+        now = self.began_at = self.clock()
         ends = self.began_at + TURN_BUDGET_S
         index = 0
         while self._steps is not None or (self.queue and self.store.overlay_bytes < OVERLAY_BYTES_MAX):
             is_sliced = self._steps is not None
             self._steps = self._steps or self._apply(*self.queue[0])
-            if next(self._steps, self) is None:
+            began = now
+            is_paused = next(self._steps, self) is None
+            if (now := self.clock()) - began >= COSTLY_S:
+                self._charge(now - began)
+            if is_paused:
                 self.slices += 1
                 break
+            self._writers = ()
             index, self._steps = self.machine.applied_index, None
             # Reads and flushes have waited for a sliced entry. They get their turn before the next can begin.
-            if is_sliced or self.clock() >= ends:
+            if is_sliced or now >= ends:
                 break
             if not self._was_awaited and self.queue:
                 # Nobody waits here for this entry, but a client that was just answered elsewhere may need this CPU.
                 os.sched_yield()
+                now = self.clock()
         if index:
             self.raft.applied(index)
         return self._steps is not None or (bool(self.queue) and self.store.overlay_bytes < OVERLAY_BYTES_MAX)
+
+    def _charge(self, took_s: float) -> None:
+        """Count a costly step for its client. In an entry of several clients, a victim may have most of the writes."""
+        writers = self._writers
+        if writers and (sink := writers[0].sink) is not None and all(one.sink is sink for one in writers):
+            self.context.client_times.add_writes(sink, writers[0].frame, took_s)
 
     def _apply(self, index: int, term: int, data: bytes) -> Steps[None]:
         """Apply the first entry, and take it from the queue."""
@@ -161,6 +176,7 @@ class Applier(Part):
             proposal = waiters.take_applied(entry[1].number, data)
         waiters.applying = proposal
         self._was_awaited = proposal is not None
+        self._writers = () if proposal is None else proposal.waiters
         applied, steps = machine.begin(index, term, entry, self._was_awaited)
         yield from steps
         if self.audit.is_full or applied.is_denied or applied.deletions or applied.notable:

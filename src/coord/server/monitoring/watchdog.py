@@ -9,7 +9,7 @@ from coord.node.node import Node
 from coord.observe.log import Log
 from coord.observe.sdnotify import Notifier
 from coord.observe.stalls import StallCauses
-from coord.server.monitoring.overload import PERIOD_S, Overload, busy_s
+from coord.server.monitoring.overload import PERIOD_S, Overload, read_totals
 
 _SAMPLE_INTERVAL_S = 0.09
 """Just below the usual heartbeat interval, so that no heartbeat is skipped."""
@@ -52,7 +52,7 @@ class Watchdog:
         self.log.pump()
         if now >= self._next_check:
             self._next_check = now + PERIOD_S
-            self._overload.check(now, busy_s())
+            self._overload.check(read_totals(now, self.node.slow.logged), self.node.context.client_times.take())
         if now >= self._next_status:
             self._next_status = now + _STATUS_INTERVAL_S
             self.notifier.status(self.status())

@@ -11,20 +11,32 @@ from typing import Final
 from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S
 from coord.observe.explain.event import STARTED, Event, listed, span
 from coord.observe.explain.logs import Finding, Interval, Logs, count_of, runs
+from coord.observe.explain.rules.actions import who_of
 from coord.observe.explain.rules.downtimes import STALLS
+from coord.observe.explain.rules.times import LOADED_S, REACTION_S, SETTLING_S
 from coord.reasons import ReasonCode
 
 _STUCK: Final = "node.disk.stuck"
+_CLIENTS_SHOWN: Final = 3
+_LOAD_PERIOD_S: Final = 2.0
+"""A line about the load tells of so much time before it."""
 _SLOW_SYNC_S: Final = 1.0
 _SLOW_SYNCS_S: Final = 2.0
 """A healthy disk is slow now and then. It counts if one sync, or all of a series together, took so long."""
+_PAUSED_SHARE: Final = 1 / 3
+"""A stall of this share of a sync accounts for it."""
+_OFTEN_SHARE: Final = 0.1
+"""A series of slow syncs must also take this share of its time."""
+_SAME_DISK_S: Final = 10.0
+_SAME_OVERLOAD_S: Final = 15.0
+"""Signs that are no further apart are one incident."""
 
 
 def _was_paused(logs: Logs, event: Event) -> bool:
     """Return whether a pause accounts for much of the time that an event tells."""
     since_s = event.at_s - event.seconds("lasted_ms") - event.seconds()
-    stalls = logs.named(*STALLS, since_s=since_s, until_s=event.at_s + 1)
-    is_long = any(one.node == event.node and one.seconds() > event.seconds() / 3 for one in stalls)
+    stalls = logs.named(*STALLS, since_s=since_s, until_s=event.at_s + LOADED_S)
+    is_long = any(one.node == event.node and one.seconds() > event.seconds() * _PAUSED_SHARE for one in stalls)
     near = [one for at_s in (since_s, event.at_s) for one in logs.causes([event.node], at_s)]
     pauses = [one for one in near if one.kind == "member_paused"]
     return any(is_long or one.is_repeated or one.ended_s < since_s < logs.may_last_until_s(one) for one in pauses)
@@ -36,7 +48,9 @@ def _excludes_pause(logs: Logs, event: Event) -> bool:
     # A process does not count its stalls with those of the one before it.
     starts = logs.named(STARTED, since_s=since_s, until_s=event.at_s)
     since_s = max([since_s, *(one.at_s for one in starts if one.node == event.node)])
-    return event.name in STALLS or not event.seq or logs.coverage.has_no_gap(event.node, since_s, event.at_s + 0.1)
+    return (
+        event.name in STALLS or not event.seq or logs.coverage.has_no_gap(event.node, since_s, event.at_s + REACTION_S)
+    )
 
 
 def slow_disks(logs: Logs) -> Iterator[Finding]:
@@ -47,12 +61,12 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         if event.name not in STALLS or event.text("cause") == "disk"
         if not _was_paused(logs, event)
     ]
-    for run in runs(slow, 10):
+    for run in runs(slow, _SAME_DISK_S):
         syncs = [event for event in run if event.name == "wal.sync.slow"]
         name, longest_s = run[0].node, max(event.seconds() for event in run)
         total_s = max([sum(one.seconds() for one in syncs if not one.is_end), *(e.seconds("total_ms") for e in syncs)])
         began_s, ended_s = run[0].at_s - run[0].seconds(), max(logs.end_of([one]) for one in run)
-        is_often = total_s >= max(_SLOW_SYNCS_S, (run[-1].at_s - began_s) / 10)
+        is_often = total_s >= max(_SLOW_SYNCS_S, (run[-1].at_s - began_s) * _OFTEN_SHARE)
         is_stuck = any(event.name == "raft.leader.stuck" for event in run)
         if longest_s < _SLOW_SYNC_S and not is_often and not is_stuck:
             continue
@@ -90,7 +104,9 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
     about: dict[str, list[list[Event]]] = defaultdict(list)
     for event in logs.named("wal.disk.full", "store.disk.full", "alarm.disk.full", "alarm.disk.cleared"):
         times = about[logs.other(event) or event.node]
-        is_over = not times or (times[-1][-1].name == "alarm.disk.cleared" and event.at_s > times[-1][-1].at_s + 5)
+        is_over = not times or (
+            times[-1][-1].name == "alarm.disk.cleared" and event.at_s > times[-1][-1].at_s + SETTLING_S
+        )
         if not is_over:
             times[-1].append(event)
         elif event.name != "alarm.disk.cleared" and not event.is_end:
@@ -103,7 +119,7 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
             if repeats := _repeats(run, ended_s):
                 state = f"became full {len(repeats)} times"
             cause = f"The disk of {name} {state}."
-            alarms = logs.named("alarm.state.raised", since_s=began_s - 1, until_s=ended_s)
+            alarms = logs.named("alarm.state.raised", since_s=began_s - LOADED_S, until_s=ended_s)
             if alarms := [one for one in alarms if one.reason_code == ReasonCode.DISK_FULL]:
                 cause += " The cluster refused writes that need space."
             advice = f"Free space on the disk of {name}, or give it a larger one."
@@ -132,15 +148,34 @@ def _repeats(run: list[Event], ended_s: float) -> tuple[Interval, ...]:
     return tuple(times) if len(times) > 1 else ()
 
 
+def _costliest(logs: Logs, run: list[Event]) -> Event | None:
+    """Return a line of the client that took most time. A condition that has not ended counts up to the log's end."""
+
+    def spent_s(event: Event) -> float:
+        until_s = min(logs.end_of([event]), max(logs.coverage.last_s(event.node), event.at_s))
+        lasted_s = event.seconds("lasted_ms") if event.is_end else until_s - event.at_s
+        return event.number("client_percent") * (lasted_s + _LOAD_PERIOD_S)
+
+    return max((one for one in run if one.number("client_percent")), key=spent_s, default=None)
+
+
+def _time_taken(event: Event) -> str:
+    what = " of ".join(filter(None, [event.text("operation"), event.text("prefix")]))
+    share = f"{event.number('client_percent'):.0f} % of the time of {event.node}"
+    return f"The costliest requests came from {who_of(event)}, and took {share}{f' ({what})' if what else ''}."
+
+
 def overloads(logs: Logs) -> Iterator[Finding]:
-    """`overload`. Requests also pile up behind another fault, and that is no overload."""
+    """`overload`. Requests also pile up behind another fault. That is no overload, unless they took the time."""
     signs = [
         event
         for event in logs.named("node.load.high", *STALLS)
         if event.name not in STALLS or (event.text("cause") == "work" and event.seconds() >= LONG_STALL_S)
     ]
-    for run in runs(signs, 15, by_node=False):
-        if any(one.kind != "disk_full" for one in logs.causes(logs.voters(run[0].at_s), run[0].at_s)):
+    for run in runs(signs, _SAME_OVERLOAD_S, by_node=False):
+        costliest = _costliest(logs, run)
+        faults = [one for one in logs.causes(logs.voters(run[0].at_s), run[0].at_s) if one.kind != "disk_full"]
+        if faults and costliest is None:
             continue
         nodes, worst = sorted({event.node for event in run}), max(run, key=lambda event: event.number("requests"))
         cause = f"{listed(nodes)} had more work than time"
@@ -149,13 +184,20 @@ def overloads(logs: Logs) -> Iterator[Finding]:
             cause += f" One step took {span(max(stalls))}."
         if any(event.number("refused") for event in run):
             cause += " Requests were refused."
-        if clients := worst.texts("clients"):
-            cause += f" Most came from {'; '.join(clients[:3])}."
         advice = "Slow the busiest clients down, or spread them over the members. 'coord clients' lists them."
+        if costliest is not None:
+            cause += f" {_time_taken(costliest)}"
+            advice = "Have that client ask less often, or for fewer keys."
+            advice += " A sorted range reads all its keys, even with a limit." * (
+                costliest.text("operation") == "range"
+            )
+        elif clients := worst.texts("clients"):
+            cause += f" Most came from {'; '.join(clients[:_CLIENTS_SHOWN])}."
         away = frozenset(event.node for event in run if event.name in STALLS)
         began_s = run[0].at_s - run[0].seconds()
         latest = {event.node: event for event in run if event.name not in STALLS}.values()
-        ends_s = [logs.process_end(one.node, one.at_s) for one in latest if not one.is_end]
+        ends_s = [logs.process_end(one.node, one.at_s) for one in latest if not (one.is_end or one.line.get("began"))]
+        ends_s += [logs.end_of([one]) for one in run if one.name not in STALLS]
         yield Finding(
             kind="overload",
             node=None,
