@@ -122,3 +122,10 @@ def test_a_node_logs_a_jump_and_its_earlier_lines_get_the_new_time(by_s: float, 
     incidents, _, jumps = told(lines)
     assert [at_s for _, at_s in incidents] == [pytest.approx(EPOCH_S + by_s - 2, abs=1)]
     assert jumps == [f"The clock of n1 jumped {words}"]
+
+
+@pytest.mark.parametrize("moment", ["while it runs", "between two runs"])
+def test_the_witnesses_of_a_stop_show_on_which_side_of_it_a_small_jump_was(moment: str) -> None:
+    lines, places = restart_of_n2()
+    place = places[moment] + (moment == "while it runs")
+    assert told(jumped(lines, place, -3)) == (told(lines)[0], [], ["The clock of n2 jumped back by about 3.0 s"])

@@ -156,11 +156,12 @@ def moved(events: Iterable[Event], runs: Iterable[Run], node: str, by_s: float, 
 
 
 class _Reading(NamedTuple):
-    """A node's clock was so far ahead of another, at two times of its own."""
+    """A node's clock was so far ahead of that of `other`, at two times of its own."""
 
     first_s: float
     last_s: float
     ahead_s: float
+    other: str
 
 
 def _readings(cluster: Cluster, kept_since_s: float) -> dict[str, list[list[_Reading]]]:
@@ -170,16 +171,25 @@ def _readings(cluster: Cluster, kept_since_s: float) -> dict[str, list[list[_Rea
         links[one.node, other.node].append((one, one.logged_s - other.logged_s))
         links[other.node, one.node].append((other, other.logged_s - one.logged_s))
     readings: dict[str, list[list[_Reading]]] = defaultdict(list)
-    for (node, _), found in sorted(links.items()):
+    for (node, peer), found in sorted(links.items()):
         found.sort(key=lambda link: link[0].logged_s)
         readings[node].append(
             [
-                _Reading(one.logged_s, other.logged_s, (one_s + other_s) / 2)
+                _Reading(one.logged_s, other.logged_s, (one_s + other_s) / 2, peer)
                 for (one, one_s), (other, other_s) in pairwise(found)
                 if one.name != other.name and abs(one_s - other_s) <= _ROUND_TRIP_S_MAX
             ]
         )
     return readings
+
+
+def _seen_stops_s(cluster: Cluster, node: str, reading: _Reading) -> Iterator[float]:
+    """Yield the times of a node's stops that the other one saw with the offset of this reading."""
+    gone = [one for one in cluster.events if one.name == "peer.process.gone" and one.node == reading.other]
+    gone_s = [one.logged_s + reading.ahead_s for one in gone if one.text("name") == node]
+    for stop in (one for one in cluster.events if (one.node, one.name) == (node, "node.shutdown.finished")):
+        if any(abs(stop.logged_s - at_s) < _ROUND_TRIP_S_MAX for at_s in gone_s):
+            yield stop.logged_s
 
 
 def _jump_between(cluster: Cluster, node: str, old: _Reading, new: _Reading, known: Sequence[Jump]) -> Jump | None:
@@ -188,12 +198,14 @@ def _jump_between(cluster: Cluster, node: str, old: _Reading, new: _Reading, kno
     places = [one.at_s for one in known if one.node == node and old.last_s < one.at_s <= new.first_s]
     if abs(by_s) < (_ROUND_TRIP_S_MAX / 2 if places else CLOCK_JUMP_S) + _DRIFT * (new.first_s - old.last_s):
         return None
+    first_s = max([old.last_s, *(at_s for at_s in _seen_stops_s(cluster, node, old) if at_s < new.first_s)])
+    last_s = min([new.first_s, *(at_s for at_s in _seen_stops_s(cluster, node, new) if at_s > first_s)])
     times = {one.logged_s for one in cluster.events if one.node == node}
     for one in (stretch for run in cluster.runs if run.node == node for stretch in run.stretches):
         times |= {one.first_s, one.last_s}
     silences = [
         (until_s in places, until_s - since_s, until_s)
-        for since_s, until_s in pairwise(sorted(at_s for at_s in times if old.last_s <= at_s <= new.first_s))
+        for since_s, until_s in pairwise(sorted(at_s for at_s in times if first_s <= at_s <= last_s))
         if until_s - since_s > by_s - _ROUND_TRIP_S_MAX / 2
     ]
     if not silences:
