@@ -454,3 +454,18 @@ def test_a_bystander_sees_that_a_stop_moved_the_leader() -> None:
     scene.end(1, in_order=True)
     (stop,) = read(one for one in scene.lines if one["node"] == "n3")[0]
     assert "n2 took over from n1" in stop.summary
+
+
+def test_a_client_at_the_peer_port_is_not_folded_away() -> None:
+    scene = Scene(1)
+    scene.say(1, "peer.connection.refused", peer="10.0.0.7:1", status=400, reason="this is the port for members")
+    assert "this is the port for members" in read(scene.lines)[0][0].summary
+
+
+def test_a_member_that_is_started_just_after_its_removal_gets_the_remedy() -> None:
+    scene = Scene()
+    scene.end(3, in_order=True)
+    scene.say(1, "cluster.member.removed", member=3, name="n3")
+    scene.begin(3)
+    scene.say(1, "peer.hello.refused", member=3, name="n3", code="removed", reason="stop it")
+    assert "n1 refused n3 (removed): stop it." in read(scene.lines)[0][-1].summary

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from coord.observe.explain.event import LINK_UP, Event, listed
+from coord.observe.explain.event import LINK_UP, STARTED, Event, listed
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.times import LOADED_S, RETRIES_S, ROUNDING_S, SETTLING_S
 from coord.reasons import ReasonCode
@@ -156,7 +156,9 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     is_recent = any(one.name == "cluster.member.removed" for one in recent)
     is_recent |= bool(logs.offsets) and first.node == name
     is_long_gone = code == "removed" and not is_recent and logs.is_removed(name, first.at_s - _PASSING_S)
-    if code not in _PASSING or _tls_reason(first) or is_long_gone:
+    starts = logs.named(STARTED, since_s=first.at_s - _PASSING_S, until_s=first.at_s)
+    is_started_again = any(one.node == name and logs.is_removed(name, one.at_s, slack_s=0) for one in starts)
+    if code not in _PASSING or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
         return False
     # A condition's end is logged only when it has been quiet for `_PASSING_S`. A crash can take the last lines with it.
     known_s = (

@@ -23,6 +23,8 @@ _COMMON: Final = (
 """Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
 _OF_FAULTS: Final = ("node.service.", "node.past.", "node.directory.full", "snapshot.", "peer.link.congested")
 """During a fault or the join of their member, these are no incident of their own."""
+_WRONG_PORT: Final = (400, 505)
+"""With these statuses of HTTP, the peer port refuses coord's client and one of gRPC."""
 _ELECTION_S_MAX: Final = 3.0
 _APART_S: Final = 86_400.0
 _TEXTS_MAX: Final = 3
@@ -88,6 +90,7 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
         # `refused_peers` has let it pass, but its text may ask to empty the directory of a healthy member.
         meaning = "Starts, cuts and changes of members cause this for a moment. Follow its text only if it goes on."
     is_passing = name in SAYS and name != "client.connection.refused" and not _may_lack_quorum(logs, run[-1])
+    is_passing &= not (name == "peer.connection.refused" and any(one.number("status") in _WRONG_PORT for one in run))
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
     ended_s = max(logs.end_of([event]) for event in run)
