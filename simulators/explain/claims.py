@@ -10,6 +10,7 @@ from typing import Final
 from attrs import evolve
 
 from coord.observe.explain.incident import Incident
+from simulators.explain.losses import ACTIONS, LOSSES, false_actions, false_losses
 from simulators.explain.truth import DOWN, NETWORK, Fact, Truth
 
 MEANS: Final[dict[str, tuple[str, ...]]] = {
@@ -30,19 +31,19 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "cluster_stopped": ("gave way",),
     "partition": NETWORK,
     "one_way_link": NETWORK,
-    "lock_lost": ("lost lock", "lock after the last look"),
     "slow_reader": ("slow reader",),
     "quorum_lost": ("power cut",),
     "large_delete": ("large delete",),
-    "access_lost": ("lost access",),
+    "access_lost": ("lost access", "revoked role"),
     "history_dropped": ("dropped history",),
 }
 """An incident needs one of these facts. One of a kind that is not listed anywhere here is invented."""
 _NO_CAUSE: Final = ("unknown", "error", "warning")
 """These show a symptom or a log line, and claim no cause."""
 _UNRECORDED: Final = (
-    "member_paused", "slow_disk", "overload", "quorum_lost", "lock_lost", "slow_reader", "quota_full", "tls_refused",
+    "member_paused", "slow_disk", "overload", "quorum_lost", "slow_reader", "quota_full", "tls_refused",
     "peer_refused", "alarm", "large_delete", "access_lost", "history_dropped", "cluster_met", "cluster_stopped",
+    *LOSSES, *ACTIONS,
 )  # fmt: skip
 """With real processes, a busy machine or a test's own clients and files cause these too."""
 _LATE_S: Final = 1.0
@@ -91,7 +92,11 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
         yield from _false_power_cuts(incident, truth)
     if incident.kind in _NO_CAUSE or (truth.is_real and incident.kind in _UNRECORDED):
         return
-    if incident.kind == "quorum_lost":
+    if incident.kind in LOSSES:
+        yield from false_losses(incident, truth)
+    elif incident.kind in ACTIONS:
+        yield from false_actions(incident, truth)
+    elif incident.kind == "quorum_lost":
         if _longest_gap_s(truth, incident.began_s, incident.ended_s or incident.began_s + 2) < 0.6:
             yield "the cluster went on committing"
         elif is_lasting and any(incident.began_s + 2 < at_s < logs_end_s - 2 for at_s in truth.commits_s):
@@ -127,7 +132,7 @@ def _longest_gap_s(truth: Truth, since_s: float, until_s: float) -> float:
 def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
     for said in re.findall(r"(?:Writes paused|no leader answered) for (?:at least )?([\d.]+) s", incident.summary):
         gap_s = _longest_gap_s(
-            truth, incident.began_s - _LATE_S * (incident.kind == "lock_lost"), (incident.ended_s or inf) + float(said)
+            truth, incident.began_s - _LATE_S * (incident.kind in LOSSES), (incident.ended_s or inf) + float(said)
         )
         if float(said) > gap_s + _PAUSE_ERROR_S:
             yield f"writes paused for only {gap_s:.1f} s"

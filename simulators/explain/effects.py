@@ -10,7 +10,7 @@ from simulators.explain.truth import DOWN, NETWORK, Fact, Step, Truth
 _AWAY: Final = (*DOWN, "starting", "paused")
 _CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped", "moved")
 _ALWAYS: Final = (
-    "failed start", "lost lock", "expired certificate", "power cut", "large delete", "lost access", "dropped history",
+    "failed start", "expired certificate", "power cut", "large delete", "lost access", "dropped history",
     "gave way",
 )  # fmt: skip
 _NOTICED: Final = 0.45

@@ -16,6 +16,7 @@ from coord.observe.explain.incident import Incident
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES, shifted
 from simulators.explain.effects import faults_with_effect
+from simulators.explain.losses import ACTIONS, LOSSES, cause_of, must_be_told, question_about, tells
 from simulators.explain.record import Logs, Run
 from simulators.explain.truth import NETWORK, Truth
 
@@ -24,13 +25,19 @@ _OWN_ID: Final = ("node.identity.loaded", "node.arrival.joined")
 
 @define
 class Verdict:
-    """`faults` counts those with an effect by their kind, and `named` those of them that the whole logs showed."""
+    """`faults` counts those with an effect by their kind, and `named` those of them that the whole logs showed.
+
+    `asked` counts the losses and actions of clients that the whole logs have to tell, and `unanswered` has those that
+    they did not tell.
+    """
 
     incidents: int = 0
     invented: list[str] = field(factory=list)
     missed: list[str] = field(factory=list)
     faults: Counter[str] = field(factory=Counter)
     named: Counter[str] = field(factory=Counter)
+    asked: Counter[str] = field(factory=Counter)
+    unanswered: list[str] = field(factory=list)
 
     def add(self, other: Verdict) -> None:
         """Count another run too."""
@@ -39,6 +46,8 @@ class Verdict:
         self.missed += other.missed
         self.faults += other.faults
         self.named += other.named
+        self.asked += other.asked
+        self.unanswered += other.unanswered
 
     @property
     def share_named(self) -> float:
@@ -47,7 +56,8 @@ class Verdict:
 
     def __str__(self) -> str:
         named = f"{self.named.total()} of {self.faults.total()} faults named ({self.share_named:.1%})"
-        return f"{len(self.invented)} of {self.incidents} incidents invented, {named}"
+        unanswered = f"{len(self.unanswered)} of {self.asked.total()} questions unanswered"
+        return f"{len(self.invented)} of {self.incidents} incidents invented, {named}, {unanswered}"
 
 
 @frozen
@@ -86,18 +96,39 @@ def judge(run: Run, other: Run | None = None) -> Verdict:
         truth.names |= {int(line["member"], 16): line["node"] for line in own}
     for reading in readings(run, truth, other):
         explainer = Explainer()
-        for line in chain(*reading.logs.values()):
-            explainer.feed(line)
-        incidents = explainer.incidents()
-        verdict.incidents += len(incidents)
-        for incident in incidents:
-            if why := _why_invented(incident, reading):
-                what = f"{incident.kind} at {incident.began_s - truth.began_s:.1f} s"
-                verdict.invented.append(f"with {reading.name}, invented {what} ({why}): {incident.summary}")
+        true = _true_incidents(verdict, explainer, reading)
         if reading.logs is run.logs:
-            true = [one for one in incidents if not _why_invented(one, reading)]
             _count_named(verdict, truth, true + explainer.changes)
+            _ask(verdict, truth, reading, true)
     return verdict
+
+
+def _true_incidents(verdict: Verdict, explainer: Explainer, reading: Reading) -> list[Incident]:
+    """Return the incidents and the actions of clients that hold, and note the others."""
+    for line in chain(*reading.logs.values()):
+        explainer.feed(line)
+    true = []
+    for incident in explainer.incidents() + [one for one in explainer.changes if one.kind in ACTIONS]:
+        verdict.incidents += 1
+        if why := _why_invented(incident, reading):
+            what = f"{incident.kind} at {incident.began_s - reading.truths[0][0].began_s:.1f} s"
+            verdict.invented.append(f"with {reading.name}, invented {what} ({why}): {incident.summary}")
+        else:
+            true.append(incident)
+    return true
+
+
+def _ask(verdict: Verdict, truth: Truth, whole: Reading, unasked: list[Incident]) -> None:
+    for fact in must_be_told(truth):
+        answers = unasked
+        if question := question_about(fact):
+            asking = evolve(whole, name=f"--{question.about} {question.name}")
+            answers = _true_incidents(verdict, Explainer(question=question), asking)
+        verdict.asked[kind := cause_of(fact, truth)] += 1
+        if not any(tells(one, fact, truth) for one in answers):
+            said = [one.summary for one in answers if one.kind in (*LOSSES, *ACTIONS)]
+            when = f"at {fact.began_s - truth.began_s:.1f} s"
+            verdict.unanswered.append(f"unanswered {kind} of {fact.details['name']} {when}: {said}")
 
 
 def _why_invented(incident: Incident, reading: Reading) -> str:

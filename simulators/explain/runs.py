@@ -27,16 +27,19 @@ from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import peer_url
 from coord.transport.link import Link, LinkFailed
 from simulators.checks.progress import ProgressChecker
+from simulators.explain.endings import endings
+from simulators.explain.holders import CASES_MAX, TTL_S, Holders
 from simulators.explain.hosts import EPOCH_S, Recorder
-from simulators.explain.record import Line, Run
-from simulators.explain.scenes import BULK_LEASE, SCENES, SMALL_QUOTA, Scene, dropped_history
+from simulators.explain.record import Action, Line, Run
+from simulators.explain.scenes import SCENES, SMALL_QUOTA, Scene, dropped_history, lost_access
+from simulators.model.replay import replay
 from simulators.nodes import sim
 from simulators.nodes.clients import EVERYTHING, Caller, World
 from simulators.nodes.convergence import converge, differences
 from simulators.nodes.lasting_faults import LASTING_FAULTS, Degradation, LastingFault
 from simulators.nodes.plan import Plan
 from simulators.nodes.probes import is_ready
-from simulators.nodes.restores import back_up
+from simulators.nodes.restores import Disaster, back_up
 from simulators.nodes.workload import Workload
 
 
@@ -62,8 +65,14 @@ async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
             world = World(cluster.processes, History(), fork(randomness), recorder, trio.current_time() + plan.seconds)
             workload = Workload(plan, cluster, world, nursery)
             nursery.start_soon(_observe, cluster, plan.election_s / 10)
+            # The judge takes any compaction of such a store for one that dropped history.
+            holders = Holders(cluster, fork(randomness), nursery, not plan.options.get("compacts_before_quota"))
+            if "users" in plan.features and "releases" not in plan.features and scene is not lost_access:
+                await holders.add_users()
             _start_clients(workload, nursery)
-            await sim.inject_faults(report, workload, randomness)
+            if plan.election_s == 1:
+                nursery.start_soon(holders.play, CASES_MAX // 2, plan.seconds - TTL_S + 8 * bool(plan.lasting_fault))
+            disaster = await sim.inject_faults(report, workload, randomness)
             if plan.lasting_fault:
                 checker = ProgressChecker(plan.election_s, trio.current_time, report.found, world.happened)
                 lasting = Degradation(cluster, fork(randomness), checker, _LASTING[plan.lasting_fault], duration=14)
@@ -71,8 +80,9 @@ async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
                 await lasting.play(lambda: None)
             found = await converge(cluster, world) or differences(cluster)
             await trio.sleep(randomness.uniform(1, 3))
-            if scene is not None and not found and plan.election_s == 1:
-                await scene(cluster, fork(randomness))
+            if not found and plan.election_s == 1:
+                await (scene(cluster, fork(randomness)) if scene else _calm_cases(holders))
+            recorder.actions += _endings(holders, disaster)
             recorder("end", lasting=plan.lasting_fault, election_s=plan.election_s)
             # Nobody knows of a clone, so nobody collects its log.
             known = {name: logs for name, logs in recorder.logs.items() if not name.endswith("-copy")}
@@ -81,6 +91,18 @@ async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
             actions = list(recorder.actions)
             nursery.cancel_scope.cancel()
     return Run(lines, actions, found, kept)
+
+
+async def _calm_cases(holders: Holders) -> None:
+    """Without a fault, nothing excuses a vague answer."""
+    await holders.play(CASES_MAX // 2, 0.5)
+    await trio.sleep(TTL_S)
+
+
+def _endings(holders: Holders, disaster: Disaster | None) -> list[Action]:
+    ledger = holders.cluster.ledger
+    before = endings(holders.cases, disaster.lost, disaster.played) if disaster else ()
+    return [*before, *endings(holders.cases, ledger, replay(ledger, disaster.model if disaster else None))]
 
 
 def _kept(recent: RecentEvents) -> list[Line]:
@@ -121,7 +143,6 @@ def _state_of(node: Node) -> dict[str, Any]:
         "disk": node.readiness.disk.problem(),
         "compacted": machine.compact_revision if node.options.compacts_before_quota else 0,
         "applied": machine.applied_index,
-        "locks": [lease for lease, _ in machine.leases() if lease != BULK_LEASE and machine.lease_keys(lease)],
     }
 
 
@@ -129,11 +150,9 @@ def _start_clients(workload: Workload, nursery: trio.Nursery) -> None:
     plan, world = workload.plan, workload.world
 
     def caller(name: str) -> Caller:
-        return Caller(name, world, fork(world.randomness))
+        return Caller(name, world, fork(world.randomness), workload.cluster.login.name)
 
     nursery.start_soon(_write, caller("writer"), plan.election_s)
-    if "locks" in plan.features:
-        nursery.start_soon(_hold_lock, caller("holder"))
     if plan.watchers > 2:
         nursery.start_soon(_read_slowly, caller("reader"))
     if "restore" in plan.features:
@@ -145,17 +164,6 @@ async def _write(caller: Caller, election_s: float) -> None:
         await trio.sleep(caller.randomness.uniform(0.1, 0.5) * election_s)
         value = caller.randomness.randbytes(600)
         await caller.write(Op.PUT, [b"k%d" % caller.randomness.randrange(20), value], exactly_once=False)
-
-
-async def _hold_lock(caller: Caller) -> None:
-    """Hold a lock, and perhaps die with it. It is never released."""
-    lease = caller.randomness.randrange(2**60, 2**63)
-    await trio.sleep(caller.randomness.uniform(0, 3))
-    await caller.write(Op.LEASE_GRANT, [3, lease], exactly_once=True)
-    await caller.write(Op.PUT, [b"job/%x" % lease, b"", lease], exactly_once=True)
-    for _ in range(caller.randomness.randrange(20)):
-        await trio.sleep(1)
-        await caller.renew([lease])
 
 
 async def _read_slowly(caller: Caller) -> None:

@@ -20,8 +20,6 @@ from coord.types import PermissionType
 
 Scene = Callable[[Cluster, random.Random], Awaitable[None]]
 SMALL_QUOTA: Final[dict[str, Any]] = {"quota_bytes": 512 * KIB, "compacts_before_quota": True}
-BULK_LEASE: Final = 7
-"""Its keys are no lock."""
 _HASH: Final = "$2a$04$" + "." * 53
 
 
@@ -48,7 +46,7 @@ async def power_cut(cluster: Cluster, randomness: random.Random) -> None:
 async def large_delete(cluster: Cluster, randomness: random.Random) -> None:
     """Many keys go with one write. Sometimes they are a few too few to be named."""
     client, count = _client(cluster, randomness), LARGE_DELETE_KEYS + randomness.choice((-1, 0, 200, 500))
-    lease, _ = await client.write(Op.LEASE_GRANT, [3, BULK_LEASE])
+    lease, _ = await client.write(Op.LEASE_GRANT, [3])
     puts = [[0, int(Op.PUT), None, [b"many/%d" % number, b"", lease]] for number in range(count)]
     for first in range(0, count, 250):
         await client.write_many(puts[first : first + 250])

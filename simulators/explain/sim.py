@@ -3,7 +3,7 @@
     python -m simulators.explain.sim --seeds 0:100 --runs build/explain   plays only the seeds that are not stored there
     python -m simulators.explain.sim --runs build/explain                 judges all that is stored, also by tests
 
-It fails if an incident is invented, or if too few faults are named.
+It fails if an incident is invented, if a question is not answered with the true cause, or if too few faults are named.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def judge_all(runs: Iterable[tuple[str, Run]]) -> Verdict:
     for name, run in runs:
         assert not run.found, f"{name}: {run.found}"
         verdict, before = judge(run, before), run
-        for text in (*verdict.invented, *verdict.missed):
+        for text in (*verdict.invented, *verdict.unanswered, *verdict.missed):
             print(f"{name}: {text}", flush=True)
         total.add(verdict)
     return total
@@ -55,8 +55,9 @@ def main(arguments: list[str] | None = None) -> int:
     else:
         parser.error("name --seeds, or --runs with a directory that has runs")
     print(", ".join(f"{kind} {total.named[kind]}/{count}" for kind, count in total.faults.most_common()))
+    print(", ".join(f"{kind} {count}" for kind, count in total.asked.most_common()))
     print(total)
-    return int(bool(total.invented) or total.share_named < NAMED_MIN)
+    return int(bool(total.invented or total.unanswered) or total.share_named < NAMED_MIN)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from itertools import pairwise
 from math import inf
 from typing import Any, Final
 
-from attrs import define, frozen
+from attrs import define, field, frozen
 
 from coord.limits import LARGE_DELETE_KEYS
 from coord.protocol.release import OWN
@@ -17,6 +17,16 @@ from simulators.explain.record import Action
 DOWN: Final = ("died", "stopped", "left", "failed start")
 NETWORK: Final = ("cut", "disturbed")
 _DISK: Final = ("slow disk", "full disk")
+_OF_CLIENTS: Final = {
+    "holding ends": "lost lock",
+    "keys end": "deleted keys",
+    "history ends": "compaction",
+    "quota is set": "changed quota",
+    "holder leaves": "holder left",
+    "holder gives up": "holder gave up",
+    "is refused": "refusal",
+    "is answered": "answer",
+}
 _DROPPED_S: Final = 4.0
 """Members give up a silent link within this time."""
 _SLOW_S_MAX: Final = 4.0
@@ -37,6 +47,8 @@ class Fact:
     ended_s: float = inf
     words: str = ""
     """An incident about it must say these."""
+    details: Action = field(factory=dict)
+    """For what clients have done and lost, the action that tells of it."""
 
     def overlaps(self, since_s: float, until_s: float) -> bool:
         """Return whether it held at some moment of that time."""
@@ -69,12 +81,11 @@ class Truth:
         self._wiped_ids: set[int] = set()
         self.replaced: list[int] = []
         """The ids of the clusters that were lost, and restored or recovered."""
-        self._newest: dict[str, Any] = {"applied": 0, "locks": [], "cluster": 0}
+        self._newest: dict[str, Any] = {"applied": 0, "cluster": 0}
         readers = self._read_process, self._read_disk, self._read_network, self._read_scene, self._read_return
         for action in actions:
-            for read in (*readers, self._read_state):
+            for read in (*readers, self._read_client, self._read_state):
                 read(action, action.get("member", ""), action["at"])
-        self._stop_looking(self.ended_s)
         self.clusters = {step.after["cluster"] for step in self.steps}
 
     def find(self, kinds: Collection[str], member: str | None, since_s: float, until_s: float) -> list[Fact]:
@@ -96,11 +107,6 @@ class Truth:
     def _end(self, at_s: float, kinds: Collection[str], *members: str) -> None:
         for fact in self._open(kinds, *members):
             fact.ended_s = at_s
-
-    def _stop_looking(self, at_s: float) -> None:
-        """The members' memory is sampled. A lock may end between the last sample and the end of the last process."""
-        if self._newest["locks"]:
-            self.facts.append(Fact("lock after the last look", (), at_s - self.election_s / 10, at_s))
 
     def _read_process(self, action: Action, member: str, at_s: float) -> None:
         match action["what"]:
@@ -126,8 +132,6 @@ class Truth:
                     has_failed = what == "fails" and self._open(["starting"], member)
                     self.facts.append(Fact("failed start" if has_failed else "died", (member,), at_s))
                 self._end(at_s, ["running", "starting", "paused", "stalled", "slow disk", "old release"], member)
-                if not self._open(["running"]):
-                    self._stop_looking(at_s)
             case "pause":
                 for fact in self.find(["paused"], member, at_s - _STARVED_S, at_s):
                     fact.ended_s = inf
@@ -203,6 +207,19 @@ class Truth:
             case "takes access":
                 self.facts.append(Fact("lost access", (), at_s, at_s + 1, f"{action['user']} was refused"))
 
+    def _read_client(self, action: Action, member: str, at_s: float) -> None:
+        match action["what"]:
+            case "silence":
+                self._begin(at_s, "silenced", member)
+            case "unsilence":
+                self._end(at_s, ["silenced"], member)
+            case "restored":
+                self.facts.append(Fact("restored", (), at_s, at_s))
+            case "role ends":
+                self.facts.append(Fact("revoked role", (), at_s, inf, f"{action['name']} was refused", action))
+            case what if what in _OF_CLIENTS:
+                self.facts.append(Fact(_OF_CLIENTS[what], (), at_s, at_s, details=action))
+
     def _read_return(self, action: Action, member: str, at_s: float) -> None:
         """A member of a lost cluster boots on its old disk, beside the successor."""
         match action["what"]:
@@ -232,8 +249,6 @@ class Truth:
             self._end(at_s, ["rolled back", "wiped"], member)
         if state["applied"] >= self._newest["applied"]:
             is_same = state["cluster"] == self._newest["cluster"]
-            if is_same and set(self._newest["locks"]) - set(state["locks"]):
-                self.facts.append(Fact("lost lock", (), at_s - self.election_s / 5, at_s))
             if is_same and state.get("compacted", 0) > self._newest.get("compacted", 0):
                 self._begin(at_s, "dropped history")
             self._newest = state
