@@ -143,6 +143,7 @@ def test_history_that_goes_before_its_retention(mode, retention, says):
             await root.put(b"state", bytes(16 * KIB))
             await trio.sleep(0.3)
         assert root.node.machine.compact_revision > 0
+        assert not any(member.host.log.of("client.history.compacted") for member in cluster.processes)
 
     options = {"compaction_mode": mode, "compaction_retention": retention}
     found = play(scene, quota_bytes=512 * KIB, compacts_before_quota=True, **options)

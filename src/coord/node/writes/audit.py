@@ -112,6 +112,8 @@ class Audit(Part):
         changes = {change.revision: change for change in applied.changes if isinstance(change, Changes)}
         for position, ((frame, address, sink), write, answer) in enumerate(_written(made, applied.answers)):
             notes = applied.notable.get(position, ()) if applied.notable else ()
+            if write[1] == Op.COMPACT and frame.principal == SYSTEM.name:
+                notes = ()  # the leader's own compaction is no action of a client
             deletions = applied.deletions.get(position, ())
             if not (self.is_full or notes or deletions or not answer[1]):
                 continue
