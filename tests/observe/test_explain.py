@@ -167,6 +167,14 @@ def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str]
     assert f"{away} was away" in loss.summary
 
 
+@pytest.mark.parametrize(("logged", "says"), [(["n1", "n2"], "was away."), (["n1"], "lines of n2 are missing.")])
+def test_a_user_may_have_been_refused_by_a_member_without_a_log(logged: list[str], says: str) -> None:
+    expired = {"ttl_s": 5, "silent_ms": 5000, "user": "ann", "locks": ["mail"], "counted_from": "renewal"}
+    lines = [line(0, name, "raft.state.restored", voters=["n1", "n2"]) for name in logged]
+    (loss,) = explain([*lines, line(99, "n1", "lease.holder.expired", **expired)], lock="mail")
+    assert loss.summary.endswith(says)
+
+
 def test_a_leader_that_waited_for_its_disk_was_away() -> None:
     expired = {"ttl_s": 10, "silent_ms": 30_000, "stalled_ms": 20_000, "locks": ["report"], "counted_from": "renewal"}
     loss, disk = explain(
