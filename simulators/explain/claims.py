@@ -93,7 +93,7 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
     if incident.kind in _NO_CAUSE or (truth.is_real and incident.kind in _UNRECORDED):
         return
     if incident.kind in LOSSES:
-        yield from false_losses(incident, truth)
+        yield from false_losses(incident, truth, logs_end_s)
     elif incident.kind in ACTIONS:
         yield from false_actions(incident, truth)
     elif incident.kind == "quorum_lost":

@@ -45,6 +45,7 @@ def endings(cases: Sequence[Case], ledger: Ledger, played: Replay) -> Iterator[A
                     "name": case.name,
                     "thing": case.what,
                     "holder": case.holder,
+                    "is_calm": case.is_calm,
                     "is_holder_stored": lease in played.model.holders and LEASE_HOLDERS.is_on(played.versions[index]),
                 }  # fmt: skip
     yield from _other_writes(cases, ledger, played)

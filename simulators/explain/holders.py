@@ -18,7 +18,7 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.recipes.session.aio import Session
-from coord.errors import ApiError, Code, CoordError, OwnershipLost, SessionLost
+from coord.errors import ApiError, Code, CoordError
 from coord.mvcc.auth.store import ROOT, Login
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
@@ -62,6 +62,8 @@ class Case:
     is_same_host: bool
     user: str
     other_user: str
+    is_calm: bool = False
+    """It began when all faults were over."""
     lease: int = 0
     compacts_to: int = 0
     holds: trio.Event = field(factory=trio.Event)
@@ -133,11 +135,12 @@ class Holders:
 
         cluster.network.on_send = note_refusal
 
-    async def play(self, cases: int, within_s: float) -> None:
+    async def play(self, cases: int, within_s: float, *, is_calm: bool = False) -> None:
         """Begin so many cases within that time, and return when their programs have ended."""
         async with trio.open_nursery() as nursery:
             for _ in range(cases):
                 self.cases.append(case := self._draw())
+                case.is_calm = is_calm
                 nursery.start_soon(self._play, case, fork(self.randomness), within_s)
 
     def _draw(self) -> Case:
@@ -145,7 +148,7 @@ class Holders:
         number = next(self._numbers)
         what = randomness.choice(tuple(_STORED))
         takes = [one for one in _TAKES if (one, what) != ("break", "service")]
-        fate = randomness.choice((*takes, "dies", "ends", *["loses role"] * 2 * self.has_users))
+        fate = randomness.choice((*takes, "dies", "dies", "ends", "ends", *["loses role"] * 2 * self.has_users))
         action = randomness.choice(("", "deletes", "sets quota", "compacts" * self.may_compact))
         is_etcd_holder = what in _ETCD_CALLS and randomness.random() < 0.5
         is_etcd_other = fate != "break" and action != "sets quota" and randomness.random() < 0.6
@@ -185,8 +188,6 @@ class Holders:
             case.lease = session.lease
             try:
                 await self._use(case, session)
-            except (OwnershipLost, SessionLost):
-                self.cluster.trace("holder gives up", address=case.holder[1])
             finally:
                 if session.is_lost:
                     self.cluster.trace("holder gives up", address=case.holder[1])

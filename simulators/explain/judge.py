@@ -145,6 +145,10 @@ def _why_invented(incident: Incident, reading: Reading) -> str:
 
 
 def _logs_end_s(incident: Incident, reading: Reading) -> float:
+    if incident.kind in LOSSES:
+        # Any member may have refused a renewal.
+        lasts = (max(line["ts"] for line in lines) for lines in reading.logs.values() if lines)
+        return datetime.fromisoformat(min(lasts)).timestamp()
     if incident.ended_s is not None:
         return 0.0
     ends = {line["node"]: line["ts"] for line in incident.evidence}

@@ -9,9 +9,8 @@ from typing import Final
 
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.questions import Question
-from simulators.explain.holders import TTL_S
 from simulators.explain.record import Action
-from simulators.explain.truth import DOWN, NETWORK, Fact, Truth
+from simulators.explain.truth import DOWN, Fact, Truth
 
 LOSSES: Final = ("lock_lost", "service_lost")
 ACTIONS: Final = ("keys_deleted", "action")
@@ -28,10 +27,6 @@ _DEEDS: Final = {
     "compaction": r"compacted the history \(revision: (\d+)",
     "changed quota": r"changed the quota \(prefix: ([\w/]+)",
 }
-_FAULTS: Final = (
-    *DOWN, *NETWORK, "starting", "paused", "silenced", "slow disk", "full disk", "rolled back", "wiped", "moved",
-    "restored", "cloned", "expired certificate",
-)  # fmt: skip
 _NAME: Final = re.compile(r"case\d+/own/x")
 _CLIENT: Final = re.compile(r"\b(?:holder|other)\d+\b|\b10(?:\.\d+){3}:\d+")
 _USER: Final = re.compile(r"[Tt]he user (\w+)")
@@ -42,8 +37,8 @@ _ANSWER_S: Final = 0.1
 """A client that is answered so soon after the commit has waited for that entry."""
 
 
-def false_losses(incident: Incident, truth: Truth) -> Iterator[str]:
-    """Yield what is false in a `lock_lost` or a `service_lost`."""
+def false_losses(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[str]:
+    """Yield what is false in a `lock_lost` or a `service_lost`. No log shows a refusal after its last line."""
     said = incident.summary.partition(" The client itself says")[0]
     if "reports that it lost" in said:
         yield from _false_reports(incident, said, truth)
@@ -67,7 +62,7 @@ def false_losses(incident: Incident, truth: Truth) -> Iterator[str]:
         yield "another kind"
     elif _REFUSED in said and not all(_was_refused(one, truth) for one in facts):
         yield "its renewals were not refused"
-    elif _AWAY in said and any(_was_refused(one, truth) for one in facts):
+    elif _AWAY in said and any(_was_refused(one, truth) and one.began_s < logs_end_s for one in facts):
         yield "its renewals were refused"
 
 
@@ -120,11 +115,6 @@ def _was_refused(loss: Fact, truth: Truth) -> bool:
     return loss.details["how"] == "expiry" and _of_holder("refusal", loss, truth)
 
 
-def _is_calm(loss: Fact, truth: Truth) -> bool:
-    """No fault was near enough to be taken for the cause of an expiry."""
-    return not truth.find(_FAULTS, None, loss.began_s - 3 * TTL_S, loss.began_s)
-
-
 def _applied_s(fact: Fact, truth: Truth) -> float | None:
     """Return when the process that has proposed an entry was seen to have applied it, or None if it ended before."""
     details = fact.details
@@ -143,9 +133,15 @@ def must_be_told(truth: Truth) -> Iterator[Fact]:
     """Yield the losses and actions that whole logs have to tell. The manual names the exceptions."""
     for fact in truth.find(["lost lock", *_DEEDS], None, -inf, inf):
         details = fact.details
-        is_holder_needed = details.get("how") not in (None, "expiry", "break")
-        if details["name"] and _applied_s(fact, truth) and (not is_holder_needed or details["is_holder_stored"]):
+        if details["name"] and _applied_s(fact, truth) and not _may_be_own(details):
             yield fact
+
+
+def _may_be_own(details: Action) -> bool:
+    """An old cluster version stores no holders. A member then knows only the ids of the grants that it has applied."""
+    if details.get("how") in (None, "expiry", "break") or details["is_holder_stored"]:
+        return False
+    return not (details["is_calm"] and details["holder"][0])
 
 
 def question_about(fact: Fact) -> Question | None:
@@ -161,7 +157,7 @@ def cause_of(fact: Fact, truth: Truth) -> str:
         return str(fact.details.get("how", fact.kind))
     if _was_refused(fact, truth):
         return "refused renewals"
-    return "dead holder" if _of_holder("holder left", fact, truth) and _is_calm(fact, truth) else "expiry in a fault"
+    return "dead holder" if fact.details["is_calm"] and _of_holder("holder left", fact, truth) else "expiry in a fault"
 
 
 def tells(incident: Incident, fact: Fact, truth: Truth) -> bool:

@@ -95,7 +95,7 @@ async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
 
 async def _calm_cases(holders: Holders) -> None:
     """Without a fault, nothing excuses a vague answer."""
-    await holders.play(CASES_MAX // 2, 0.5)
+    await holders.play(CASES_MAX // 2, 0.5, is_calm=True)
     await trio.sleep(TTL_S)
 
 

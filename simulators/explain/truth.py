@@ -209,12 +209,6 @@ class Truth:
 
     def _read_client(self, action: Action, member: str, at_s: float) -> None:
         match action["what"]:
-            case "silence":
-                self._begin(at_s, "silenced", member)
-            case "unsilence":
-                self._end(at_s, ["silenced"], member)
-            case "restored":
-                self.facts.append(Fact("restored", (), at_s, at_s))
             case "role ends":
                 self.facts.append(Fact("revoked role", (), at_s, inf, f"{action['name']} was refused", action))
             case what if what in _OF_CLIENTS:

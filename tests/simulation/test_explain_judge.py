@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from coord.node.writes.deletion_lines import DeletionLines
 from coord.observe.explain import explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding
+from coord.observe.explain.rules import holders
 from simulators.explain import sim
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES
@@ -90,11 +92,40 @@ def test_only_faults_with_an_effect_must_be_named() -> None:
     assert faults == [("died", "n1"), ("paused", "n3")]
 
 
-@pytest.mark.parametrize(("at_s", "why"), [(9.95, ""), (5, "no such fault")])
-def test_a_lock_may_end_unseen_only_just_before_the_last_process(at_s: float, why: str) -> None:
-    state = {"is_ready": False, "applied": 1, "cluster": 1, "locks": [7], "is_at_quota": False, "has_alarm": False}
-    truth = Truth([did(0, "process", "n1"), did(1, "state", "n1", state=state), did(10, "kill", "n1"), did(60, "end")])
-    assert next(untruths(Incident("lock_lost", None, at_s - 3, at_s, "", "", ()), truth, 60), "") == why
+def lost(at_s: float, number: int, how: str, thing: str = "lock") -> Action:
+    actor = None if how == "expiry" else (f"other{number}", f"10.2.0.{number}:5000")
+    holder = f"holder{number}", f"10.1.0.{number}:4000"
+    who = {"actor": actor, "user": "root", "holder": holder, "origin": 1, "term": 1, "index": 1}
+    return did(at_s, "holding ends", name=f"case{number}/own/x", how=how, thing=thing, **who)
+
+
+REVOKE = "The user root (other1) at 10.2.0.1:5000 revoked the lease 7, so holder1 lost the lock case1/own/x."
+EXPIRY = "holder2 at 10.1.0.2:4000 lost the lock case2/own/x: no renewal came for 3.0 s."
+REFUSAL = EXPIRY.replace("no renewal came", "its renewals were refused")
+
+
+@pytest.mark.parametrize(
+    ("kind", "summary", "why"),
+    [
+        ("lock_lost", REVOKE, ""),
+        ("lock_lost", REVOKE.replace("revoked the lease 7", "broke the lock case1/own/x"), "another cause"),
+        ("lock_lost", REVOKE.replace("other1", "holder1"), "another actor"),
+        ("lock_lost", REVOKE.replace("root", "user1"), "another actor"),
+        ("lock_lost", REVOKE.replace("10.2.0.1", "10.1.0.1"), "another actor"),
+        ("lock_lost", REVOKE.replace("holder1", "holder2"), "another holder"),
+        ("lock_lost", REVOKE.replace("case1", "case4"), "no such loss"),
+        ("service_lost", REVOKE, "another kind"),
+        ("lock_lost", REFUSAL, ""),
+        ("lock_lost", f"{EXPIRY} The cluster had a leader, so the client was away.", "its renewals were refused"),
+        ("lock_lost", REFUSAL.replace("2", "3"), "its renewals were not refused"),
+        ("lock_lost", "holder1 reports that it lost the lock case1/own/x.", "it has lost no session"),
+        ("action", "A client compacted the history (revision: 9).", "no such action"),
+    ],
+)
+def test_a_loss_needs_its_cause_its_actor_and_its_holder(kind: str, summary: str, why: str) -> None:
+    actions = [did(9, "is refused", address="10.1.0.2:4000"), lost(10, 1, "revoke")]
+    actions += [lost(10, 2, "expiry"), lost(10, 3, "expiry"), did(60, "end")]
+    assert next(untruths(Incident(kind, None, 7, 10, summary, "", ()), Truth(actions), 60), "") == why
 
 
 @pytest.mark.parametrize(
@@ -111,7 +142,7 @@ def test_a_lock_may_end_unseen_only_just_before_the_last_process(at_s: float, wh
     ],
 )
 def test_a_claim_about_several_members_must_hold_for_each(kind: str, at_s: float, summary: str, why: str) -> None:
-    state = {"is_ready": False, "applied": 1, "cluster": 0xC1, "locks": [], "is_at_quota": False, "has_alarm": False}
+    state = {"is_ready": False, "applied": 1, "cluster": 0xC1, "is_at_quota": False, "has_alarm": False}
     actions = [did(0, "state", "n1", state=state), did(10, "restored", "n1"), did(20, "process", "n2")]
     actions += [did(20, "recovers", "n2", id=2, index=0, cluster=0xC1), did(21, "gives way", "n2")]
     actions += [did(22, "ends", "n2"), did(30, "hang disk", "n1"), did(30, "hang disk", "n2"), did(60, "end")]
@@ -159,9 +190,27 @@ def test_a_stored_run_is_not_played_again(run: Run, tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.slow
-def test_a_few_seeds_invent_nothing() -> None:
-    verdict = sim.judge_all(sim.played([1, 2, 10, 13]))
-    assert verdict.invented == []
+def test_a_node_that_cannot_tell_a_holder_from_others_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    is_holder = DeletionLines._is_holder
+    monkeypatch.setattr(DeletionLines, "_is_holder", lambda *arguments: not is_holder(*arguments))
+    verdict = judge(play(1))
+    assert verdict.invented
+    assert verdict.unanswered
+
+
+@pytest.mark.slow
+def test_a_rule_that_names_the_actor_as_the_holder_fails(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holders, "_client", lambda name, peer: "other1")
+    verdict = judge(run)
+    assert any("another holder" in text for text in verdict.invented)
+    assert verdict.unanswered
+
+
+@pytest.mark.slow
+def test_a_few_seeds_invent_nothing_and_answer_each_question(run: Run) -> None:
+    verdict = sim.judge_all([("seed 1", run), *sim.played([2, 10])])
+    assert verdict.invented == verdict.unanswered == []
+    assert verdict.asked.total() >= 10
     assert verdict.faults.total() >= 10
     assert verdict.share_named >= 0.7
 
