@@ -190,12 +190,9 @@ def test_a_stored_run_is_not_played_again(run: Run, tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.slow
-def test_a_node_that_cannot_tell_a_holder_from_others_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    is_holder = DeletionLines._is_holder
-    monkeypatch.setattr(DeletionLines, "_is_holder", lambda *arguments: not is_holder(*arguments))
-    verdict = judge(play(1))
-    assert verdict.invented
-    assert verdict.unanswered
+def test_a_node_that_takes_each_delete_for_the_holders_own_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DeletionLines, "_is_in_order", lambda *arguments: True)
+    assert judge(play(1)).unanswered
 
 
 @pytest.mark.slow

@@ -270,15 +270,15 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
             advice,
             None,
         )
-    if expiry.text("user") and (unseen := _lacking_lines(logs, since_s)):
+    if expiry.text("user") and (unseen := _lacking_lines(logs, since_s, expiry.node)):
         why = f"The cluster had a leader, so the client was away, or it was refused: lines of {unseen} are missing."
         return why, advice, None
     return "The cluster had a leader, so the client was away.", advice, None
 
 
-def _lacking_lines(logs: Logs, since_s: float) -> str:
-    """Return the voters whose logs are missing or begin later. They may have refused a renewal unseen."""
-    names = [name for name in sorted(logs.voters(since_s)) if not logs.has_logged(name, 0, since_s)]
+def _lacking_lines(logs: Logs, since_s: float, leader: str) -> str:
+    """Return the other voters whose logs are missing or begin later. They may have refused a renewal unseen."""
+    names = [name for name in sorted(logs.voters(since_s) - {leader}) if not logs.has_logged(name, 0, since_s)]
     return listed(names) if names else ""
 
 
