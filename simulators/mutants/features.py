@@ -52,7 +52,11 @@ MUTANTS: Final = (
         "keep a lock's session over a restore",
         "S38",
         (
-            Patch("coord.client.core.client_core", "        self.on_restored()\n", ""),
+            Patch(
+                "coord.client.core.client_core",
+                '        self.on_restored("the cluster was restored from a backup")\n',
+                "",
+            ),
             # A lock adopts no key that it finds (S26). That alone keeps an old fence from coming back.
             Patch(
                 "coord.node.service",

@@ -62,6 +62,18 @@ MUTANTS: Final = (
         ("coord.node.locks.waits", "if applied.auth_changed:", "if False:"),
     ),
     _mutant(
+        "take a recorded answer for a rollback",
+        "S57",
+        "tests/client/core/test_rollbacks.py::test_any_other_low_answer_only_makes_the_client_ask_once",
+        ("coord.client.core.rollbacks", "return call.sends == 1", "return True"),
+    ),
+    _mutant(
+        "keep a view that is newer than its cluster",
+        "S57",
+        "tests/simulation/test_cluster_rollback.py::test_a_scenario",
+        ("coord.client.recipes.views.cache.state", " or rollbacks != self._rollbacks", ""),
+    ),
+    _mutant(
         "own by a recorded answer at an older node",
         "S20",
         "tests/client/recipes/locks/lock/test_contender.py::test_a_retried_write_proves_no_ownership",
@@ -95,7 +107,7 @@ MUTANTS: Final = (
         "keep sessions across a restore",
         "S38",
         "tests/client/recipes/locks/lease/test_keepalive.py::test_a_restore_ends_sessions_and_cancels_their_locks",
-        ("coord.client.core.client_core", "        self.on_restored()\n", ""),
+        ("coord.client.core.client_core", '        self.on_restored("the cluster was restored from a backup")\n', ""),
     ),
     _mutant(
         "send etcd's clients a progress before the start of a watch",

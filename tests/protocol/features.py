@@ -300,4 +300,5 @@ FEATURES = (
     gated(features.SPILLED_KINDS, ("file store kinds",)),
     Change("incidents-by-kind-of-name", 1, ("coord.cddl incidents",)),
     Change("lost-sessions", 1, ("coord.cddl session-lost",)),
+    Change("seen-revisions", 1, ("coord.cddl revision-seen",)),
 )

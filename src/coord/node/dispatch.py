@@ -104,6 +104,7 @@ class Dispatcher(Part):
             Method.LEASE_LEASES: self._lease_list,
             Method.LEASE_KEEP_ALIVE: self._keep_alive,
             Method.SESSION_LOST: self._session_lost,
+            Method.REVISION_SEEN: self._revision_seen,
             Method.WATCH_CREATE: self._watch_create,
             Method.WATCH_CANCEL: self._watch_cancel,
             Method.WATCH_PROGRESS: self._watch_progress,
@@ -333,6 +334,10 @@ class Dispatcher(Part):
             ttl_s=ttl_s,
             keys=bounded_keys(keys),
         )
+        self.reader.responder.answer(request, None)
+
+    def _revision_seen(self, request: Request, seen: int, found: int) -> None:
+        self.audit.log_seen_revision(request.sink, seen, found)
         self.reader.responder.answer(request, None)
 
     def _watch_create(self, request: Request, *arguments: Any) -> None:

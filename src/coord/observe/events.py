@@ -543,6 +543,10 @@ _info("client.session.lost",
       "its error.",
       client=TEXT, user=TEXT, peer=TEXT, lease=ID, cause=TEXT, reason=TEXT, ago_ms=FLOAT, ttl_s=INT, names=TEXTS,
       locks=TEXTS, services=TEXTS)
+_info("client.revision.reported",
+      "A client says that it had `seen` a revision, and has then `found` the cluster at a lower one. That happens if "
+      "the disks of all members return from snapshots. This is the client's own word, which changes nothing.",
+      client=TEXT, user=TEXT, peer=TEXT, seen=INT, found=INT)
 _info("client.history.compacted", "A client of this member has compacted the history up to this revision.",
       client=TEXT, user=TEXT, peer=TEXT, revision=INT)
 _info("log.rate.reached",

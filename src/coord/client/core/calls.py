@@ -153,6 +153,8 @@ class Subscription:
     call: Call | None = None
     is_created: bool = False
     """True once a node has confirmed the watch."""
+    rollbacks: int | None = None
+    """How often the client had found its cluster gone back when this watch got its revision."""
     is_paused: bool = False
     """True if the consumer is too slow: the node forgets the watch until the batches are taken."""
 
@@ -198,6 +200,10 @@ class Connection:
     """For each request that the node had whole by then: the last such time at which it had not."""
     round_trips_s: tuple[float, ...] = (0.0,)
     """The last few, of the hello and of probes."""
+    seen_before: int = 0
+    """The highest revision that the client had seen when this connection opened (S57)."""
+    is_checked: bool = False
+    """True once a lower answer here has made the client ask whether the cluster has gone back."""
     probed_revision: int = 0
     is_behind: bool = False
     """At the last probe, its node lacked a revision that another had at the probe before."""

@@ -15,6 +15,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from coord.client.connection.endpoints import ANOTHER_TRY_S, NO_PROFILE, Rotation, refusal_pause_s
+from coord.client.core import rollbacks
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.counters import Counters
 from coord.client.core.credentials import Credentials
@@ -32,6 +33,7 @@ from coord.client.core.retry import (
     has_no_leader,
     is_at_limit,
     is_clear_refusal,
+    knows,
     lost_after_sending,
     needs_login,
     other_cluster,
@@ -44,7 +46,7 @@ from coord.client.core.spreading import Spreading, may_spread
 from coord.client.core.subscriptions import Subscriptions
 from coord.client.program.log import LOG, SENT_AGAIN
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
-from coord.errors import OutcomeUnknown, ProtocolViolation
+from coord.errors import Behind, OutcomeUnknown, ProtocolViolation
 from coord.limits import (
     PING_IDLE_S,
     PING_TIMEOUT_S,
@@ -97,8 +99,8 @@ class ClientCore:
     namespace: Namespace | None = field(default=None, kw_only=True)
     refusal: Exception | None = None
     """Why the last login, or the first connection, was refused."""
-    on_restored: Callable[[], None] = lambda: None
-    """Called when the client goes on with another cluster, after a restore or a recovery."""
+    on_restored: Callable[[str], None] = lambda why: None
+    """Called when the client goes on after a restore or a recovery, or with a cluster that has gone back."""
     on_members: Callable[[Any], None] = lambda _: None
     """Called with the members in a notice."""
     log_in: Callable[[Connection], bool] | None = None
@@ -115,6 +117,7 @@ class ClientCore:
     round_trip_s: float = field(init=False, default=0.0)
     """How long the cluster takes to answer: the shorter of the last two samples, so that one stall does not count."""
     spreading: Spreading | None = field(init=False, default=None)
+    _rollback_check: Call | None = field(init=False, default=None)
     _leader_term: int = field(init=False, default=0)
     _last_sample_s: float = NEVER
     _backing_off: list[tuple[float, int, Call]] = field(factory=list)
@@ -539,6 +542,7 @@ class ClientCore:
         """Add a connection whose hello has arrived."""
         if connection.hello is not None:
             connection.frame_bytes_max = protocol.frame_bytes_max(connection.hello.max_request_bytes)
+        connection.seen_before = max(self.revision, self.watches.progress_revision)
         self.counters.connections += 1
         self.connections.append(connection)
 
@@ -638,7 +642,7 @@ class ClientCore:
         self.cluster_id, self.choices = hello.cluster_id, choices
         self.first_revision = hello.first_revision
         self.sequencer.forget_id()
-        self.on_restored()
+        self.on_restored("the cluster was restored from a backup")
         return True
 
     def _note_cluster(self, found: int) -> None:
@@ -679,6 +683,8 @@ class ClientCore:
                         highest = max(highest, reply[1])
                     self._handle_error(connection, call, reply, now)
                     continue
+                if reply[1] < connection.seen_before and self._has_gone_back(connection, call, reply[1]):
+                    highest = 0
                 if call.late_attempt is not None and (overtaken := self._drop_late_attempt(call)).is_silent:
                     self._leave(overtaken)
                 if reply[1] > highest:
@@ -706,6 +712,31 @@ class ClientCore:
             raise
         self.revision = highest
         self.counters.calls += ended
+
+    def _has_gone_back(self, connection: Connection, call: Call, revision: int) -> bool:
+        """Handle an answer below what the client had seen. If it is proof, go on as after a restore (S57)."""
+        if not rollbacks.is_fresh_and_linearizable(call):
+            self._check_for_rollback(connection)
+            return False
+        seen = connection.seen_before
+        LOG.warning(rollbacks.WARNING, seen, connection.endpoint, revision)
+        if connection.hello is not None and knows(connection.hello, Method.REVISION_SEEN):
+            connection.control_requests.append((self.next_id(), int(Method.REVISION_SEEN), 0, (seen, revision)))
+        self.revision = 0  # S29: serializable reads would wait for revisions that are gone
+        for one in self.connections:
+            one.seen_before = 0
+        self.sequencer.forget_id()
+        self.watches.end_all(self.connections)
+        self.on_restored(rollbacks.GONE_BACK)
+        return True
+
+    def _check_for_rollback(self, connection: Connection) -> None:
+        """Ask for a linearizable answer. A program that only watches or renews would never get one."""
+        if connection.seen_before and not connection.is_checked:
+            connection.is_checked = True
+            if self._rollback_check is None or self._rollback_check.is_done:
+                self._rollback_check = rollbacks.linearizable_check(self.next_id())
+                self.submit(self._rollback_check)
 
     def _handle_other_reply(self, connection: Connection, frame: protocol.Frame, reply: Any) -> int:
         """Handle a reply to no pending call. Return its revision if a caller gets it, or else 0."""
@@ -744,6 +775,8 @@ class ClientCore:
 
     def _handle_error(self, connection: Connection, call: Call, reply: Any, now: float) -> None:
         error = error_of(reply, connection.hello, call.code)
+        if isinstance(error, Behind):
+            self._check_for_rollback(connection)
         if call.is_spread and call.sends == 1 and connection is not self.active:
             # The follower may be behind, or run an older release. Only the leader's error counts.
             if needs_login(error):

@@ -252,6 +252,6 @@ WITHOUT_KEYS: Final = frozenset(
         # A report is no call, and `LossReports` adds the namespace itself.
         Method.SESSION_LOST,
         # These describe the whole cluster. A key in a backup or in a log line stays whole.
-        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS),
+        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.REVISION_SEEN),
     )
 )

@@ -11,27 +11,16 @@ from typing import Any, Final
 
 from attrs import define
 
-from coord.client.core.calls import NEVER, Call, Connection
+from coord.client.core.calls import NEVER, Connection
 from coord.client.core.client_core import ClientCore
-from coord.client.requests import RANGE_ITEMS
 from coord.protocol.client_protocol import Frame
 from coord.protocol.ops import Method
 
-KEY_READS: Final = frozenset(map(int, (Method.RANGE, Method.RANGE_PAGE, Method.TXN)))
-"""Other serializable requests name no revision, so another member could answer them from an older state."""
 _GAIN_S_MIN: Final = 0.01
 """A follower learns of a write some milliseconds after the leader, so a smaller gain is none."""
 _PROBE_INTERVAL_S: Final = 2.0
 _SAMPLES: Final = 3
 """The least of so many round trips counts, because load only adds to them."""
-
-
-def is_serializable(call: Call) -> bool:
-    """Return whether one of `KEY_READS` needs no quorum."""
-    if call.code != Method.TXN:
-        return len(call.arguments) == RANGE_ITEMS
-    _, success, failure = call.arguments
-    return {len(arguments) for _, arguments in (*success, *failure)} == {RANGE_ITEMS}
 
 
 @define(eq=False)

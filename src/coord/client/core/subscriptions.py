@@ -51,6 +51,10 @@ class Subscriptions:
     """The watches of a client; `core` sends their calls."""
 
     core: Core
+    progress_revision: int = 0
+    """The highest revision of an unrequested progress notification. Watches go on from there."""
+    rollbacks: int = 0
+    """How often the client has found that its cluster has gone back."""
 
     def subscribe(self, subscription: Subscription) -> None:
         """Create a watch on the connection for new calls."""
@@ -109,6 +113,8 @@ class Subscriptions:
     def created(self, connection: Connection, subscription: Subscription, start_revision: int) -> None:
         """Handle the answer to the creation of a watch."""
         has_gone_back = _has_gone_back(subscription.served_by, connection)
+        has_gone_back |= subscription.rollbacks != self.rollbacks and subscription.state.next_revision > 0
+        subscription.rollbacks = self.rollbacks
         subscription.call = None
         subscription.connection = subscription.served_by = connection
         connection.subscriptions[subscription.state.watch_id] = subscription
@@ -118,6 +124,14 @@ class Subscriptions:
         subscription.state.created(start_revision)
         subscription.is_created = True
         self._wake(subscription)
+
+    def end_all(self, connections: Iterable[Connection]) -> None:
+        """S57: end the watches, whose revisions will come again. Those without a node end when they get one."""
+        self.rollbacks += 1
+        self.progress_revision = 0
+        for connection in connections:
+            for subscription in tuple(connection.subscriptions.values()):
+                self.fail(subscription, compacted(FIRST_REVISION))
 
     def progressed(self, subscription: Subscription, revision: int) -> None:
         """Handle the answer to a request for progress. It comes after the events that it covers."""
@@ -135,6 +149,7 @@ class Subscriptions:
                 # This is for all watches of the connection. Those that are just being created have had no events yet.
                 for subscription in connection.subscriptions.values():
                     subscription.state.advance(revision)
+                self.progress_revision = max(self.progress_revision, revision)
                 continue
             highest = max(highest, revision)
             if kind == Notification.PROGRESS:
@@ -186,6 +201,8 @@ class Subscriptions:
     def _create(self, subscription: Subscription) -> Call:
         # Each creation gets a new id, so that late messages for the old one are not taken for this one's.
         subscription.state.watch_id = self.core.next_id()
+        if subscription.rollbacks is None:
+            subscription.rollbacks = self.rollbacks
         arguments = subscription.state.create_arguments()
         subscription.call = Call(
             self.core.next_id(), False, _CREATE, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None, subscription

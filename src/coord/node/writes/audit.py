@@ -219,6 +219,11 @@ class Audit(Part):
         actor = Actor(0, client_of(sink)["client"] or "", user, sink.login.address)
         self._log_action(actor, ("client.session.lost", fields))
 
+    def log_seen_revision(self, sink: Sink, seen: int, found: int) -> None:
+        """Log that a client has seen more than the cluster has. This too is only its word."""
+        actor = Actor(0, client_of(sink)["client"] or "", sink.login.name, sink.login.address)
+        self._log_action(actor, ("client.revision.reported", {"seen": seen, "found": found}))
+
     def log_denied(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError) -> None:
         """Log that a request which is no write was refused because of its user, or a renewal because of a limit."""
         login = sink.login

@@ -46,6 +46,7 @@ SAYS: Final = {
     "client.lease.revoked": "revokes the lease {lease} for {peer}",
     "client.lock.deleted": "deletes keys of the lease {lease} for {peer}",
     "client.session.lost": "hears from {peer} that it has lost the lease {lease}: {cause}",
+    "client.revision.reported": "hears from {peer} that it had seen revision {seen}, and has found {found}",
     "log.rate.reached": "only counts further lines of {kind}",
     "client.keys.deleted": "deletes {keys} keys in revision {revision}",
     "client.quota.exceeded": "refuses a write to {prefix}, which uses {used} of {limit} {unit}",

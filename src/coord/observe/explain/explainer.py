@@ -75,6 +75,7 @@ RULES: Final[Sequence[Rule]] = (
     holders.reported_losses,
     slow_readers.slow_readers,
     user_limits.limited_users,
+    losses.reported_rollbacks,
     losses.dropped_history,
     losses.large_deletes,
     quotas.exceeded_quotas,

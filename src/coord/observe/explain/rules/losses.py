@@ -44,6 +44,27 @@ _EXPIRY_S_MAX: Final = 60.0
 """The line about a holder can follow the delete of its keys by so much."""
 
 
+def reported_rollbacks(logs: Logs) -> Iterator[Finding]:
+    """`rollback_reported`. S57: a client may be wrong, so the advice names no command that changes anything."""
+    for run in runs(logs.named("client.revision.reported"), _REPEATS_S, by_node=False):
+        first = run[0]
+        seen = int(first.number("seen"))
+        found = int(first.number("found"))
+        cause = sentence_about(first, f"says that it had seen revision {seen}, and then found the cluster at {found}.")
+        if others := len({(one.text("client"), one.text("peer")) for one in run}) - 1:
+            cause += f" {counted(others, 'other client')} said the like."
+        cause += " That is only the word of a client. If it is true, the cluster has gone back, and has lost writes."
+        yield Finding(
+            kind="rollback_reported",
+            node=None,
+            began_s=first.at_s,
+            ended_s=run[-1].at_s,
+            cause=cause,
+            advice="Follow 'Check whether the cluster has gone back' in backups.md of the manual.",
+            events=run,
+        )
+
+
 def dropped_history(logs: Logs) -> Iterator[Finding]:
     """`history_dropped`."""
     for run in runs(logs.named("compaction.history.dropped"), _REPEATS_S, by_node=False):

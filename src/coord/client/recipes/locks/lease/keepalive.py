@@ -201,10 +201,10 @@ class KeepAlive:
         if self._watchdog is not None:
             self._watchdog.watch(self._renewals.long_stall_s())
 
-    def _lose_all(self) -> None:
+    def _lose_all(self, why: str) -> None:
         # S38: a backup has the keys of its moment. A session would renew a lock that it has released since, and take
         # it again with the old fence.
-        self._renewals.lose_all("the cluster was restored from a backup")
+        self._renewals.lose_all(why)
         self._wakeup.set()
 
     def _find_refusals(self) -> None:

@@ -94,7 +94,7 @@ class RangeCache:
 
     async def _read(self, timeout: float | None) -> None:
         found = await Methods(self._driver).range_response(self._start, range_end=self._end, timeout=timeout)
-        self._state.replace(found)
+        self._state.replace(found, self._driver.core.watches.rollbacks)
 
     async def _follow(self, timeout: float | None) -> None:
         # The watch starts right after the revision of the read, so nothing is missed.

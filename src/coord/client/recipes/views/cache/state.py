@@ -20,16 +20,19 @@ CATCH_UP_S: Final = 2.0
 class CacheState:
     """The pairs as they were at `revision`.
 
-    It never goes back within a cluster: older reads and events change nothing.
+    It goes back only with its cluster (S57). Other older reads and events change nothing.
     """
 
     kvs: dict[bytes, KeyValue] = field(factory=dict)
     revision: Revision = FIRST_REVISION
     cluster_id: int = 0
+    _rollbacks: int = 0
 
-    def replace(self, response: RangeResponse) -> None:
-        """Replace all pairs by those of a read."""
-        if response.header.revision >= self.revision or response.header.cluster_id != self.cluster_id:
+    def replace(self, response: RangeResponse, rollbacks: int = 0) -> None:
+        """Replace all pairs by those of a read. The client has found `rollbacks` times that its cluster went back."""
+        is_other_history = response.header.cluster_id != self.cluster_id or rollbacks != self._rollbacks
+        if response.header.revision >= self.revision or is_other_history:
+            self._rollbacks = rollbacks
             self.kvs = {kv.key: kv for kv in response.kvs}
             self.revision, self.cluster_id = response.header.revision, response.header.cluster_id
 

@@ -31,7 +31,7 @@ def record_late(caller: Caller) -> Steps[bool]:
     while True:
         # A backup from the middle of the run passes all these compares, and may lack the run's writes.
         now = (yield from call(requests.range_(job.mark, {}, 0))).answer.header
-        if now.cluster_id != began.cluster_id:
+        if now.cluster_id != began.cluster_id or now.revision < began.revision:
             return False
         # The client may yet follow a restored cluster before it sends the write. S27: this read fails there.
         same_cluster = op.get(job.mark, count_only=True, revision=now.revision)

@@ -1,0 +1,43 @@
+"""Tells which answers prove that the cluster has gone back to an earlier state (S57). Pure.
+
+1. The client sees revision 274.
+2. The disks of all members return from snapshots. The cluster keeps its id, and is at revision 66.
+3. The client connects again, and notes on the connection what it has seen so far.
+4. A request on that connection is answered with revision 66. A stale member or a recorded answer could say that too.
+5. A fresh linearizable answer cannot, so that is the proof.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from coord.client.core.calls import NEVER, Call
+from coord.client.core.key_reads import KEY_READS, is_serializable
+from coord.client.core.retry import ATTEMPT_TIMEOUT_S_MAX
+from coord.limits import REQUEST_TIMEOUT_MS_DEFAULT
+from coord.protocol.ops import Method
+
+GONE_BACK: Final = "the cluster has gone back to an earlier state"
+WARNING: Final = (
+    f"{GONE_BACK}, as when its disks return from snapshots: this client has seen revision %d, and %s is now at "
+    "revision %d. Writes are lost, and fencing tokens repeat. Tell the cluster's operator"
+)
+_MEMBER_LIST: Final = int(Method.MEMBER_LIST)
+
+
+def is_fresh_and_linearizable(call: Call) -> bool:
+    """Return whether the revision of a call's answer is at least that of all that was committed before it was sent."""
+    if call.is_write:
+        return call.sends == 1  # S20
+    # S54: a leader renews leases also while it cannot apply, so a keep-alive proves nothing.
+    if call.code in KEY_READS:
+        return not is_serializable(call)
+    return call.code == _MEMBER_LIST and any(call.arguments)
+
+
+def linearizable_check(call_id: int) -> Call:
+    """Return a call of the client itself that gives such an answer to every user, and waits out any outage."""
+    arguments: list[Any] = [True]
+    call = Call(call_id, False, _MEMBER_LIST, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None)
+    call.attempt_timeout_s = ATTEMPT_TIMEOUT_S_MAX
+    return call

@@ -1,0 +1,118 @@
+"""S57: which answers prove to a client that its cluster has gone back."""
+
+from random import Random
+
+import pytest
+
+from coord.client import requests
+from coord.client.connection.endpoints import Rotation, parse_endpoints
+from coord.client.core.calls import NEVER, Call, Connection, Subscription
+from coord.client.core.client_core import ClientCore
+from coord.client.core.watch_state import WatchState
+from coord.errors import Behind, Compacted
+from coord.protocol.client_protocol import Frame
+from coord.protocol.ops import Method, Notification, Op, ServerMessage
+
+GET = Method.RANGE, [b"k"]
+SERIALIZABLE = Method.RANGE, requests.range_(b"k", {"serializable": True}, 274).arguments
+PUT = Op.PUT, [b"k", b""]
+
+
+class Rig:
+    """A client that has seen revision 274, and then gets a new connection."""
+
+    def __init__(self, revision=274):
+        self.core = ClientCore(Rotation(parse_endpoints("n1:1"), Random(1)), revision=revision)
+        self.losses = []
+        self.core.on_restored = self.losses.append
+        self.connection = self.connect()
+
+    def connect(self):
+        connection = self.core.active = Connection(self.core.rotation.endpoints[0])
+        self.core.opened(connection)
+        return connection
+
+    def answer(self, request, revision, *, sends=1, error=None):
+        code, arguments = request
+        call = Call(self.core.next_id(), isinstance(code, Op), int(code), arguments, 1000, NEVER, object(), sends=sends)
+        self.reply_to(call, revision, None, error)
+
+    def reply_to(self, call, revision, result, error=None):
+        self.connection.pending[call.id] = call
+        reply = [call.id, revision, result, error and error.to_wire()]
+        self.core._handle_replies(self.connection, Frame(ServerMessage.REPLIES, 1, 1, 1, 1, [reply]), 0.0)
+
+    def create(self, subscription, revision):
+        self.reply_to(subscription.call, revision, [subscription.state.watch_id, revision + 1])
+
+    @property
+    def checks(self):
+        return [call for call in self.core.outbox if call.code == Method.MEMBER_LIST]
+
+
+@pytest.mark.parametrize(("request_", "sends"), [(GET, 1), (GET, 2), (PUT, 1), ((Method.MEMBER_LIST, [True]), 1)])
+def test_a_fresh_linearizable_answer_is_proof_once(request_, sends):
+    rig = Rig()
+    rig.answer(request_, 274, sends=sends)
+    assert not rig.losses
+    for revision in (66, 65):
+        rig.answer(request_, revision, sends=sends)
+    assert len(rig.losses) == 1
+    assert rig.core.revision == 66
+
+
+@pytest.mark.parametrize(
+    ("request_", "options"),
+    [
+        (PUT, {"sends": 2}),
+        (SERIALIZABLE, {}),
+        (SERIALIZABLE, {"error": Behind("behind")}),
+        ((Method.MEMBER_LIST, [False]), {}),
+        ((Method.STATUS, []), {}),
+        ((Method.LEASE_KEEP_ALIVE, [[7]]), {}),
+    ],
+)
+def test_any_other_low_answer_only_makes_the_client_ask_once(request_, options):
+    rig = Rig()
+    for _ in range(2):
+        rig.answer(request_, 66, **options)
+    assert (rig.losses, rig.core.revision) == ([], 274)
+    (check,) = rig.checks
+    rig.reply_to(check, 66, [])
+    assert rig.losses
+
+
+def test_a_slow_answer_is_no_proof():
+    rig = Rig()
+    rig.answer(PUT, 300)
+    rig.answer(GET, 280)
+    assert not rig.losses
+    assert not rig.checks
+
+
+def test_the_progress_of_a_quiet_watch_counts_as_seen():
+    rig = Rig(revision=10)
+    watch = Subscription(WatchState(0, b"k", b"", 0))
+    rig.core.watches.subscribe(watch)
+    rig.create(watch, 10)
+    rig.core.watches.receive(rig.connection, [[Notification.PROGRESS, [], 274]], 0.0)
+    rig.core.lost(rig.connection, "reset", 0.0)
+    rig.connection = rig.connect()
+    rig.create(watch, 66)
+    rig.reply_to(*rig.checks, 66, [])
+    assert isinstance(watch.error, Compacted)
+
+
+def test_a_watch_without_a_node_ends_when_it_gets_one_unless_it_has_no_revision_yet():
+    rig = Rig()
+    older = Subscription(WatchState(0, b"k", b"", 275))
+    from_now = Subscription(WatchState(0, b"k", b"", 0))
+    later = Subscription(WatchState(0, b"k", b"", 67))
+    for watch in (older, from_now):
+        rig.core.watches.subscribe(watch)
+    rig.answer(GET, 66)
+    rig.core.watches.subscribe(later)
+    for watch in (older, from_now, later):
+        rig.create(watch, 66)
+    assert isinstance(older.error, Compacted)
+    assert from_now.error is later.error is None
