@@ -26,6 +26,11 @@ def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy,
     check_recoverable(survivor)
     if is_forced:
         return
+    if survivor.is_just_made:
+        raise CommandError(
+            f"nothing was changed, because {survivor.path} was just recovered or restored, and needs no other member",
+            hint="start its node. If the directory has come back from a snapshot, add --force",
+        )
     network = SocketNetwork(peer_timeouts_of(config), read_peer_tls(config), PeerAddresses(survivor.path))
     ask = partial(living_quorum, network.dial, survivor, network.timeouts.dial_s, counts_own=policy.counts_own)
     quorum: LivingQuorum | None = trio.run(supervise, ask)

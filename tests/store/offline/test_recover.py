@@ -10,6 +10,7 @@ import lmdb
 import pytest
 from attrs import evolve
 
+from coord.cli.main import main
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.errors import DataDirError
 from coord.mvcc.backend import Table
@@ -18,7 +19,7 @@ from coord.node.startup.bootstrap import forget_old_cluster
 from coord.protocol.cluster_ids import is_successor
 from coord.protocol.peer.choice import NO_CHOICE, OLD_YIELDS
 from coord.protocol.peer.cluster_status import Replacement
-from coord.store.data_directory import LINEAGE_NAME, write_lineage
+from coord.store.data_directory import LINEAGE_NAME, read_lineage, write_lineage
 from coord.store.lineage import Lineage
 from coord.store.offline.reader import open_member
 from coord.store.offline.recover import force_new_cluster
@@ -105,13 +106,20 @@ def test_a_learner_can_be_recovered(tmp_path: Path) -> None:
     check_recovered(tmp_path / "data", rig)
 
 
-def test_nothing_is_recovered_twice(tmp_path: Path) -> None:
-    make_directory(tmp_path / "data")
-    recovered(tmp_path / "data")
-    before = contents(tmp_path / "data")
-    with pytest.raises(DataDirError, match="needs no other member"):
-        recovered(tmp_path / "data")
-    assert {**contents(tmp_path / "data"), "lock": b""} == {**before, "lock": b""}
+def test_only_force_recovers_a_directory_again_before_its_node_has_run(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    rig = make_directory(path := tmp_path / "data")
+    recovered(path)
+    before = contents(path)
+    assert main(["recover", "--yes", f"--data-dir={path}"]) == 1
+    assert "was just recovered or restored" in capfd.readouterr().err
+    assert {**contents(path), "lock": b""} == {**before, "lock": b""}
+    assert main(["recover", "--yes", "--force", f"--data-dir={path}"]) == 0
+    with started(path) as found:
+        assert keys_of(found.machine) == keys_of(rig.machine)
+        replacements = read_lineage(RealDisk(), path / LINEAGE_NAME).replacements
+        assert (rig.machine.cluster_id, found.machine.cluster_id) in [(one.old, one.new) for one in replacements]
 
 
 @pytest.mark.nightly
@@ -123,7 +131,7 @@ def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_pat
     outcomes = []
     for _ in kill_at_every_step(partial(recovered, path)):
         with open_member(ReadOnlyDisk(), path) as survivor:
-            is_new = survivor.is_alone
+            is_new = survivor.is_just_made
             assert keys_of(survivor.machine) == keys_of(rig.machine)
         with started(path) as found:
             outcomes.append(found.machine.cluster_id != rig.machine.cluster_id)

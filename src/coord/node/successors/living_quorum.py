@@ -44,7 +44,8 @@ async def living_quorum(
     assert own is not None
     boot_id = identity.incarnation, identity.boot, identity.nonce
     hello = Hello(0, machine.cluster_id, 0, own.peer_urls, *boot_id, 0, own.name, (), 0, Purpose.PROBE, release=OWN)
-    running = {own.id} if counts_own and not survivor.is_ahead_of_log else set()
+    # S57: a single member is always a quorum, and still needs a recovery when its disk has gone back.
+    running = {own.id} if counts_own and not (survivor.is_ahead_of_log or survivor.is_alone) else set()
     leaders: set[int] = set()
     replaced: set[int] = set()
     ahead: set[int] = set()

@@ -128,10 +128,15 @@ class OfflineMember:
 
     @property
     def is_alone(self) -> bool:
-        """True if this member needs no other one, so that there is nothing to recover."""
+        """True if this member needs no other one for a quorum."""
         machine = self.machine
         voters = {member.id for member in machine.members.values() if not member.is_learner} - machine.removed
         return voters | machine.outgoing == {self.identity.member} and not self.is_ahead_of_log
+
+    @property
+    def is_just_made(self) -> bool:
+        """True if a recovery or a restore has made this directory, and no node has led from it since."""
+        return self.is_alone and self.log.marker == self.applied
 
     @property
     def last_write_ms(self) -> int:

@@ -30,13 +30,8 @@ from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover as recover_log
 
 
-def check_recoverable(survivor: OfflineMember, *, keeps_others: bool = True) -> None:
-    """Raise `DataDirError` if there is nothing to recover, or if the cluster had removed this member."""
-    if survivor.is_alone and keeps_others:
-        raise DataDirError(
-            f"{survivor.path} needs no other member, because it was recovered or restored already, or always was "
-            "alone: start its node"
-        )
+def check_recoverable(survivor: OfflineMember) -> None:
+    """Raise `DataDirError` if the cluster had removed this member."""
     if survivor.member is None:
         raise DataDirError(f"{survivor.path} is of a member that its cluster has removed: take that of another member")
 
@@ -54,7 +49,7 @@ def force_new_cluster(
     Returns the new revision, and what to tell the operator. `random64` returns random numbers from 1 to 2⁶⁴−1.
     Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
     """
-    check_recoverable(survivor, keeps_others=policy.keeps_others)
+    check_recoverable(survivor)
     lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
     survivor.engine.finish_install()
     index, term = survivor.applied

@@ -92,8 +92,10 @@ class Recovery(Host):
 
     def _recover_data(self, confirm: Callable[[OfflineMember], None], force: Callable[[OfflineMember], None]) -> None:
         with open_member(RealDisk(), Path(self.config.data_dir)) as survivor:
-            if survivor.is_alone:
-                self.say(f"{self.config.name} needs no other member, so its data stay as they are")
+            # An interrupted run may have dropped the lost members, and its new cluster may have served since.
+            dropped = set(self._progress().lost) - {one.name for one in survivor.machine.members.values()}
+            if survivor.is_just_made or (survivor.is_alone and dropped):
+                self.say(f"{self.config.name} was recovered already, so its data stay as they are")
                 return
             confirm(survivor)
             machine, gone = survivor.machine, survivor.machine.removed | {survivor.identity.member}

@@ -236,7 +236,7 @@ def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
     row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
     words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_describe(survivor)}"]
     if survivor.is_alone:
-        words.append("  It needs no other member: start its node")
+        words.append("  It needs no other member: start its node, unless its disk has come back from a snapshot")
     return _Directory(str(path), survivor.place, machine.cluster_id, row, tuple(words))
 
 
@@ -259,6 +259,8 @@ recover = Command(
     usage="[flags], or --show [<dir> ...]",
     text="""
     Make a cluster of one out of a member that is left, when most members are lost for good.
+
+    Run it also when all disks have come back from snapshots, even for a single member, so that fencing tokens rise.
 
     On a host from 'coord init' or 'coord join', it stops the node, recovers, starts it, and prints a 'coord join' line
     for each lost host. After a failure or Ctrl-C, the same command finishes the job. With --data-dir or --config-file,
