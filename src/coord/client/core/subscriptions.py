@@ -226,4 +226,5 @@ def _has_gone_back(before: Connection | None, now: Connection) -> bool:
     if before is None or before.hello is None or now.hello is None:
         return False
     known, found = before.hello.cluster_id, now.hello.cluster_id
-    return known not in (0, found) and not is_successor(known, found)
+    # A member that was still catching up at its hello has named no cluster.
+    return found != 0 and known not in (0, found) and not is_successor(known, found)
