@@ -87,6 +87,33 @@ def test_an_action_of_a_later_release_is_a_change():
     assert [one.summary for one in explainer.changes] == ["The user ann at 10.0.0.1 flushed the cache (bytes: 7)."]
 
 
+def test_of_repeated_actions_the_one_that_is_told_has_its_own_time():
+    deleted = "client.keys.deleted", {"keys": 2, "prefix": "a/", "revision": 5}
+    _, explainer = explained(*[deleted] * 19, changed(deleted, keys=3), deleted)
+    assert explainer.changes[0].summary.endswith("It was the largest of 21 such actions, at 2001-09-09T01:46:42Z.")
+
+
+def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once():
+    replayed = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
+    first = changed(replayed, client="tool", peer="10.0.0.2")
+    summaries, _ = explained(first, replayed, changed(replayed, lease="ee"))
+    assert [one.partition(",")[0] for one in summaries] == [
+        "A client (tool) at 10.0.0.2 revoked the lease ff",
+        "A client revoked the lease ee",
+    ]
+
+
+def test_an_order_names_a_member_as_the_commands_do():
+    order = {"operation": "member_remove", "asked": [str([0xC60E61EE47788EFD])], "outcome": "done"}
+    _, explainer = explained(("client.order.ended", order))
+    assert explainer.changes[0].summary == "A client asked for member_remove [c60e61ee47788efd]: done."
+
+
+def test_a_count_that_is_not_logged_yet_is_announced():
+    _, explainer = explained(("log.rate.reached", {"kind": "client.keys.deleted", "began": True}))
+    assert any("at least 1. A node logs the whole count" in one for one in explainer.unseen)
+
+
 @pytest.mark.parametrize(
     ("start", "end", "key", "is_told"),
     [

@@ -519,10 +519,10 @@ _info("client.change.made",
       "A client of this member has changed something, or was refused: `outcome` is `done`, or the reason. Logged "
       "with `--audit`, and always for `coord locks break`. Members log only their own clients. For a transaction, "
       "`branch` is `success` or `failure`, and `keys` are those that this branch writes. `detail` names a lease, an "
-      "alarm, or the like. `lock` is the key of a lock that was broken. The line of a break also has the fields of "
-      "`client.lease.revoked`.",
+      "alarm, or the like. With `no_key_changed`, the `revision` is that of an earlier write. `lock` is the key of a "
+      "lock that was broken. The line of a break also has the fields of `client.lease.revoked`.",
       user=TEXT, peer=TEXT, operation=TEXT, keys=TEXTS, revision=INT, outcome=TEXT, branch=TEXT, detail=TEXT, lock=TEXT,
-      client=TEXT, **TAKEN_FIELDS)
+      client=TEXT, no_key_changed=BOOL, **TAKEN_FIELDS)
 _info("client.keys.deleted",
       "One write has deleted a range from `start` to `end`, the keys of another client's `lease`, or 1,000 keys or "
       "more. A revert that deletes keys is logged too. All the keys begin with `prefix`. The member of its client logs "

@@ -146,7 +146,9 @@ def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
             root.break_lock(root.locks(name).locks[0].holders[0])
     until(lambda: "broke the lock shop/door" in shop("explain"), 60, each_s=0.3)
     printed = shop("explain", "--verbose")
-    assert re.search(r"(?s)^You see only.* The user root at .* broke the lock shop/till.* ends a lease.*Now: ", printed)
+    assert re.search(
+        r"(?s)^You see only.* The user root at .* broke the lock shop/till.* applies lease_revoke.*Now: ", printed
+    )
     assert "rival" not in printed
     (incident,) = json.loads(shop("explain", "--lock=till", "-w", "json"))["incidents"]
     assert (incident["kind"], incident["node"], "shop/till" in incident["summary"]) == ("lock_lost", None, True)
@@ -158,3 +160,12 @@ def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
     assert re.findall(r"broke the lock (\S+)", capsys.readouterr().out) == ["rival/till"]
     with host.client() as root:
         assert not [line for line in root.events().lines if b"client.read.denied" in line and b"events" in line]
+
+
+@pytest.mark.slow
+def test_the_revert_that_explain_advises_works_in_a_namespace(shop):
+    shop("put", "settings/a", "1")
+    shop("del", "--prefix", "settings/")
+    advice = until(lambda: re.search(r"try 'coord (.*?)'", shop("explain", "--key=settings/")), 60, each_s=0.3)
+    shop(*advice[1].split(), "--yes")
+    assert shop("get", "settings/a", "--print-value-only").strip() == "1"

@@ -344,7 +344,23 @@ def test_a_question_uses_the_lines_of_the_audit():
         summaries, explainer = explained(cluster, "key", "config/a")
         assert summaries[-1].endswith(f"changed config/a by delete_range (revision {revision + 1}).")
         assert not any("other" in one for one in summaries)
-        assert f"coord revert --to {revision} " in explainer.incidents()[-1].advice
+        assert f"coord revert --to {revision} config/a'" in explainer.incidents()[-1].advice
+
+    play(scene, is_audited=True)
+
+
+def test_the_audit_tells_each_delete_once_and_none_that_found_no_key():
+    async def scene(cluster):
+        async with cluster.client("colleague") as client:
+            await client.put_many({"config/a": b"", "config/b": b"", "config/c/1": b"", "config/c/2": b""})
+            for key in ("config/a", "config/b", "config/none"):
+                await client.delete(key)
+            await client.delete("config/c/", prefix=True)
+        summaries, _ = explained(cluster, "key", "config/")
+        assert all(one.startswith("A client (colleague)") for one in summaries)
+        deletes = [one for one in summaries if "delete" in one]
+        for summary, key in zip(deletes, ("config/a", "config/b", "2 keys with the prefix config/c/"), strict=True):
+            assert f" {key} " in summary
 
     play(scene, is_audited=True)
 

@@ -43,7 +43,7 @@ _KEYS_SHOWN: Final = 16
 _LEASES_SHOWN: Final = 64
 _LINE_WORK: Final = 10
 _CHANGE: Final = "client.change.made"
-_NOT_BROKEN: Final = dict.fromkeys(("lock", "client", *TAKEN_FIELDS))
+_NOT_BROKEN: Final = dict.fromkeys(("lock", *TAKEN_FIELDS))
 _SUBJECT_FIELDS: Final = "operation", "lease", "locks", "services", "users", "of_role", "keys", "prefix"
 """Lines that agree in their range, or else in these fields, are about the same thing."""
 _LEADER_OPERATIONS: Final[dict[int, str]] = {
@@ -124,7 +124,9 @@ class Audit(Part):
                 yield from self._log_break(actor, deletions[0], write[2], changes)
                 deletions = []
             elif self.is_full:
-                yield from self._log_write(changes, frame.principal, address, write, answer)
+                yield from self._log_write(
+                    changes, actor._replace(user=frame.principal, address=address), write, answer
+                )
             if not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 code = Code.PERMISSION_DENIED.name.lower()
                 self.log("client.write.denied", peer=address, user=frame.principal, code=code, reason=error[1])
@@ -155,21 +157,20 @@ class Audit(Part):
         if self.is_full or self.context.line_rates.admits(_CHANGE, actor.user, actor.name, lease):
             lock = format_interval(*interval(guard[0], b""))
             yield from self._log_change(
-                actor.user,
-                actor.address,
+                actor,
                 SHAPES[Op.LEASE_REVOKE].name,
                 islice(_keys_of(changes.pop(deletion.revision, ())), None if self.is_full else _KEYS_SHOWN),
                 deletion.revision,
                 DONE,
                 detail=f"lease {lease:016x}, to break the lock {lock} with fence {guard[1]}",
-                broken={"lock": lock, "client": actor.name or None, **lines.fields_of(deletion.revoked)},
+                broken={"lock": lock, **lines.fields_of(deletion.revoked)},
             )
 
     def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:
         operation = _LEADER_OPERATIONS[applied.kind]
-        for revision, events in applied.events if self.is_full else ():
-            yield from self._log_change(applied.importer, "", operation, _keys_of(events), revision, DONE)
         actor = Actor(0, "", applied.importer, "")
+        for revision, events in applied.events if self.is_full else ():
+            yield from self._log_change(actor, operation, _keys_of(events), revision, DONE)
         for note in chain.from_iterable((applied.notable or {}).values()):
             self._log_action(actor, note)
             yield
@@ -246,9 +247,7 @@ class Audit(Part):
                 leases=leases or None,
             )
 
-    def _log_write(
-        self, changes: dict[int, Changes], user: str, address: str, write: list[Any], answer: Answer
-    ) -> Iterator[None]:
+    def _log_write(self, changes: dict[int, Changes], actor: Actor, write: list[Any], answer: Answer) -> Iterator[None]:
         _, op, _, arguments = write
         revision, is_done, _ = answer
         if op == Op.REGISTER:
@@ -257,19 +256,18 @@ class Audit(Part):
         # A write that changes no key has the revision of the one before it, whose changes are not its own.
         changed = changes.pop(revision, ()) if is_done or _is_gone(answer) else None
         if changed is None:
-            yield from self._log_change(user, address, name, [], revision, _error(answer)[1])
+            yield from self._log_change(actor, name, [], revision, _error(answer)[1])
         elif op == Op.TXN:
             branch, keys = _branch(arguments, answer, changed)
-            yield from self._log_change(user, address, name, keys, revision, DONE, branch=branch)
+            yield from self._log_change(actor, name, keys, revision, DONE, branch=branch, no_key_changed=not changed)
         else:
             keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
             detail = _detail(op, arguments, answer)
-            yield from self._log_change(user, address, name, keys, revision, DONE, detail=detail)
+            yield from self._log_change(actor, name, keys, revision, DONE, detail=detail, no_key_changed=not changed)
 
     def _log_change(
         self,
-        user: str,
-        address: str,
+        actor: Actor,
         name: str,
         keys: Iterable[str],
         revision: int,
@@ -277,6 +275,7 @@ class Audit(Part):
         *,
         branch: str | None = None,
         detail: str | None = None,
+        no_key_changed: bool = False,
         broken: Mapping[str, Any] = _NOT_BROKEN,
     ) -> Iterator[None]:
         """Log a change, with more lines if it has many keys."""
@@ -285,14 +284,16 @@ class Audit(Part):
         while True:
             self.log(
                 "client.change.made",
-                user=user,
-                peer=address,
+                client=actor.name or None,
+                user=actor.user,
+                peer=actor.address,
                 operation=name,
                 keys=shown,
                 revision=revision,
                 outcome=outcome,
                 branch=branch,
                 detail=detail,
+                no_key_changed=no_key_changed or None,
                 **broken,
             )
             yield

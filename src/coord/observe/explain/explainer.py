@@ -163,7 +163,7 @@ class Explainer:
     def _is_read(self, name: str, line: Mapping[str, object]) -> bool:
         """Return whether the rules need a line of the level info. With `--audit`, most lines are those of writes."""
         if name == actions.AUDITED and "lock" not in line:
-            return self._question is not None and line.get("outcome") == "done"
+            return self._question is not None and line.get("outcome") == "done" and not line.get("no_key_changed")
         return name in SAYS or actions.is_action(name) or line.get("condition") == _COUNTED
 
     def _keep(self, event: Event) -> None:
@@ -196,6 +196,8 @@ class Explainer:
                 self._add(node, *timed)
         events = [event for pool in self._pools.values() for event in pool.values()]
         events.sort(key=lambda event: (event.logged_s, event.node, event.seq))
+        yield
+        events = actions.without_replays(events)
         runs: list[Run] = []
         for numbering in self._nodes.values():
             yield
@@ -283,7 +285,9 @@ class Explainer:
                 by_kind[event.text("kind")].append(event)
         for kind, events in by_kind.items():
             since = show_second((logs.start_of(events[0]) or events[0]).at_s)
-            yield f"Since {since}, clients caused too many lines of {kind}. Only counted: {count_text(events)}."
+            count = count_text(events)
+            pending = "" if count.isdigit() else " A node logs the whole count when that has stopped for a minute."
+            yield f"Since {since}, clients caused too many lines of {kind}. Only counted: {count}.{pending}"
 
     def _answer(self, question: Question, findings: list[Finding], label: str) -> list[Finding]:
         """Return what tells of a name. If that is no loss of it, add the faults that may have caused one."""

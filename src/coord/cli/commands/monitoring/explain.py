@@ -27,6 +27,7 @@ from coord.helpers.printable import printable
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.questions import Question
+from coord.observe.explain.rules.actions import outside_namespace
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
@@ -53,6 +54,9 @@ def _explain(line: Parsed, settings: Settings) -> None:
     reader = LineReader(explainer.feed, time.time())
     unseen, now, own = _read(line, settings, reader, explainer)
     incidents = explainer.incidents() if own is None else [one for one in own if explainer.is_in_time(one)]
+    if settings.namespace:
+        for found in (incidents, explainer.changes):
+            found[:] = [evolve(one, advice=outside_namespace(one.advice)) for one in found]
     counts = _counts(reader) if own is None else []
     unseen, notes = [*unseen, *explainer.unseen], [*now, *counts, *explainer.notes]
     if settings.is_json:

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from coord.observe.explain.event import Event, counted, level_of, listed
+from coord.observe.explain.event import Event, counted, level_of, listed, show_second
 from coord.observe.explain.evidence import own_fields
 from coord.observe.explain.logs import Finding, Logs, runs
 from coord.types import program_of
@@ -19,14 +19,36 @@ _NO_ACTIONS: Final = (AUDITED, REPORTED, "client.call.failed", "client.listener.
 """The other events of clients at the level info are actions. An order is told when it has ended."""
 _REPEATS_S: Final = 3_600.0
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
+_LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ts", "seq", "term", "role"})
 _PLAIN_WORD: Final = re.compile(r"[\w./][\w./:@-]*", re.ASCII)
 """A prefix that a shell and the command take as it is."""
+_MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
+"""The line of an order has the id in decimal, and all commands show it in hexadecimal."""
+_REVERT: Final = "coord revert"
 _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 
 
 def is_action(event: str) -> bool:
     """Return whether an event of the level info says what a client has done. A newer release may have logged it."""
     return event.startswith("client.") and event not in _NO_ACTIONS
+
+
+def without_replays(events: list[Event]) -> list[Event]:
+    """Drop the second line of an action.
+
+    A member that has crashed may not know that it had applied its last entries. It logs their actions again, but no
+    longer knows the names and addresses of their clients.
+    """
+    seen = set()
+    kept = []
+    for event in events:
+        if event.name == AUDITED or is_action(event.name):
+            fields = str([field for field in event.line.items() if field[0] not in _LOST_IN_REPLAY])
+            if fields in seen and not event.text("peer"):
+                continue
+            seen.add(fields)
+        kept.append(event)
+    return kept
 
 
 def who_of(event: Event) -> str:
@@ -67,17 +89,24 @@ def revert_advice(event: Event) -> str:
     """Return how to undo a write. A revert brings no key back whose lease has ended."""
     if event.text("lease") or event.text("operation").startswith("lease"):
         return "Check whether that client meant to end all keys of the lease."
-    prefix = event.text("prefix")
+    prefix = event.text("prefix") or " ".join(event.texts("keys"))
     shown = prefix if _PLAIN_WORD.fullmatch(prefix) else "PREFIX"
-    command = f"coord revert --to {int(event.number('revision')) - 1} {shown}"
+    command = f"{_REVERT} --to {int(event.number('revision')) - 1} {shown}"
     return f"If that was a mistake, try '{command}' before the next compaction."
+
+
+def outside_namespace(advice: str) -> str:
+    """Return advice for a reader who has a namespace. The logs name whole keys, so a revert of them must have none."""
+    return advice.replace(f"'{_REVERT} --to", f"'{_REVERT} --namespace= --to")
 
 
 def other_actions(logs: Logs) -> Iterator[Finding]:
     """`keys_deleted`, `keys_changed` and `action`. A line of the audit is there only if it was asked for."""
     told = {event for finding in logs.findings for event in finding.events}
     left = [event for event in logs.events if event not in told and not level_of(event.name, event.line)]
-    return changes_of(logs, [one for one in left if one.name == AUDITED or is_action(one.name)])
+    deletes = {event.number("revision") for event in logs.named(KEYS_DELETED)}
+    audited = [one for one in left if one.name == AUDITED and one.number("revision") not in deletes]
+    return changes_of(logs, [*audited, *(one for one in left if is_action(one.name))])
 
 
 def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
@@ -85,6 +114,8 @@ def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
     for event in actions:
         place = event.text("prefix").partition("/")[0]
+        if event.name == AUDITED and event.text("operation") != "put":
+            place = str(event.texts("keys"))  # the delete of one key must not hide that of another
         actor = event.text("user"), program_of(event.text("client")), event.host
         alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)
     for events in alike.values():
@@ -112,7 +143,7 @@ def _change(logs: Logs, run: list[Event]) -> Finding:
         did = _did(logs, event)
     cause = f"{sentence_about(event, did)}."
     if len(run) > 1:
-        cause += f" It was the {which} of {counted(len(run), 'such action')}."
+        cause += f" It was the {which} of {counted(len(run), 'such action')}, at {show_second(event.at_s)}."
     return Finding(
         kind=kind,
         node=None,
@@ -130,7 +161,8 @@ def _did(logs: Logs, event: Event) -> str:
     *subject, verb = event.name.split(".")[1:]
     did = f"{verb} the {' '.join(subject)}"
     if event.name == "client.order.ended":
-        return f"asked for {' '.join([event.text('operation'), *event.texts('asked')])}: {event.text('outcome')}"
+        asked = [_MEMBER_ID.sub(lambda found: f"{int(found[0]):x}", one) for one in event.texts("asked")]
+        return f"asked for {' '.join([event.text('operation'), *asked])}: {event.text('outcome')}"
     if event.name == "client.connection.ended":
         did = "was disconnected"
     fields = own_fields(logs, event, _ACTOR_FIELDS)
