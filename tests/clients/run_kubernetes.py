@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import json
 import random
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from bench.launcher import until
+from coord.observe.explain.explainer import Explainer
+from coord.tools.logs.files import read_logs
+from coord.tools.logs.lines import LineReader
 from tests.integration.processes import ProcessCluster
 
 from .control_plane import ControlPlane, control_plane
@@ -15,6 +19,7 @@ from .tools import TIMEOUT_S, Fault
 MAPS = "/api/v1/namespaces/default/configmaps"
 MAP_COUNT, MAP_BYTES = 600, 334_000
 WRITERS = 4
+LOSSES = "lock_lost", "service_lost", "large_delete", "keys_deleted"
 
 
 def check(cluster: ProcessCluster) -> None:
@@ -35,6 +40,18 @@ def check(cluster: ProcessCluster) -> None:
         deploy(plane, "after-restart")
         if len(pods := scheduled(plane, "")) != 2 * (len(names) + 2):
             raise Fault(f"pods are lost or doubled: {pods}")
+    if alleged := alleged_losses(cluster):
+        raise Fault(f"coord explain takes the ordinary work of Kubernetes for losses: {alleged}")
+
+
+def alleged_losses(cluster: ProcessCluster) -> list[str]:
+    explainer = Explainer()
+    logs = [str(path) for node in cluster.nodes.values() for path in node.directory.glob(f"{node.name}.*.log")]
+    read_logs(logs, LineReader(explainer.feed, time.time()))
+    incidents = explainer.incidents()
+    if not any(one.kind == "member_died" for one in incidents):
+        raise Fault("coord explain does not tell of the killed members")
+    return [one.summary for one in (*incidents, *explainer.changes) if one.kind in LOSSES]
 
 
 def content(number: int) -> str:

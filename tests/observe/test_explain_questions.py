@@ -87,8 +87,13 @@ def test_an_action_of_a_later_release_is_a_change():
     assert [one.summary for one in explainer.changes] == ["The user ann at 10.0.0.1 flushed the cache (bytes: 7)."]
 
 
+def test_a_line_of_the_level_debug_is_no_action():
+    _, explainer = explained(("client.connection.opened", {"level": "debug", "peer": "10.0.0.1"}))
+    assert not explainer.changes
+
+
 def test_of_repeated_actions_the_one_that_is_told_has_its_own_time():
-    deleted = "client.keys.deleted", {"keys": 2, "prefix": "a/", "revision": 5}
+    deleted = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 2, "prefix": "a/", "revision": 5}
     _, explainer = explained(*[deleted] * 19, changed(deleted, keys=3), deleted)
     assert explainer.changes[0].summary.endswith("It was the largest of 21 such actions, at 2001-09-09T01:46:42Z.")
 

@@ -164,7 +164,8 @@ class Explainer:
         """Return whether the rules need a line of the level info. With `--audit`, most lines are those of writes."""
         if name == actions.AUDITED and "lock" not in line:
             return self._question is not None and line.get("outcome") == "done" and not line.get("no_key_changed")
-        return name in SAYS or actions.is_action(name) or line.get("condition") == _COUNTED
+        is_action = actions.is_action(name) and str(line.get("level")).lower() != "debug"
+        return name in SAYS or is_action or line.get("condition") == _COUNTED
 
     def _keep(self, event: Event) -> None:
         if event.name == CONDITION_ENDED:
