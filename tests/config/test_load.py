@@ -1,6 +1,7 @@
 """Options come from three sources with one syntax, and errors name every mistake."""
 
 import contextlib
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -67,6 +68,21 @@ def test_the_file_can_be_named_by_the_environment_and_holds_lists_and_booleans()
     assert config.listen_client_urls == (Url("10.0.0.1", 1), Url("127.0.0.1", 1))
     assert config.advertise_client_urls == config.listen_client_urls
     assert config.heartbeat_interval_ms == 50
+
+
+@pytest.mark.parametrize("text", ["", "\n# a template\n"])
+def test_an_empty_file_founds_no_cluster_unless_the_directory_is_named(
+    text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    flags: dict[str, object] = {"config-file": "coord.toml"}
+    Path("coord.data").mkdir()
+    (problem,) = mistakes(flags, file=text)
+    assert "coord.toml has no settings" in problem
+    assert load(flags | {"data-dir": "a"}, {}, lambda _: text).data_dir == "a"
+    assert load(flags, {"COORD_DATA_DIR": "b"}, lambda _: text).data_dir == "b"
+    Path("coord.data/identity").touch()
+    assert load(flags, {}, lambda _: text).data_dir == ServeConfig().data_dir, "a member of an earlier release goes on"
 
 
 def test_an_empty_variable_is_unset() -> None:

@@ -95,6 +95,16 @@ def test_a_file_system_without_links_keeps_the_table(
     assert sorted(path.name for path in directory.iterdir()) == ["data.mdb", "lock.mdb"]
 
 
+def test_a_mount_that_follows_no_links_keeps_the_table(
+    open_lmdb: Open, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A link to itself fails as each link does under `nosymfollow`.
+    symlink_to = Path.symlink_to
+    monkeypatch.setattr(Path, "symlink_to", lambda link, _: symlink_to(link, link.name))
+    assert any(list(steps(make_sparse(open_lmdb()))))
+    assert sorted(path.name for path in directory.iterdir()) == ["data.mdb", "lock.mdb"]
+
+
 def test_a_second_process_is_refused_also_after_a_repack_and_a_switch(open_lmdb: Open, directory: Path) -> None:
     store = make_sparse(open_lmdb())
     assert any(list(steps(store)))

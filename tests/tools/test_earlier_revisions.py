@@ -1,4 +1,4 @@
-"""S55: a restore and a recovery go above all revisions that they can find on their host."""
+"""S55: a restore and a recovery go above the revisions in their host's floor files, lineages and names of backups."""
 
 from __future__ import annotations
 
@@ -8,9 +8,12 @@ from pathlib import Path
 import pytest
 
 from coord.cli.main import main
-from coord.disk import ReadOnlyDisk
+from coord.disk import ReadOnlyDisk, RealDisk
 from coord.mvcc.revisions.restore import JUMP
 from coord.protocol.entries import encode_floor, encode_version
+from coord.protocol.peer.cluster_status import Replacement
+from coord.store.data_directory import LINEAGE_NAME, write_lineage
+from coord.store.lineage import Lineage
 from coord.store.offline.reader import open_member
 from tests.mvcc.rig import Rig
 from tests.store.offline.directories import make_directory
@@ -51,10 +54,11 @@ def test_an_earlier_floor_counts_after_its_data_are_deleted(backup: Path, capfd:
     assert ".data.coord-floor" in capfd.readouterr().out
 
 
-def test_a_backup_beside_it_counts_whatever_its_name(backup: Path, tmp_path: Path) -> None:
+def test_no_other_backup_and_no_other_store_is_opened(backup: Path, tmp_path: Path) -> None:
     (tmp_path / "other").mkdir()
     snapshot_of(jump(Rig(), AHEAD), tmp_path / "other").rename(backup.with_name("tuesday"))
-    assert restored(backup) == AHEAD + JUMP
+    make_directory(tmp_path / "host" / "old", unflushed=0, uncommitted=0, then=lambda rig: jump(rig, AHEAD))
+    assert restored(backup) < AHEAD
 
 
 def test_a_scheduled_backup_counts_by_its_name(backup: Path, capfd: pytest.CaptureFixture[str]) -> None:
@@ -62,15 +66,16 @@ def test_a_scheduled_backup_counts_by_its_name(backup: Path, capfd: pytest.Captu
     assert restored(backup) > OF_0_6
     said = capfd.readouterr().out
     assert "more than 14 digits" in said
-    assert "--long-revisions" not in said
+    assert "needs --long-revisions" in said
+    assert "restore again" not in said
 
 
 @pytest.mark.parametrize("place", ["host/old", "host/data/left/1", "old"])
-def test_old_data_count(backup: Path, tmp_path: Path, place: str) -> None:
+def test_the_lineage_of_old_data_counts(backup: Path, tmp_path: Path, place: str) -> None:
     data = tmp_path / "host" / "data"
     (tmp_path / "host" / "coord.toml").touch()
-    (tmp_path / place).parent.mkdir(parents=True, exist_ok=True)
-    make_directory(tmp_path / place, unflushed=0, uncommitted=0, then=lambda rig: jump(rig, AHEAD))
+    (tmp_path / place).mkdir(parents=True)
+    write_lineage(RealDisk(), tmp_path / place / LINEAGE_NAME, Lineage((Replacement(1, 2, 3, first_revision=AHEAD),)))
     assert main(["snapshot", "restore", str(backup), f"--data-dir={data}"]) == 0
     assert revision_of(data) == AHEAD + JUMP
 
@@ -95,12 +100,10 @@ def test_a_recovery_goes_above_a_restore_and_leaves_its_floor_too(backup: Path, 
 
 
 def test_what_cannot_be_read_is_passed_over(backup: Path, tmp_path: Path) -> None:
-    backup.with_name("cut").write_bytes(backup.read_bytes()[:-9])
     backup.with_name(f"coord-{7:016x}-n1-20270101T000000Z-{10**30}.snapshot").touch()
     (tmp_path / "host" / ".data.coord-floor").write_bytes(b"\xff")
-    (tmp_path / "host" / "old" / "store").mkdir(parents=True)
+    (tmp_path / "host" / "old").mkdir()
     (tmp_path / "host" / "old" / "lineage").write_bytes(b"nonsense")
-    (tmp_path / "host" / "old" / "store" / "data.mdb").write_bytes(b"nonsense" * 2000)
     assert restored(backup) < 10**14
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from coord.config.etcd.data_directory import has_member
 from coord.config.options import ENVIRONMENT_PREFIX, Option
 from coord.config.quantities import duration_ms, duration_text
 from coord.config.serve import OPTIONS, ServeConfig, check
@@ -158,6 +159,8 @@ def _gather(
                 *problems,
                 f"--config-file is {file}; it cannot be read: {error}{_yaml_hint(text)}",
             ]
+        if not document and "data-dir" not in settings:
+            problems += empty_file_problems(file.text, ServeConfig().data_dir, "give --data-dir")
         for name, value in document.items():
             if len(problems) == _PROBLEMS_MAX:
                 break
@@ -168,6 +171,19 @@ def _gather(
             else:
                 settings.setdefault(name, Setting(_as_text(value, name), "file", f"from {file.text}"))
     return settings, problems
+
+
+def empty_file_problems(file: str, default_dir: str, advice: str) -> list[str]:
+    """Refuse an empty file of settings, unless a member lives by the defaults already.
+
+    A failed template or a full disk leaves such a file. The node would found an empty cluster beside its real data.
+    """
+    if has_member(default_dir):
+        return []
+    return [
+        f"{file} has no settings, so the node would found an empty cluster in {default_dir}: restore that file, or "
+        f"{advice}"
+    ]
 
 
 def _yaml_hint(text: str) -> str:

@@ -80,7 +80,11 @@ class ServeConfig:
     and revisions if it is `revision`; 0 is off.
     """
 
-    config_file: str = optional_path("Member", "FILE", "TOML file with these settings, under the names of the flags.")
+    config_file: str = optional_path(
+        "Member", "FILE",
+        "TOML file with these settings, under the names of the flags. An empty one founds no cluster, unless a flag or "
+        "a variable names the data directory.",
+    )  # fmt: skip
     name: str = option("Member", "TEXT", "default", parse.member_name, "Name of this member, unique in the cluster.")
     data_dir: str = option(
         "Member", "DIR", "./coord.data", parse.path,

@@ -1,13 +1,14 @@
 """The revisions that earlier clusters have left on this host, so that a restore or a recovery goes above them (S55).
 
 The clock alone does not suffice: it may have been ahead at an earlier restore, and release 0.6 had another scale.
-Whatever cannot be read is passed over, because a restore is needed most when files are damaged.
+A restore is needed most when files are damaged. So this reads only names and small files, and passes over what it
+cannot read. It opens no store, whose damage could crash LMDB, and no backup, which would lengthen the outage.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,18 +18,11 @@ from coord.config import ServeConfig
 from coord.config.etcd.data_directory import MEMBER_DATA
 from coord.disk import ReadOnlyDisk
 from coord.errors import NodeError
-from coord.etcd.files.bolt_reader import open_bolt
-from coord.etcd.files.from_etcd import EtcdView
 from coord.helpers.atomic_file import write_atomically
-from coord.mvcc.backend import Table
-from coord.mvcc.revisions.restore import read_meta
-from coord.store.data_directory import LEFT_NAME, LINEAGE_NAME, LOCK_NAME, STORE_NAME, read_lineage
-from coord.store.lmdb.env import map_bytes_allowed
+from coord.store.data_directory import LEFT_NAME, LINEAGE_NAME, read_lineage
 from coord.store.member_folder import data_path
 from coord.store.offline.policy import Policy
-from coord.store.offline.reader import ReadOnlyEngine
-from coord.store.snapshot.backup_files import read_revision, revision_in_name
-from coord.store.snapshot.file import MAGIC
+from coord.store.snapshot.backup_files import revision_in_name
 from coord.tools.setup.layout import Layout
 
 _FLOOR_SUFFIX: Final = ".coord-floor"
@@ -42,7 +36,6 @@ class Traces:
 
     data_dir: Path
     backup_dirs: tuple[Path, ...]
-    backup: Path | None
 
     @classmethod
     def around(cls, config: ServeConfig, backup: Path | None = None) -> Traces:
@@ -53,15 +46,14 @@ class Traces:
         folders = [backup.absolute().parent] if backup else []
         if config.backup_dir:
             folders.append(Path(config.backup_dir).absolute())
-        return cls(data_dir, tuple(dict.fromkeys(folders)), backup and backup.absolute())
+        return cls(data_dir, tuple(dict.fromkeys(folders)))
 
     def inform(self, policy: Policy) -> Policy:
         """Return a policy that knows the highest revision in these places. This blocks."""
         found = [(0, "")]
         for place, read in self._sources():
             with suppress(OSError, NodeError, ValueError):
-                for revision in read:
-                    found.append((revision, str(place)))  # what came before an error counts
+                found.append((read(place), str(place)))
         revision, where = max(one for one in found if one[0] < _REVISION_MAX)
         return evolve(policy, found=revision, found_in=where)
 
@@ -80,7 +72,7 @@ class Traces:
         """The directory around a mount point is often not writable."""
         return self.data_dir.parent, *self.backup_dirs
 
-    def _sources(self) -> Iterator[tuple[Path, Iterator[int]]]:
+    def _sources(self) -> Iterator[tuple[Path, Callable[[Path], int]]]:
         home = self.data_dir.parent
         homes = [home]
         folders = [self.data_dir / LEFT_NAME]
@@ -89,11 +81,11 @@ class Traces:
             # As after `mv DIR DIR.old`.
             homes += [one for one in _listed(home.parent) if one != home and home.name in one.name and _is_home(one)]
         for folder in (*homes, *self.backup_dirs):
-            yield from ((file, _in_floor_file(file)) for file in _listed(folder) if file.name.endswith(_FLOOR_SUFFIX))
+            yield from ((file, _in_floor_file) for file in _listed(folder) if file.name.endswith(_FLOOR_SUFFIX))
         for folder in self.backup_dirs:
-            yield from ((file, _in_backup(file)) for file in _listed(folder) if file != self.backup)
+            yield from ((file, _in_name) for file in _listed(folder))
         for folder in (*homes, *folders):
-            yield from ((path, _in_data(path)) for path in _listed(folder))
+            yield from ((path, _in_lineage) for path in _listed(folder))
 
 
 def _is_home(folder: Path) -> bool:
@@ -107,40 +99,19 @@ def _listed(folder: Path) -> list[Path]:
     return []
 
 
-def _in_floor_file(file: Path) -> Iterator[int]:
-    if file.is_file():
-        yield int(file.read_text())
+def _in_floor_file(file: Path) -> int:
+    return int(file.read_text()) if file.is_file() else 0
 
 
-def _in_backup(file: Path) -> Iterator[int]:
+def _in_name(backup: Path) -> int:
+    return revision_in_name(backup.name)
+
+
+def _in_lineage(data_dir: Path) -> int:
+    """The lineage has the floors. The clock, or a jump, covers the writes since then."""
+    file = data_path(data_dir) / LINEAGE_NAME
     if not file.is_file():
-        return
-    # A backup has its revision near its end. So the name saves reading a week of them.
-    if revision := revision_in_name(file.name):
-        yield revision
-        return
-    with file.open("rb") as opened:
-        is_of_coord = opened.read(len(MAGIC)) == MAGIC
-        opened.seek(0)
-        if is_of_coord:
-            yield read_revision(opened.read, str(file))
-        elif (bolt := open_bolt(opened, str(file))) is not None:
-            yield EtcdView(bolt, 0).last_revision()
-
-
-def _in_data(data_dir: Path) -> Iterator[int]:
-    """The log is not read: the lineage has its floors, and the clock or a jump covers its few writes."""
-    disk, path = ReadOnlyDisk(), data_path(data_dir)
-    if not (path / STORE_NAME).is_dir():
-        return
-    with suppress(NodeError):
-        lineage = read_lineage(disk, path / LINEAGE_NAME)
-        yield max(lineage.revision, lineage.other_revision)
-        yield from (max(one.floor, one.first_revision) for one in lineage.replacements)
-    with ExitStack() as stack:
-        if disk.exists(path / LOCK_NAME):
-            stack.callback(disk.lock(path / LOCK_NAME).release)  # the store of a running node cannot be read safely
-        engine = ReadOnlyEngine(path / STORE_NAME, disk, map_bytes_allowed(), 0)
-        engine.open()
-        stack.callback(engine.close)
-        yield from (read_meta(row).revision for row in engine.rows(Table.META).values())
+        return 0
+    lineage = read_lineage(ReadOnlyDisk(), file)
+    floors = (max(one.floor, one.first_revision) for one in lineage.replacements)
+    return max(lineage.revision, lineage.other_revision, *floors)

@@ -102,6 +102,14 @@ def test_the_lines_of_kubeadm(more: str, unused: str) -> None:
     assert config.without_effect == (unused,)
 
 
+@pytest.mark.parametrize("text", ["", "# a template\n---\n", "{}"])
+def test_an_empty_file_founds_no_cluster(text: str) -> None:
+    with pytest.raises(ConfigError, match="has no settings"):
+        from_file(text, "--data-dir=ignored")
+    Path("default.etcd/member/snap").mkdir(parents=True)
+    assert from_file(text).data_dir == "default.etcd"
+
+
 def test_the_file_of_k3s_names_the_same_member_at_each_start() -> None:
     config = from_file(K3S + K3S_FIRST_START)
     assert from_file(K3S) == config

@@ -72,3 +72,10 @@ def how_to_move(config: ServeConfig) -> list[str]:
         "--initial-cluster must name all members, in this command and in the settings of each. Start this member. When "
         "it is ready, run only the first command on the others, and start them.",
     ]
+
+
+def has_member(data_dir: str) -> bool:
+    """Return whether a member of coord or of etcd lives in a directory."""
+    # This does not raise if the directory belongs to another user. The node then says so.
+    signs = ("identity", MEMBER_DATA / "identity", "member/snap")
+    return any(os.path.lexists(Path(data_dir, name)) for name in signs)

@@ -10,7 +10,7 @@ from attrs import define, field
 
 from coord.config.etcd.flags import EXPERIMENTAL, NAMES, SWITCHES
 from coord.config.etcd.yaml_file import read_yaml
-from coord.config.load import Setting
+from coord.config.load import Setting, empty_file_problems
 from coord.config.serve import OPTIONS
 from coord.errors import ConfigError
 
@@ -99,6 +99,9 @@ def _from_file(path: str, read_file: Callable[[str], str]) -> Given:
         items = read_yaml(read_file(path))
     except (OSError, ValueError) as error:
         raise ConfigError(f'--config-file is "{path}"; it cannot be read: {error}') from None
+    # The flag --data-dir is no way out here, because it does not count beside a file.
+    if not items and (problems := empty_file_problems(path, "default.etcd", "write data-dir into it")):
+        raise ConfigError(*problems)
     given = Given()
     for key, written, text in items:
         if written.removeprefix(EXPERIMENTAL) in NAMES - {"config-file"}:

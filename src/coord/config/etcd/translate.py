@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from attrs import evolve
 
 from coord.config.addresses import Url, parse_client_url, parse_client_urls, parse_cluster, parse_url, parse_urls
-from coord.config.etcd.data_directory import MEMBER_DATA
+from coord.config.etcd.data_directory import has_member
 from coord.config.etcd.flags import REFUSED, SAME, SWITCHES, WITHOUT_EFFECT, boolean
 from coord.config.etcd.sources import OWN_OPTIONS, Given, gather
 from coord.config.load import Setting, config_of, unrecognized_variables
@@ -55,9 +53,7 @@ def load_etcd(
     ignored = [*given.ignored, *_limit_requests(settings)]
     is_forced = settings.pop("force-new-cluster", _default("")).text == "true"
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
-    # This does not raise if the directory belongs to another user. The node then says so.
-    signs = ("identity", MEMBER_DATA / "identity", "member/snap")
-    is_restart = any(os.path.lexists(Path(settings["data-dir"].text, name)) for name in signs)
+    is_restart = has_member(settings["data-dir"].text)
     unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
     # `config_of` reports a URL that is none, with its place.
     with suppress(ValueError):

@@ -24,7 +24,7 @@ TEMPORARY: Final = "data.copy"
 
 _LOCK_FILE: Final = "lock.mdb"
 _DESCRIPTORS: Final = Path("/proc/self/fd")
-_NOT_OFFERED: Final = frozenset({errno.EPERM, errno.EACCES, errno.EOPNOTSUPP, errno.ENOSYS})
+_NOT_OFFERED: Final = frozenset({errno.EPERM, errno.EACCES, errno.EOPNOTSUPP, errno.ENOSYS, errno.ELOOP})
 
 
 def lock_store(directory: Path) -> RealLock:
@@ -84,6 +84,7 @@ def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
         cleanup.callback(os.close, descriptor)
         _table_of(alias).symlink_to(_DESCRIPTORS / str(descriptor))
         alias.symlink_to(path.name)
+        _table_of(alias).stat()  # a mount with `nosymfollow` makes links, but follows none
     except OSError as error:
         if error.errno not in _NOT_OFFERED:
             raise

@@ -61,8 +61,12 @@ class Policy:
         scale = scale_of(highest)
         floor = scale.floor(now_s)
         source = self.found_in if self.found > old else "the data"
-        if old < LONG_REVISION_MIN <= self.found:
-            yield f"The revision has more than 14 digits, as that of {source} has. Lua's clients round such numbers."
+        if self.revision_after(old, now_s) >= LONG_REVISION_MIN:
+            why = f", as that of {source} has" if max(old, self.found) >= LONG_REVISION_MIN else ""
+            yield (
+                f"The revision has more than 14 digits{why}. Lua's clients round such numbers. A later restore or "
+                "recovery from data with shorter revisions needs --long-revisions, or fencing tokens can fall."
+            )
         if floor <= highest:
             yield (
                 "Warning: the revision could not follow this host's clock, which is wrong, or behind the revision of "

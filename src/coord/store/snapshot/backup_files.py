@@ -16,7 +16,7 @@ from coord.mvcc.backend import Table
 from coord.mvcc.revisions.restore import Meta, read_meta
 from coord.store.engine import Engine
 from coord.store.layout import CHECKSUM_BYTES
-from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, Read, read_snapshot, scan_snapshot, write_snapshot
+from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, read_snapshot, write_snapshot
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -142,13 +142,6 @@ class BackupJob:
 def revision_in_name(name: str) -> int:
     """Return the revision in the name of a scheduled backup, or 0 for any other name."""
     return int(match[2]) if (match := _REVISION.fullmatch(name)) else 0
-
-
-def read_revision(read: Read, name: str) -> int:
-    """Return the revision of a snapshot, or 0 if it has none. Raises as `scan_snapshot`."""
-    reader = _MetaReader()
-    scan_snapshot(read, name, reader)
-    return reader.meta.revision if reader.meta else 0
 
 
 def check_directory(disk: Disk, directory: Path) -> None:
