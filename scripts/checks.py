@@ -24,7 +24,7 @@ _OF_GUESTS: Final = "debootstrap", "mke2fs", "qemu-system-x86_64"
 STAGES: Final = {
     "test": _OF_TESTS,
     "test-slow": (*_OF_TESTS, "postgres"),
-    "test-processes": _OF_PROCESS_TESTS,
+    "test-processes": (*_OF_PROCESS_TESTS, "weed"),
     "test-simulated": ("make", "git"),
     "ui": ("ps", "chromium", "npm"),
     "site": ("make",),
@@ -44,13 +44,13 @@ STAGES: Final = {
     "model": (),
     "mutants": (),
     "sim": ("ps",),
-    "explain": _OF_PROCESS_TESTS,
+    "explain": (*_OF_PROCESS_TESTS, "weed"),
     "soak": ("ps",),
     "workflows": ("actionlint",),
     "release": ("dh", needs.SYSTEM_PYTHON),
     "systemd": _OF_GUESTS,
     "kubernetes": (
-        *(*_CONTROL_PLANE, "coredns", "helm", "kube-proxy", "kubectl", "kubelet"),
+        *(*_CONTROL_PLANE, "coredns", "helm", "kube-proxy", "kubectl", "kubelet", "weed"),
         *(*_OF_GUESTS, "buildah", "git", "ip", "mount", "nft", "nsenter", "openssl", "unshare"),
     ),
 }

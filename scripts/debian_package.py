@@ -49,7 +49,7 @@ def build(wheel: Path, work: Path, *, is_trial: bool, root: Path = Path("/")) ->
     (debian / "docs").write_text(f"{Path(shutil.copy(ROOT / 'CHANGELOG.md', work)).name}\n")
     # The pip of this system downloads, because another root has no settings for the network.
     download = sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check", "--only-binary=:all:"
-    wanted = f"--python-version={python}", f"--dest={work / 'wheels'}", f"{wheel}[dns,render]", "pip"
+    wanted = f"--python-version={python}", f"--dest={work / 'wheels'}", f"{wheel}[bucket,dns,render]", "pip"
     subprocess.run([DOWNLOAD, *download, *wanted], check=True)
     run(f"cd {shlex.quote(str('/' / work.relative_to(root)))}; umask 022; debian/rules binary")
     (package,) = work.glob("*.deb")

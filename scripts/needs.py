@@ -71,6 +71,7 @@ CONDA: Final = {
     "kube-scheduler": "kubernetes-server=1.34",
     "kubectl": "kubernetes-client=1.34",
     "kubelet": "kubernetes-server=1.34",
+    "weed": "seaweedfs",
 }
 
 

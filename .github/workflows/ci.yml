@@ -41,6 +41,11 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - if: contains(matrix.stages, 'test-processes')
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       # On Linux, each stage installs what it lacks.
       - if: runner.os == 'macOS'
         run: brew install nginx node

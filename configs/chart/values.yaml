@@ -29,6 +29,15 @@ caSecret: ""
 # Further names by which clients call the cluster, such as that of a load balancer.
 hostNames: []
 
+bucket:
+  # With a URL such as s3://BUCKET/coord/, a CronJob saves a backup there each day.
+  url: ""
+  # A Secret with the cloud's variables, such as AWS_ACCESS_KEY_ID, or your account that the cloud gives access.
+  secret: ""
+  serviceAccount: ""
+  keep: 7
+  schedule: "0 3 * * *"
+
 # POD/FILE: a backup in /backups of that pod. It is restored when all members are empty, and only once.
 restore: ""
 # As --long-revisions of `coord snapshot restore`.

@@ -235,8 +235,9 @@ def test_nothing_says_to_install_coord_from_an_index() -> None:
 
 @pytest.mark.conformance
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    text = (ROOT / "configs" / "coord.service").read_text(encoding="utf-8")
-    unit = tmp_path / "coord.service"
-    unit.write_text(text.replace("/usr/local/bin/coord", sys.executable), encoding="utf-8")
-    run = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    units = [tmp_path / name for name in ("coord.service", "coord-backup.service", "coord-backup.timer")]
+    for unit in units:
+        text = (ROOT / "configs" / unit.name).read_text(encoding="utf-8")
+        unit.write_text(text.replace("/usr/local/bin/coord", sys.executable), encoding="utf-8")
+    run = subprocess.run(["systemd-analyze", "verify", *units], capture_output=True, text=True, check=False)
     assert (run.returncode, run.stderr) == (0, "")

@@ -36,7 +36,7 @@ def download() -> None:
         settings = tomllib.loads(text)
         extras = settings["project"]["optional-dependencies"]
         wanted |= {*settings["build-system"]["requires"], *settings["project"]["dependencies"]}
-        wanted |= {*extras["dns"], *extras["render"]}
+        wanted |= {*extras.get("bucket", ()), *extras["dns"], *extras["render"]}
     words = shlex.join(sorted(wanted))
     done = _WHEELS / "requirements"
     if not done.exists() or done.read_text() != words:

@@ -18,11 +18,11 @@ from scripts.checks import STAGES
 
 from . import cluster, guest, images
 from .shell import BUILD, LOGS, RUN, attempt
-from .steps import data, failures, gitops, image, life, manifests, others, templates, trust
+from .steps import bucket, data, failures, gitops, image, life, manifests, others, templates, trust
 
 _ON_ONE_RELEASE = (
     *(life.install, life.team, life.sizes, life.scale, life.upgrade, life.drain, life.lost_host, life.lost_volume),
-    *(data.reinstall, data.most_lost, data.backups, data.all_lost),
+    *(data.reinstall, data.most_lost, data.backups, bucket.bucket, data.all_lost),
 )
 """Each of these builds on the first two."""
 _ON_THEIR_OWN = (

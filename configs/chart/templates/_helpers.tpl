@@ -13,6 +13,11 @@
 {{ .Values.caSecret | default (print (include "coord.name" .) "-ca") }}
 {{- end }}
 
+{{/* The user who saves backups to the bucket, if there is one. The Jobs make it as they make a team. */}}
+{{- define "coord.bucketUser" -}}
+{{ if (.Values.bucket | default dict).url }}bucket-backup{{ end }}
+{{- end }}
+
 {{/* The teams that have access. Helm may leave a team as null. */}}
 {{- define "coord.teams" -}}
 {{- $teams := dict }}
@@ -20,6 +25,12 @@
 {{- if and (kindIs "map" $values) (include "coord.enabled" ($values | default dict)) }}
 {{- $_ := set $teams $team (omit $values "enabled") }}
 {{- end }}
+{{- end }}
+{{- with include "coord.bucketUser" . }}
+{{- if hasKey $teams . }}
+{{- fail (print "the value bucket needs the user " . ": give that team another name") }}
+{{- end }}
+{{- $_ := set $teams . (dict "roles" (list "backup")) }}
 {{- end }}
 {{- toJson $teams }}
 {{- end }}

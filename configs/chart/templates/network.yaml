@@ -46,6 +46,10 @@ spec:
       from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: {{ $name }}-setup}
+        {{- if include "coord.bucketUser" . }}
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: {{ $name }}-bucket}
+        {{- end }}
     - ports: [{port: 7379}]
       {{- with .Values.networkPolicy.clients }}
       from: {{ toJson . }}

@@ -27,10 +27,10 @@ _DEVICES = """mount -t tmpfs none dev; mkdir -m 1777 dev/shm; ln -s /proc/self/f
 
 class Container:
     def __init__(self, pod: Any, volumes: dict[str, Path], files: Path, links: dict[str, str], log: IO[bytes]) -> None:
-        """Start the container. `files` has `hosts` and `resolv.conf`, and `links` the variables of Services."""
+        """Start the container. `files` has `hosts` and `resolv.conf`, and `links` the variables from other objects."""
         (spec,) = pod["spec"]["containers"]
         hooks = spec.get("lifecycle", {})
-        assert not {"initContainers", "envFrom", "postStart"} & {*pod["spec"], *spec, *hooks}, "this is not staged"
+        assert not {"initContainers", "postStart"} & {*pod["spec"], *spec, *hooks}, "this is not staged"
         self._pre_stop = hooks["preStop"]["exec"]["command"] if hooks else None
         self._name = sh(f"buildah from --pull-never --name={pod['metadata']['uid']} {spec['image']}")
         self._root = sh(f"buildah mount {self._name}")

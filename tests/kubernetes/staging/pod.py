@@ -74,6 +74,7 @@ class Pod:
         while True:
             with suppress(Missing):
                 volumes = self._volumes.refresh()
+                variables = self._links() | self._volumes.variables(self._spec)
                 if images.exists(self._spec["image"]):
                     break
             if self._is_ending():
@@ -81,7 +82,7 @@ class Pod:
             time.sleep(1)
         with self.log.open("ab") as log:
             self.log_starts.append(log.tell())
-            self.container = container = Container(self._pod, volumes, self._files, self._links(), log)
+            self.container = container = Container(self._pod, volumes, self._files, variables, log)
         self._report("Running", {"running": {}})
         self._watch(container)
         metadata = (self._objects.current(self._pod) or self._pod)["metadata"]

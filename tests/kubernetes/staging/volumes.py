@@ -52,6 +52,11 @@ class Volumes:
             self._write(place, files, source["defaultMode"])
         return place
 
+    def variables(self, container: Any) -> dict[str, str]:
+        """Return what a container's `envFrom` takes from Secrets. Raises `Missing`."""
+        found = (self._read("secrets", one["secretRef"]["name"]) for one in container.get("envFrom", ()))
+        return {name: b64decode(value).decode() for secret in found for name, value in secret["data"].items()}
+
     def _read(self, kind: str, name: str, *, is_optional: bool = False) -> Any:
         status, found = self._plane.call("GET", f"{self._home}/{kind}/{name}")
         if status != 200 and not (status == 404 and is_optional):

@@ -29,6 +29,7 @@ def templates() -> None:
     assert monitor["selector"]["matchLabels"] == pod["metadata"]["labels"]
     assert monitor["podMetricsEndpoints"][0]["port"] in [port["name"] for port in pod["spec"]["containers"][0]["ports"]]
     _check_metadata()
+    _check_bucket()
     _check_dependency()
 
 
@@ -42,6 +43,23 @@ def _check_metadata() -> None:
     assert of_pod["labels"]["sidecar.istio.io/inject"] == "false"
     for value in ("jobTimeoutSeconds=9", "teams.shop.enabled=false", "monitoring.labels.a=b"):
         assert _objects(f"--no-hooks --set {value}")["ConfigMap"] != _objects("--no-hooks")["ConfigMap"]
+
+
+def _check_bucket() -> None:
+    assert "CronJob" not in _objects("").keys() | _objects("--set bucket=null").keys()
+    value = "--set bucket.url=s3://vault/coord/"
+    objects = _objects(f"{value},bucket.secret=cloud")
+    pod = objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]
+    (container,) = pod["spec"]["containers"]
+    assert container["args"][:2] == ["s3://vault/coord/", "--keep=7"]
+    assert container["envFrom"] == [{"secretRef": {"name": "cloud"}}]
+    assert pod["spec"]["volumes"][0]["secret"]["secretName"] == "coord-bucket-backup"
+    assert '"bucket-backup":{"roles":["backup"]}' in str(objects["Job"])
+    assert pod["metadata"]["labels"]["app.kubernetes.io/name"] == "coord-bucket"
+    assert "coord-bucket" in str(objects["NetworkPolicy"])
+    assert objects["StatefulSet"] == _objects("")["StatefulSet"], "the members would restart"
+    assert "bucket" in refused(f"{_RENDER} --set bucket.url=s3://vault/file")
+    assert "another name" in refused(f"{_RENDER} {value},teams.bucket-backup.namespace=a/")
 
 
 def _check_dependency() -> None:

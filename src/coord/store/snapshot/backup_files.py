@@ -21,7 +21,7 @@ from coord.store.snapshot.file import PART_SUFFIX, SUFFIX, Pause, read_snapshot,
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _CLUSTER: Final = re.compile(r"coord-([0-9a-f]{16})-")
-_REVISION: Final = re.compile(rf"{_CLUSTER.pattern}.+-\d{{8}}T\d{{6}}Z-(\d+){re.escape(SUFFIX)}")
+_REVISION: Final = re.compile(rf"{_CLUSTER.pattern}(?:.+-)?\d{{8}}T\d{{6}}Z-(\d+){re.escape(SUFFIX)}")
 
 
 @frozen(order=True)
@@ -140,7 +140,7 @@ class BackupJob:
 
 
 def revision_in_name(name: str) -> int:
-    """Return the revision in the name of a scheduled backup, or 0 for any other name."""
+    """Return the revision in the name that a node or `save` gave a backup, or 0 for any other name."""
     return int(match[2]) if (match := _REVISION.fullmatch(name)) else 0
 
 

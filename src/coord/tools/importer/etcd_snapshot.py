@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from pathlib import Path
+from typing import BinaryIO
 
 from coord.client.layout.catalog import Catalog
 from coord.client.sync.client import BlockingClient
@@ -18,36 +18,36 @@ from coord.tools.importer.users import import_users
 
 
 def import_etcd(
+    file: BinaryIO,
     name: str,
     connect: Callable[[], AbstractContextManager[BlockingClient]],
     is_dry_run: bool,
     spared_in: Callable[[BlockingClient], Catalog],
 ) -> ImportResult:
     """Import the keys, leases, users and roles of a file of etcd. Nothing is written before the file is checked."""
-    with Path(name).open("rb") as file:
-        bolt = open_bolt(file, name)
-        if bolt is None:
-            raise CommandError(
-                f"{name} is neither text nor a snapshot of etcd: nothing was written",
-                status=EXIT_INPUT,
-                hint="a file of 'coord snapshot save' makes a new cluster: coord snapshot restore",
-            )
-        bolt.check()
-        view = EtcdView(bolt, 1)
-        auth, leases = view.auth(), dict(view.leases())
-        with connect() as client:
-            with batch(client) as changes:
-                missing = LeaseGranter(changes, leases.__getitem__, set(client.leases() if leases else ()))
-                spared, existing = spared_in(client), existing_keys(client)
-                result = import_keys(client, changes, live_keys(bolt), is_dry_run, spared, missing, existing)
-                # Also those without keys. A session that holds no lock at the moment has such a lease.
-                for lease in () if is_dry_run else leases:
-                    missing.need(lease)
-                import_users(client, changes, auth, result, is_dry_run)
-            result.settle(changes)
-            if not is_dry_run and not compare_counts(client, result, "file", result.keys, len(leases), auth):
-                raise CommandError(f"{result.notes[-1]} Leases have ended, or somebody deletes meanwhile: import again")
-            warn_if_auth_disabled(client, result, auth)
+    bolt = open_bolt(file, name)
+    if bolt is None:
+        raise CommandError(
+            f"{name} is neither text nor a snapshot of etcd: nothing was written",
+            status=EXIT_INPUT,
+            hint="a file of 'coord snapshot save' makes a new cluster: coord snapshot restore",
+        )
+    bolt.check()
+    view = EtcdView(bolt, 1)
+    auth, leases = view.auth(), dict(view.leases())
+    with connect() as client:
+        with batch(client) as changes:
+            missing = LeaseGranter(changes, leases.__getitem__, set(client.leases() if leases else ()))
+            spared, existing = spared_in(client), existing_keys(client)
+            result = import_keys(client, changes, live_keys(bolt), is_dry_run, spared, missing, existing)
+            # Also those without keys. A session that holds no lock at the moment has such a lease.
+            for lease in () if is_dry_run else leases:
+                missing.need(lease)
+            import_users(client, changes, auth, result, is_dry_run)
+        result.settle(changes)
+        if not is_dry_run and not compare_counts(client, result, "file", result.keys, len(leases), auth):
+            raise CommandError(f"{result.notes[-1]} Leases have ended, or somebody deletes meanwhile: import again")
+        warn_if_auth_disabled(client, result, auth)
     return result
 
 

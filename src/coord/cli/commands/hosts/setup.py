@@ -289,7 +289,7 @@ init = Command(
     """,
     flags=(
         *_FLAGS,
-        Flag("from", "A backup of coord or etcd to begin with, or - for standard input.", "", text_value, "FILE"),
+        Flag("from", "A backup of coord or etcd to begin with, or - for standard input.", "", text_value, "FILE|URL"),
         Flag("ca", "The directory with a saved CA, to use instead of a new one.", "", text_value, "DIR"),
         *FILE_FLAGS,
     ),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from attrs import evolve
 
 from coord.cli.command import Command
@@ -23,7 +21,7 @@ def _export(line: Parsed, settings: Settings) -> None:
         settings.refuse_namespace("a file of etcd always holds everything")
         from coord.cli.commands.backups.import_export.to_etcd_file import export_etcd  # it loads parts of a node
 
-        export_etcd(Path(file), settings)
+        export_etcd(file, settings)
         return
     given = {**line.given, "prefix": True} if not line.words else line.given
     asked = evolve(
@@ -44,6 +42,6 @@ export = Command(
     examples="coord export --prefix cfg/ > cfg.jsonl",
     flags=[
         *(flag for flag in GET_FLAGS if flag.name in ("prefix", "from-key", "rev", "consistency")),
-        Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE"),
+        Flag("etcd", "Write everything to a snapshot file of etcd instead.", "", text_value, "FILE|URL"),
     ],
 )

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
+import stat
 import sys
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from coord.cli.catalog import WITH_QUEUES_AND_JOBS, left_alone_fields, left_alone_lines, spared
 from coord.cli.command import Command
@@ -18,11 +20,12 @@ from coord.cli.stdio import report_ignored, show, show_message
 from coord.cli.waiting import showing_warnings
 from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
+from coord.tools.bucket.url import is_bucket_url
 from coord.tools.errors import EXIT_INPUT, CommandError, bad_arguments
 from coord.tools.importer.batch import batch
 from coord.tools.importer.json_lines import read_pairs
 from coord.tools.importer.json_text import HEAD_BYTES, is_binary
-from coord.tools.importer.keys import import_keys
+from coord.tools.importer.keys import ImportResult, import_keys
 
 _RUNNING_ETCD_FLAGS: Final = (
     Flag("finish", "Switch: copy the last changes, the leases, users and roles, compare both sides, and end."),
@@ -43,7 +46,7 @@ def _import(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
     printer = settings.printer("report")
     name, is_dry_run = line.words[0], line.on("dry-run")
-    if "://" in name:
+    if "://" in name and not is_bucket_url(name):
         from coord.cli.commands.backups.import_export.from_running_etcd import (
             import_running,  # it loads parts of a node
         )
@@ -55,20 +58,8 @@ def _import(line: Parsed, settings: Settings) -> None:
             hint = f"coord import http://127.0.0.1:2379 --{flag.name}{flag.metavar and '='}{flag.metavar}"
             raise bad_arguments(f"--{flag.name} takes the URL of a running etcd, and {name} is none", hint)
     try:
-        if name != "-" and _is_snapshot(Path(name)):
-            from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
-
-            result = import_etcd(
-                name, lambda: settings.client(exactly_once=True), is_dry_run, partial(spared, line=line)
-            )
-        else:
-            with nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb") as file:
-                found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
-            with settings.client(exactly_once=True) as client, batch(client) as changes:
-                items = ((key, value, 0) for key, value in found.items())
-                result = import_keys(client, changes, items, is_dry_run, spared(client, line))
-            result.settle(changes)
-            result.left_out += leased
+        with _opened(name) as file:
+            result = _import_file(file, name, line, settings)
     except NodeError as error:
         raise CommandError(str(error)) from error
     except OSError as error:
@@ -99,12 +90,33 @@ def _import(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("keys", ("change", "key"), result.rows, summary, words)))
 
 
-def _is_snapshot(path: Path) -> bool:
+def _opened(name: str) -> AbstractContextManager[BinaryIO]:
+    if is_bucket_url(name):
+        from coord.cli.commands.backups.snapshot.bucket import Stored  # it loads parts of a node
+
+        return Stored.find(name).copy()
+    return nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb")
+
+
+def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) -> ImportResult:
+    is_dry_run = line.on("dry-run")
+    if name != "-" and _is_snapshot(file):
+        from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
+
+        connect = partial(settings.client, exactly_once=True)
+        return import_etcd(file, name, connect, is_dry_run, partial(spared, line=line))
+    found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
+    with settings.client(exactly_once=True) as client, batch(client) as changes:
+        items = ((key, value, 0) for key, value in found.items())
+        result = import_keys(client, changes, items, is_dry_run, spared(client, line))
+    result.settle(changes)
+    result.left_out += leased
+    return result
+
+
+def _is_snapshot(file: BinaryIO) -> bool:
     # Peeking into a pipe would consume its first lines.
-    if not path.is_file():
-        return False
-    with path.open("rb") as file:
-        return is_binary(file.read(HEAD_BYTES))
+    return stat.S_ISREG(os.fstat(file.fileno()).st_mode) and is_binary(os.pread(file.fileno(), HEAD_BYTES, 0))
 
 
 import_ = Command(

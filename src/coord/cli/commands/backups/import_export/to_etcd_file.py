@@ -3,36 +3,63 @@
 from __future__ import annotations
 
 import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
 
 from attrs import asdict
 
+from coord.cli.commands.backups.snapshot.bucket import storage_of
 from coord.cli.commands.backups.snapshot.download import fetch, new_file
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import show
+from coord.cli.stdio import show, show_progress
 from coord.disk import RealFile
 from coord.etcd.files.from_etcd import joined
 from coord.etcd.files.to_etcd import write_etcd
-from coord.tools.errors import CommandError, file_errors
+from coord.limits import MIB
+from coord.tools.bucket.url import is_url, parse_url
+from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 
-def export_etcd(path: Path, settings: Settings) -> None:
+@contextmanager
+def _new_object(text: str) -> Iterator[BinaryIO]:
+    """Yield a file without a name, and upload it afterwards. A file of etcd is not written in order."""
+    url = parse_url(text)
+    if url.is_folder:
+        raise bad_arguments("a file of etcd needs a name", f"coord export --etcd={url.beside('etcd.snapshot')}")
+    storage = storage_of(url)
+    storage.check_bucket(url)
+    with tempfile.TemporaryFile() as file:
+        yield file
+        size = file.seek(0, os.SEEK_END)
+        file.seek(0)
+        with storage.writing(url) as write:
+            while data := file.read(MIB):
+                write(data)
+                show_progress(f"{human_bytes(file.tell())} of {human_bytes(size)} sent")
+        show_progress("")
+
+
+def export_etcd(name: str, settings: Settings) -> None:
     """Write the state of a cluster to a file that `etcdctl snapshot restore` takes."""
     printer = settings.printer("report")
+    path = Path(name)
     try:
-        with interruptible(), file_errors(), new_file(path) as file:
+        with interruptible(), file_errors(), _new_object(name) if is_url(name) else new_file(path) as file:
             contents, counts = write_etcd(
                 joined(fetch(settings, serializable=False)), "the backup", RealFile(path, file.fileno())
             )
             size = os.fstat(file.fileno()).st_size
     except Interrupted:
-        raise CommandError(f"interrupted: {path} was not written") from None
+        raise CommandError(f"interrupted: {name} was not written") from None
     revision = contents.meta.revision
-    summary = {"file": str(path), "revision": revision, "totalKey": contents.keys, "totalSize": size}
+    summary = {"file": name, "revision": revision, "totalKey": contents.keys, "totalSize": size}
     summary |= asdict(counts)
-    words = [f"Saved at {path} for etcd: revision {revision}, {contents.keys} keys, {counts}, {human_bytes(size)}"]
+    words = [f"Saved at {name} for etcd: revision {revision}, {contents.keys} keys, {counts}, {human_bytes(size)}"]
     words += contents.notes
     show(printer.report(Report("export", (), (), summary, words)))

@@ -1,25 +1,29 @@
-"""`coord snapshot`: save, verify, status and restore."""
+"""`coord snapshot`: save, fetch, verify, status and restore."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import time
 from pathlib import Path
 from typing import Any, Final
 
 from coord.cli.command import Command, Group
+from coord.cli.commands.backups.snapshot.bucket import Stored
 from coord.cli.commands.backups.snapshot.diff import diff
-from coord.cli.commands.backups.snapshot.download import fetch, to_file, to_pipe
-from coord.cli.commands.backups.snapshot.files import PIPE, file_of, inspect, open_snapshot
+from coord.cli.commands.backups.snapshot.download import fetch, new_file, to_file, to_pipe
+from coord.cli.commands.backups.snapshot.files import PIPE, file_of, inspect, open_snapshot, read_etcd
 from coord.cli.commands.backups.snapshot.restore import restore
-from coord.cli.flags import Flag, Parsed, text_value
+from coord.cli.commands.backups.snapshot.upload import remove_old, to_bucket
+from coord.cli.flags import Flag, Parsed, int_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import show, show_message
 from coord.store.snapshot.contents import Contents
+from coord.tools.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _NICE: Final = 5
@@ -33,12 +37,19 @@ def _save(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("a snapshot is no text for a terminal", "coord snapshot save - | gzip > backup.gz")
     if line.text("consistency") not in ("l", "s"):
         raise bad_arguments(f"unknown consistency flag {line.text('consistency')}", "--consistency takes l or s")
+    url = parse_url(name) if is_url(name) else None
+    keep = _keep_of(line, url)
+    is_serializable = line.text("consistency") == "s"
     began = time.monotonic()
     os.nice(_NICE)
-    chunks = fetch(settings, serializable=line.text("consistency") == "s")
     try:
         with interruptible(), file_errors():
-            contents = to_pipe(chunks, sys.stdout.buffer) if name == PIPE else to_file(chunks, Path(name))
+            if url is not None:
+                url, contents = to_bucket(url, settings, serializable=is_serializable)
+                name = str(url)
+            else:
+                chunks = fetch(settings, serializable=is_serializable)
+                contents = to_pipe(chunks, sys.stdout.buffer) if name == PIPE else to_file(chunks, Path(name))
     except Interrupted:
         raise CommandError("interrupted: there is no backup") from None
     seconds = round(time.monotonic() - began, 1)
@@ -48,6 +59,35 @@ def _save(line: Parsed, settings: Settings) -> None:
     summary = {"file": name, **_summary(contents), "seconds": seconds}
     words = [f"Snapshot saved at {name}: {_describe(contents)}, {seconds} s"]
     show(printer.report(Report("snapshot", (), (), summary, words)))
+    if url is not None and keep:
+        remove_old(url, keep)
+
+
+def _keep_of(line: Parsed, url: BucketUrl | None) -> int:
+    if "keep" not in line.given:
+        return 0
+    if url is None or not url.is_folder:
+        raise bad_arguments("--keep needs a URL that ends in a slash", f"coord snapshot save {EXAMPLE} --keep=7")
+    if line.number("keep") < 1:
+        raise bad_arguments("--keep takes 1 or more", "leave it out to keep all backups")
+    return line.number("keep")
+
+
+def _fetch(line: Parsed, settings: Settings) -> None:
+    if len(line.words) != 2 or line.words[1] == PIPE or is_url(line.words[1]):
+        raise bad_arguments("fetch takes a URL and a file", f"coord snapshot fetch {EXAMPLE} backup.snapshot")
+    printer = settings.printer("report")
+    stored = Stored.find(line.words[0])
+    path = Path(line.words[1])
+    try:
+        with interruptible(), file_errors(), new_file(path) as file, stored.open() as pipe:
+            shutil.copyfileobj(pipe, file)
+            file.seek(0)
+            contents = inspect(read_etcd(file, str(stored), is_checked=True) or file.read, str(stored))
+    except Interrupted:
+        raise CommandError(f"interrupted: {path} was not written") from None
+    summary = {"file": str(path), **_summary(contents)}
+    show(printer.report(Report("snapshot", (), (), summary, [f"Snapshot saved at {path}: {_describe(contents)}"])))
 
 
 def _verify(line: Parsed, settings: Settings) -> None:
@@ -91,17 +131,22 @@ snapshot = Group(
         Command(
             "save",
             _save,
-            usage="<file> [flags]",
+            usage="<file or URL> [flags]",
             text="""
             Save the state of the cluster at one moment to a file, while clients go on.
 
             The first endpoint that answers sends it. While clients write, it sends slowly, so as not to hold them up.
             The file is checked before it gets its name. With '-' it goes to standard output. It holds all keys and
             values in the clear.
+
+            A URL such as s3://bucket/coord/ names object storage. Credentials, region and endpoint come from the
+            cloud's usual variables. If the URL ends in a slash, the backup gets a name with the cluster and the time,
+            and commands that read take the newest one there.
             """,
             examples="""
             coord snapshot save backup.snapshot
             coord snapshot save - | gzip > backup.gz
+            coord snapshot save s3://bucket/coord/ --keep=7
             """,
             flags=(
                 Flag(
@@ -111,12 +156,20 @@ snapshot = Group(
                     text_value,
                     "l|s",
                 ),
+                Flag("keep", "Then remove all but the last N that it has named for this cluster.", 0, int_value, "N"),
             ),
+        ),
+        Command(
+            "fetch",
+            _fetch,
+            usage="<URL> <file> [flags]",
+            text="Copy a backup from object storage to a file, and check it. It needs no node.",
+            examples="coord snapshot fetch s3://bucket/coord/ backup.snapshot",
         ),
         Command(
             "verify",
             _verify,
-            usage="<file> [flags]",
+            usage="<file or URL> [flags]",
             text="Check that a snapshot file is complete and undamaged. It needs no node.",
             examples="""
             coord snapshot verify backup.snapshot
@@ -126,7 +179,7 @@ snapshot = Group(
         Command(
             "status",
             _status,
-            usage="<file> [flags]",
+            usage="<file or URL> [flags]",
             text="""
             Check a snapshot file, and show what it holds.
 

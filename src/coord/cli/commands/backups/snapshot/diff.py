@@ -98,7 +98,7 @@ def _in_cluster(settings: Settings, prefix: bytes) -> Values:
 diff = Command(
     "diff",
     _diff,
-    usage="<file> [file] [flags]",
+    usage="<file or URL> [file or URL] [flags]",
     text="""
     Show the keys whose values differ between two snapshot files, or a file and the running cluster.
 

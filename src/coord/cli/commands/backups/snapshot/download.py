@@ -6,7 +6,7 @@ import fcntl
 import os
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -16,6 +16,7 @@ from attrs import evolve
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_progress
+from coord.client.sync.client import BlockingClient
 from coord.errors import CoordError, DeadlineExceeded, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
@@ -30,13 +31,16 @@ _SHOW_S: Final = 0.2
 """Nobody reads a number that changes faster."""
 
 
-def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
-    """Yield the chunks of a new backup, all from the first endpoint that can begin one."""
+OnBegin = Callable[[BlockingClient], None]
+
+
+def fetch(settings: Settings, *, serializable: bool, on_begin: OnBegin | None = None) -> Iterator[bytes]:
+    """Yield the chunks of a new backup, all from the first endpoint that can begin one. `on_begin` gets its client."""
     # Once glibc has freed a block this large, it keeps smaller ones. Allocating each took a third of the time.
     bytes(8 * MIB)
     failures: list[CommandError] = []
     for endpoint in settings.endpoints:
-        chunks = _fetch(evolve(settings, endpoints=(endpoint,)), serializable)
+        chunks = _fetch(evolve(settings, endpoints=(endpoint,)), serializable, on_begin)
         try:
             first = next(chunks)
         except CommandError as failure:
@@ -52,9 +56,11 @@ def fetch(settings: Settings, *, serializable: bool) -> Iterator[bytes]:
     raise CommandError("; ".join(dict.fromkeys(one.text for one in failures)), hint=hint)
 
 
-def _fetch(settings: Settings, serializable: bool) -> Iterator[bytes]:
+def _fetch(settings: Settings, serializable: bool, on_begin: OnBegin | None) -> Iterator[bytes]:
     with settings.client() as client:
         backup = client.snapshot(serializable=serializable).id
+        if on_begin is not None:
+            on_begin(client)
         size = offset = 0
         show_at = 0.0
         wait = Wait()
@@ -89,15 +95,20 @@ def reader_of(chunks: Iterator[bytes]) -> Read:
     return read
 
 
-def to_pipe(chunks: Iterator[bytes], out: BinaryIO) -> Contents:
+def write_checked(chunks: Iterator[bytes], write: Callable[[bytes], object]) -> Contents:
     """Write the chunks, and check them on their way."""
 
     def written() -> Iterator[bytes]:
         for chunk in chunks:
-            out.write(chunk)
+            write(chunk)
             yield chunk
 
-    contents = inspect(reader_of(written()), "the backup")
+    return inspect(reader_of(written()), "the backup")
+
+
+def to_pipe(chunks: Iterator[bytes], out: BinaryIO) -> Contents:
+    """Write the chunks to a pipe, and check them on their way."""
+    contents = write_checked(chunks, out.write)
     out.flush()
     return contents
 

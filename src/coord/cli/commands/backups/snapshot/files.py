@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from coord.cli.commands.backups.snapshot.bucket import Stored
 from coord.cli.flags import Parsed
 from coord.disk import RealDisk
 from coord.errors import DamageError
@@ -25,6 +26,7 @@ from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.contents import inspect as inspect_snapshot
 from coord.store.snapshot.file import Read
+from coord.tools.bucket.url import is_url
 from coord.tools.errors import CommandError, bad_arguments
 
 PIPE: Final = "-"
@@ -35,6 +37,11 @@ def file_of(line: Parsed) -> str:
     if len(line.words) != 1:
         raise bad_arguments("snapshot takes one file", "coord snapshot save backup.snapshot, or - for a pipe")
     return line.words[0]
+
+
+def locate(name: str | Stored) -> str | Stored:
+    """Return the backup that a URL leads to. Any other name stays as it is."""
+    return Stored.find(name) if isinstance(name, str) and is_url(name) else name
 
 
 _TEXT_BYTES: Final = 32
@@ -49,11 +56,16 @@ _FOREIGN: Final = (
 
 
 @contextmanager
-def open_snapshot(name: str, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
-    """Open a snapshot file, or standard input for `-`. Return how to read it, and its name for people.
+def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
+    """Open a snapshot file, a URL, or standard input for `-`. Return how to read it, and its name for people.
 
     A file of etcd is read as if coord had made it. Its SHA-256 counts if `is_checked`.
     """
+    name = locate(name)
+    if isinstance(name, Stored):
+        with name.open() as pipe, _piped(pipe, str(name), is_checked) as read:
+            yield read, str(name)
+        return
     if name == PIPE:
         with _piped(sys.stdin.buffer, "standard input", is_checked) as read:
             yield read, "standard input"

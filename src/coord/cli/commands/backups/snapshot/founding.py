@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from hashlib import file_digest
+from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Final
 
 from attrs import evolve
 
-from coord.cli.commands.backups.snapshot.files import PIPE, inspect, open_snapshot
+from coord.cli.commands.backups.snapshot.bucket import Stored
+from coord.cli.commands.backups.snapshot.files import PIPE, inspect, locate, open_snapshot
 from coord.cli.commands.backups.snapshot.restore import bump_of, check_archive, founders_of, restore_file
 from coord.cli.flags import Parsed
 from coord.cli.stdio import show_message
@@ -26,11 +27,11 @@ _NAMES_MAX: Final = 20
 
 def backup_of(line: Parsed) -> Backup:
     """Return the backup that `--from` names."""
-    file = line.text("from")
+    file = locate(line.text("from"))
     policy = evolve(INIT_FROM, bump=bump_of(line))
     if not file:
         raise bad_arguments("--from needs the file of a backup", "or - for standard input")
-    if file != PIPE and Path(file).is_dir():
+    if isinstance(file, str) and file != PIPE and Path(file).is_dir():
         raise bad_arguments(f"{file} is a directory, and --from takes one backup", "name the newest file in it")
     check_archive(line)
 
@@ -46,6 +47,8 @@ def backup_of(line: Parsed) -> Backup:
         for text in (*words, *_who_gets_in(contents), WAIT_FOR_HOLDERS):
             show_message(text)
 
+    if isinstance(file, Stored):
+        return Backup(sha256(f"{file} {file.version.e_tag}".encode()).hexdigest(), check, restore)
     if file == PIPE or Path(file).is_fifo():
         return Backup(PIPE, lambda: None, restore)  # it can be read only once
     with Path(file).open("rb") as opened:

@@ -15,7 +15,8 @@ from typing import Any, Final
 from attrs import evolve
 
 from coord.cli.command import Command
-from coord.cli.commands.backups.snapshot.files import PIPE, compare, file_of, open_snapshot
+from coord.cli.commands.backups.snapshot.bucket import Stored
+from coord.cli.commands.backups.snapshot.files import PIPE, compare, file_of, locate, open_snapshot
 from coord.cli.flags import Flag, Parsed, int_value, list_value, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
@@ -175,12 +176,18 @@ def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
     return NewCluster(flags.token, evolve(own, client_urls=flags.client_urls), others, policy)
 
 
-def restore_file(line: Parsed, file: str, config: ServeConfig, founders: NewCluster) -> tuple[Contents, list[str]]:
+def restore_file(
+    line: Parsed, file: str | Stored, config: ServeConfig, founders: NewCluster
+) -> tuple[Contents, list[str]]:
     """Make the data directory of a node. Return what the backup holds, and what to tell the operator."""
     rng, path = random.SystemRandom(), Path(config.data_dir)
-    traces = Traces.around(config, None if file == PIPE or Path(file).is_fifo() else Path(file))
+    traces = Traces.around(
+        config, None if isinstance(file, Stored) or file == PIPE or Path(file).is_fifo() else Path(file)
+    )
     policy = evolve(founders.policy, has_long_revisions=line.on("long-revisions"))
     founders = evolve(founders, policy=traces.inform(policy))
+    if isinstance(file, Stored):
+        founders = evolve(founders, policy=file.inform(founders.policy))
     with (
         file_errors(),
         open_snapshot(file, is_checked=not line.on("skip-hash-check")) as backup,
@@ -213,7 +220,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
         if (place := Path(config.data_dir).absolute()).match(str(MEMBER_DATA)):
             make_member_folder(RealDisk(), place.parents[1])
     path, others = Path(config.data_dir), founders.others
-    contents, words = restore_file(line, file_of(line), config, founders)
+    contents, words = restore_file(line, locate(file_of(line)), config, founders)
     revision = contents.restored_revision
     words += founders.policy.access_warnings(contents, config)
     if others:
@@ -226,7 +233,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
 restore = Command(
     "restore",
     _restore,
-    usage="<file> --data-dir=<dir> [flags]",
+    usage="<file or URL> --data-dir=<dir> [flags]",
     text="""
     Make the data directory of a new cluster from a snapshot file of coord or etcd. It needs no node.
 
@@ -239,7 +246,7 @@ restore = Command(
     """,
     examples="""
     coord snapshot restore backup.snapshot --data-dir=coord.data
-    coord snapshot restore backup.snapshot --config-file=/etc/coord/coord.toml
+    coord snapshot restore s3://bucket/coord/ --config-file=/etc/coord/coord.toml
     coord snapshot restore backup.snapshot --data-dir=coord.data --archive=/mnt/archive --at=2027-01-31T09:55:00Z
     """,
     flags=(

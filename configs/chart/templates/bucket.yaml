@@ -1,0 +1,52 @@
+{{- if and (include "coord.enabled" .Values) (include "coord.bucketUser" .) }}
+{{- $name := include "coord.name" . }}
+{{- $bucket := .Values.bucket }}
+{{- /* The pod is like those of the other Jobs. Its name differs, or their clean-up would delete a running backup. */}}
+{{- $job := include "coord.job" . | fromYaml }}
+{{- $labels := set $job.metadata.labels "app.kubernetes.io/name" (print $name "-bucket") }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ trunc 45 $name }}-bucket
+  {{- include "coord.metadata" . | nindent 2 }}
+spec:
+  schedule: {{ $bucket.schedule | default "0 3 * * *" | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    metadata:
+      labels: {{ list .Values.jobLabels (dict "app.kubernetes.io/name" (print $name "-bucket")) | include "coord.strings" }}
+      annotations: {{ list .Values.jobAnnotations | include "coord.strings" }}
+    spec:
+      backoffLimit: 2
+      # A pod that cannot start would otherwise hold up all later backups, and never fail.
+      activeDeadlineSeconds: 21600
+      template:
+        metadata:
+          labels: {{ toJson $labels }}
+          annotations: {{ toJson $job.metadata.annotations }}
+        spec:
+          {{- include "coord.pod" . | nindent 10 }}
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          {{- with $bucket.serviceAccount }}
+          serviceAccountName: {{ quote . }}
+          {{- end }}
+          containers:
+            - name: coord
+              {{- include "coord.container" . | nindent 14 }}
+              command: [coord, snapshot, save]
+              args:
+                - {{ include "coord.argument" $bucket.url }}
+                - --keep={{ $bucket.keep | default 7 | int64 }}
+                - --profile=/etc/coord-profile/profile.toml
+              {{- with $bucket.secret }}
+              envFrom: [{secretRef: {name: {{ quote . }}}}]
+              {{- end }}
+              terminationMessagePolicy: FallbackToLogsOnError
+              resources: {{ toJson (first $job.spec.containers).resources }}
+              volumeMounts:
+                - {name: profile, mountPath: /etc/coord-profile, readOnly: true}
+          volumes:
+            - name: profile
+              secret: {secretName: {{ $name }}-{{ include "coord.bucketUser" . }}, defaultMode: 288}
+{{- end }}

@@ -1,0 +1,108 @@
+"""Finds and reads a backup in object storage, for the commands that take a backup's file."""
+
+from __future__ import annotations
+
+import io
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, BinaryIO
+
+from attrs import evolve, frozen
+
+from coord.cli.output.rows import human_bytes
+from coord.cli.stdio import show_message, show_progress
+from coord.store.offline.policy import Policy
+from coord.tools.bucket.failures import DeniedError
+from coord.tools.bucket.names import backups_among, highest, newest
+from coord.tools.bucket.url import BucketUrl, parse_url
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+    from coord.tools.bucket.storage import Storage, Version
+
+
+def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
+    """Load the library, and return the bucket. Raises `CommandError`."""
+    from coord.cli.daemon import require
+
+    require("obstore", "obstore")
+    from coord.tools.bucket.storage import Storage
+
+    return Storage.of(url, silence_s)
+
+
+@frozen
+class Stored:
+    """A backup in a bucket. It stays the same one while a command runs, whatever is saved meanwhile."""
+
+    storage: Storage
+    version: Version
+
+    def __str__(self) -> str:
+        return str(self.version.url)
+
+    @classmethod
+    def find(cls, text: str) -> Stored:
+        """Return the object that a URL names, or the newest backup in its folder. Raises `CommandError`."""
+        url = parse_url(text)
+        storage = storage_of(url)
+        if url.is_folder:
+            backups = backups_among(storage.names(url))
+            chosen = newest(backups, str(url))
+            url = url.beside(chosen.name)
+            show_message(f"The newest backup is {url}")
+            if (other := highest(backups, chosen.name)) and other.revision > chosen.revision:
+                show_message(f"Warning: {other.name} is older, but has a higher revision. A clock may have been wrong.")
+        return cls(storage, storage.version(url))
+
+    @contextmanager
+    def open(self) -> Iterator[BinaryIO]:
+        """Yield the content as a pipe, and show how much is read."""
+        try:
+            with io.BufferedReader(_Download(self.storage.read(self.version), self.version.size_bytes)) as pipe:
+                yield pipe
+        finally:
+            show_progress("")
+
+    @contextmanager
+    def copy(self) -> Iterator[BinaryIO]:
+        """Yield the content as a file without a name, for those who do not read it in order."""
+        with tempfile.TemporaryFile() as file:
+            with self.open() as pipe:
+                shutil.copyfileobj(pipe, file)
+            file.seek(0)
+            yield file
+
+    def inform(self, policy: Policy) -> Policy:
+        """S55: add what the names beside it say. On new hosts, they are the only trace of later revisions."""
+        url = self.version.url
+        folder = url.beside("")
+        with suppress(DeniedError):
+            found = highest(backups_among(self.storage.names(folder)), url.key.removeprefix(folder.key))
+            if found and found.revision > policy.found:
+                return evolve(policy, found=found.revision, found_in=str(url.beside(found.name)))
+        return policy
+
+
+class _Download(io.RawIOBase):
+    def __init__(self, parts: Iterator[bytes], size_bytes: int) -> None:
+        self._parts = parts
+        self._size_bytes = size_bytes
+        self._done_bytes = 0
+        self._part = io.BytesIO()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        if count := self._part.readinto(buffer):
+            return count
+        part = next(self._parts, b"")
+        self._part = io.BytesIO(part)
+        self._done_bytes += len(part)
+        is_done = self._done_bytes == self._size_bytes
+        show_progress("" if is_done else f"{human_bytes(self._done_bytes)} of {human_bytes(self._size_bytes)}")
+        return self._part.readinto(buffer)

@@ -1,0 +1,46 @@
+"""Sends a new backup from a node to object storage, without a file in between."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from itertools import chain
+
+from coord.cli.commands.backups.snapshot.bucket import storage_of
+from coord.cli.commands.backups.snapshot.download import fetch, write_checked
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show_message
+from coord.client.sync.client import BlockingClient
+from coord.store.snapshot.contents import Contents
+from coord.tools.bucket.names import backups_among, name_for, surplus
+from coord.tools.bucket.url import BucketUrl
+from coord.tools.errors import CommandError
+
+
+def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tuple[BucketUrl, Contents]:
+    """Save a backup, which is checked before it gets its name. Return where it is, and what it holds."""
+    storage = storage_of(url, settings.command_timeout_s)
+    storage.check_bucket(url)
+    target = url
+
+    def choose_name(client: BlockingClient) -> None:
+        # An upload needs its name first, and a backup has these facts near its end. So the node that sends it is asked.
+        nonlocal target
+        header = client.status().header
+        target = url.beside(name_for(header.cluster_id, header.revision, datetime.now(UTC)))
+
+    chunks = fetch(settings, serializable=serializable, on_begin=choose_name if url.is_folder else None)
+    first = next(chunks)
+    with storage.writing(target) as write:
+        return target, write_checked(chain([first], chunks), write)
+
+
+def remove_old(saved: BucketUrl, keep: int) -> None:
+    """Remove the oldest backups of the cluster beside a new one, so that `keep` are left."""
+    storage = storage_of(saved)
+    folder = saved.beside("")
+    try:
+        for name in surplus(backups_among(storage.names(folder)), saved.key.removeprefix(folder.key), keep):
+            storage.remove(folder.beside(name))
+            show_message(f"Removed {folder.beside(name)}")
+    except CommandError as error:
+        raise CommandError(f"the new backup is saved, but --keep has failed: {error.text}") from None

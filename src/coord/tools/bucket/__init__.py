@@ -1,0 +1,1 @@
+"""Backups in object storage. Only `storage.py` needs the extra `bucket`."""

@@ -1,0 +1,80 @@
+"""URLs of object storage, such as `s3://bucket/coord/`."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from attrs import evolve, frozen
+
+from coord.tools.errors import bad_arguments
+
+CLOUDS: Final = {
+    **dict.fromkeys(("s3", "s3a"), "AWS"),
+    "gs": "GOOGLE",
+    **dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE"),
+}
+"""For each scheme, how the variables of its cloud begin."""
+EXAMPLE: Final = "s3://BUCKET/coord/"
+_URL: Final = re.compile(r"(?s)([A-Za-z][A-Za-z0-9+]*)://([^/]*)/?(.*)")
+_BUCKET: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_CONTAINER: Final = re.compile(r"[a-z0-9-]+@[a-z0-9.]+")
+
+
+@frozen
+class BucketUrl:
+    """An object or a folder. As in the clouds' own commands, `key` is taken as it is written."""
+
+    scheme: str
+    bucket: str
+    key: str
+
+    def __str__(self) -> str:
+        return f"{self.root}/{self.key}"
+
+    @property
+    def root(self) -> str:
+        """The URL of the bucket."""
+        return f"{self.scheme}://{self.bucket}"
+
+    @property
+    def cloud(self) -> str:
+        """See `CLOUDS`."""
+        return CLOUDS[self.scheme]
+
+    @property
+    def is_folder(self) -> bool:
+        """True if coord chooses the object."""
+        return not self.key or self.key.endswith("/")
+
+    def beside(self, name: str) -> BucketUrl:
+        """Return the object `name` in this folder, or in that of this object. With no name, return the folder."""
+        folder, slash, _ = self.key.rpartition("/")
+        return evolve(self, key=folder + slash + name)
+
+
+def is_url(text: str) -> bool:
+    """Return True for any URL, so that a mistyped scheme is not taken for a directory."""
+    return _URL.fullmatch(text) is not None
+
+
+def is_bucket_url(text: str) -> bool:
+    """Return True if the scheme is that of an object storage."""
+    return is_url(text) and text.partition(":")[0].lower() in CLOUDS
+
+
+def parse_url(text: str) -> BucketUrl:
+    """Raises `CommandError`, which does not repeat the text, because a wrong URL often has a secret."""
+    found = _URL.fullmatch(text)
+    if found is None or not is_bucket_url(text):
+        hint = "another server of S3's protocol goes into AWS_ENDPOINT_URL"
+        raise bad_arguments(f"the URL of a backup begins with s3://, gs:// or az://, as in {EXAMPLE}", hint)
+    url = BucketUrl(found[1].lower(), found[2], found[3])
+    is_container = url.cloud == "AZURE" and _CONTAINER.fullmatch(url.bucket)
+    if not (is_container or _BUCKET.fullmatch(url.bucket)) or "?" in url.key:
+        hint = f"credentials, region and endpoint come from the variables {url.cloud}_*"
+        raise bad_arguments(f"the URL of a backup has only a bucket and a path, as in {EXAMPLE}", hint)
+    parts = url.key.removesuffix("/").split("/") if url.key else []
+    if not url.key.isprintable() or {"", ".", ".."} & set(parts):
+        raise bad_arguments("the path in a bucket cannot have '//', '.' or '..' as a part, or a control character")
+    return url

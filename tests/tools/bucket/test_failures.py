@@ -1,0 +1,98 @@
+"""Wrong URLs, wrong variables and the library's errors get one sentence without a secret. Nothing is sent."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from coord.tools.bucket.failures import check_variables, explain
+from coord.tools.bucket.url import parse_url
+from coord.tools.errors import CommandError
+from tests.cli.runners import run_here
+
+URL = parse_url("s3://vault/coord/")
+VARIABLES = {"AWS_ENDPOINT_URL": "http://127.0.0.1:1", "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "SECRET"}
+ANSWER = "Error performing GET https://host/vault?sig=SECRET in 1s - Server returned non-2xx status code: "
+
+
+@pytest.mark.parametrize(
+    "text", ["s3://vault/", "s3://vault/a b/%41#/c", "gs://v_1/a/", "abfss://vault@shop.dfs.core.windows.net/a"]
+)
+def test_a_url_is_taken_as_it_is_written(text: str) -> None:
+    assert str(parse_url(text)) == text
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("verify https://host/file?sig=SECRET", "begins with s3://"),
+        ("verify s3://id:SECRET/x@vault/", "only a bucket and a path"),
+        ("verify s3://SECRET@vault/", "only a bucket and a path"),
+        ("save s3://vault/a?sig=SECRET", "only a bucket and a path"),
+        ("save s3:///a", "only a bucket and a path"),
+        ("save s3://vault//", "cannot have '//'"),
+        ("save s3://vault/a/../b", "cannot have '//'"),
+        ("save s3://vault/a --keep=2", "ends in a slash"),
+        ("save directory/ --keep=2", "ends in a slash"),
+        ("save s3://vault/ --keep=0", "1 or more"),
+        ("fetch s3://vault/", "a URL and a file"),
+    ],
+)
+def test_a_wrong_line_is_refused_before_any_request(words: str, message: str) -> None:
+    status, _, error = run_here(["snapshot", *words.split(), "--endpoints=127.0.0.1:1"], VARIABLES)
+    assert (status, message in error.decode(), b"SECRET" in error) == (128, True, False)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ENDPOINT_URL", "127.0.0.1:9000"),
+        ("AWS_ENDPOINT_URL", "http://id:SECRET@127.0.0.1"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:99999"),
+        ("AWS_ENDPOINT", ""),
+        ("AWS_ACCESS_KEY_ID", "SECRET\n"),
+        ("AWS_REGION", "eu west"),
+    ],
+)
+def test_a_variable_that_would_crash_the_library_is_named(name: str, value: str) -> None:
+    check_variables(parse_url("gs://vault/"), {name: value})
+    with pytest.raises(CommandError, match=f"^{name} ") as refusal:
+        check_variables(URL, {**VARIABLES, name: value})
+    assert "SECRET" not in refusal.value.text
+
+
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        ("Error performing PUT http://metadata/latest/api/token in 9s - HTTP error", "there are no credentials"),
+        ("Generic S3 error: Missing SecretAccessKey", "there are no credentials"),
+        (f"{ANSWER}400 Bad Request: <Code>ExpiredToken</Code><Token-0>SECRET</Token-0>", "refuses the credentials"),
+        (f"{ANSWER}400 Bad Request: <Code>AuthorizationHeaderMalformed</Code>", "set AWS_REGION"),
+        (f"{ANSWER}403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "clock"),
+        (f"{ANSWER}503 Slow Down: <Code>SlowDown</Code>", "https://host has answered with 503 SlowDown"),
+        ("Error performing GET https://host/ in 1s\n\nInvalidCertificate(UnknownIssuer)", "not trusted"),
+        ("Something new about SECRET\n\nDebug source:", "Something new about AWS_..."),
+    ],
+)
+def test_an_error_of_the_library_becomes_a_sentence(error: str, message: str) -> None:
+    text = explain(error, "list", URL, VARIABLES).text.replace("AWS_SECRET_ACCESS_KEY", "AWS_...")
+    assert (message in text, "SECRET" in text, "\n" in text) == (True, False, False)
+
+
+def test_a_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "obstore", None)
+    status, _, error = run_here(["snapshot", "verify", "s3://vault/"], VARIABLES)
+    assert (status, error.count(b"\n")) == (1, 1)
+    assert error.endswith(b"-m pip install obstore\n")
+
+
+@pytest.mark.slow
+def test_neither_a_node_nor_a_command_with_a_file_loads_the_library() -> None:
+    program = """if True:
+        import sys, coord.server.main, coord.cli.commands.nodes.kubernetes
+        assert not [name for name in sys.modules if name.startswith("coord.tools.bucket")]
+        import coord.cli.commands.backups.snapshot.command
+        assert "obstore" not in sys.modules"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -1,0 +1,56 @@
+"""Which backup of a folder is read, which ones `--keep` removes, and which raise the revision."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+
+from coord.protocol.cluster_ids import restored_id
+from coord.store.snapshot.backup_files import revision_in_name
+from coord.tools.bucket.names import backups_among, highest, name_for, newest, surplus
+from coord.tools.errors import CommandError
+
+OURS = 0x7000_0000_0000_0001
+RESTORED = restored_id(OURS, 5)
+FOREIGN = 0x1000_0000_0000_0002
+OF_NODE = f"coord-{OURS:016x}-n1-20270102T000000Z-7.snapshot"
+
+
+def name(cluster_id: int, day: int, revision: int = 5) -> str:
+    return name_for(cluster_id, revision, datetime(2027, 1, day, tzinfo=UTC))
+
+
+def test_the_newest_goes_by_time_and_not_by_id_or_revision() -> None:
+    names = [name(RESTORED, 1, 900), name(OURS, 3, 10), name(OURS, 2, 99), "z.snapshot"]
+    assert newest(backups_among(names), "s3://b/").name == name(OURS, 3, 10)
+    assert newest(backups_among([name(OURS, 1), OF_NODE]), "s3://b/").name == OF_NODE
+
+
+def test_nobody_chooses_between_unrelated_clusters() -> None:
+    names = [name(OURS, 1), name(RESTORED, 2), name(FOREIGN, 3)]
+    with pytest.raises(CommandError, match="2 unrelated clusters") as refusal:
+        newest(backups_among(names), "s3://b/")
+    assert refusal.value.hint == f"their newest are s3://b/{names[2]}, s3://b/{names[1]}"
+
+
+def test_keep_removes_only_what_save_has_named_for_this_cluster() -> None:
+    own = [name(OURS, day) for day in (3, 4, 5)]
+    near = [f"{own[0]}.gz", f"old-{own[0]}", f"below/{own[0]}", own[0].replace("0103T", "0199T")]
+    backups = backups_among([*own, *near, OF_NODE, name(RESTORED, 1), name(FOREIGN, 1)])
+    assert [surplus(backups, own[2], keep) for keep in (1, 2, 3, 4)] == [own[:2], own[:1], [], []]
+
+
+def test_the_new_backup_stays_if_the_clock_is_behind() -> None:
+    own = [name(OURS, day) for day in (3, 4, 5)]
+    assert surplus(backups_among(own), own[0], 1) == own[1:]
+
+
+def test_only_names_of_the_same_family_raise_the_revision() -> None:
+    names = [name(OURS, 1), name(RESTORED, 2, 900), name(FOREIGN, 3, 9_000), name(OURS, 4, 2**60)]
+    found = [highest(backups_among(names), restored) for restored in (names[0], "by-hand.snapshot")]
+    assert [one and one.revision for one in found] == [900, 9_000]
+
+
+def test_a_name_also_counts_in_a_directory() -> None:
+    assert revision_in_name(name(OURS, 1, 77)) == 77
