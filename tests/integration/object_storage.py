@@ -41,6 +41,12 @@ def store_at(port: int) -> S3Store:
     )
 
 
+def unfinished_uploads(port: int) -> str:
+    """Return the list of the uploads whose parts the storage still keeps. The library cannot ask for that."""
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/{BUCKET}?uploads", timeout=30) as answer:
+        return str(answer.read().decode())
+
+
 @contextmanager
 def object_storage(directory: Path) -> Iterator[int]:
     """Run a server with one empty bucket, and yield its port."""
@@ -50,6 +56,7 @@ def object_storage(directory: Path) -> Iterator[int]:
         {"name": user, "credentials": [{"accessKey": f"key-of-{user}", "secretKey": SECRET}], "actions": actions}
         for user, actions in USERS.items()
     ]
+    identities.append({"name": "anonymous", "actions": ["Read", "List"]})  # for `unfinished_uploads`
     (directory / "s3.json").write_text(json.dumps({"identities": identities}))
     ports = {
         f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")

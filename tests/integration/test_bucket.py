@@ -34,7 +34,7 @@ from tests.cli.runners import run_here
 from tests.docs.test_examples import examples
 from tests.etcd.files.files import real
 
-from .object_storage import BUCKET, SECRET, object_storage, store_at, variables
+from .object_storage import BUCKET, SECRET, object_storage, store_at, unfinished_uploads, variables
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 
 pytestmark = pytest.mark.slow
@@ -135,7 +135,7 @@ def test_the_names_beside_a_backup_raise_the_revision(filled: Server, store: S3S
 
 @pytest.mark.parametrize("fault", ["cut", "damaged", "signal"])
 def test_a_failed_upload_leaves_nothing(
-    fault: str, filled: Server, store: S3Store, monkeypatch: pytest.MonkeyPatch
+    fault: str, filled: Server, port: int, store: S3Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     data = run_here(["snapshot", "save", "-", f"--endpoints={filled.endpoint}"], dict(os.environ))[1]
 
@@ -152,6 +152,7 @@ def test_a_failed_upload_leaves_nothing(
         assert run("snapshot", "save", f"{ROOT}/{fault}/{name}")[0] == 1
     assert names(store, fault) == {"old"}
     assert store.get(f"{fault}/old").bytes() == b"before"
+    assert f"{fault}/" not in unfinished_uploads(port)
 
 
 def test_a_backup_that_is_replaced_is_not_read_on(store: S3Store) -> None:

@@ -16,6 +16,7 @@ from obstore.store import ObjectStore, from_url
 from coord.limits import MIB
 from coord.tools.bucket.failures import DeniedError, MissingError, check_variables, explain
 from coord.tools.bucket.url import BucketUrl
+from coord.tools.errors import CommandError
 
 _PART_BYTES: Final = 5 * MIB
 """The least that S3 takes. It allows 10 000 parts."""
@@ -97,12 +98,25 @@ class Storage:
         with _explained("write", url):
             writer = obstore.open_writer(self._store, url.key, buffer_size=_PART_BYTES, max_concurrency=_PARTS_AT_ONCE)
 
-        def write(data: bytes) -> None:
-            with _explained("write", url):
-                writer.write(data)
+        is_answering = True
 
-        # The writer's own `with` would complete the object after an error too.
-        yield write
+        def write(data: bytes) -> None:
+            nonlocal is_answering
+            try:
+                with _explained("write", url):
+                    writer.write(data)
+            except CommandError:
+                is_answering = False
+                raise
+
+        try:
+            yield write
+        except BaseException as error:
+            # This removes the parts, which cost money. A storage that is down would only double the wait.
+            if is_answering:
+                with suppress(BaseError, OSError):
+                    writer.__exit__(type(error), error, None)
+            raise
         with _explained("write", url):
             writer.close()
 
