@@ -21,7 +21,7 @@ def test_a_node_without_settings_for_clients_listens_at_the_fallback() -> None:
     [
         {"COORD_AUTO_TLS": "true"},
         {"COORD_CERT_FILE": "a.crt", "COORD_KEY_FILE": "a.key"},
-        {"COORD_CONFIG_FILE": os.devnull},
+        {"COORD_CONFIG_FILE": os.devnull, "COORD_DATA_DIR": "data"},
         {"COORD_LISTEN_CLIENT_URLS": "http://127.0.0.1:9"},
     ],
 )

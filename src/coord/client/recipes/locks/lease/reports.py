@@ -13,8 +13,6 @@ from collections import deque
 from functools import partial
 from typing import Any, Final, Protocol, runtime_checkable
 
-from attrs import define, field
-
 from coord.client.core.calls import Connection
 from coord.client.core.retry import is_outage, knows
 from coord.client.driver import CLEANUP_TIMEOUT_S_MIN, Driver
@@ -50,13 +48,13 @@ class Holder(Protocol):
         """Return the keys that it owns. A waiter has none."""
 
 
-@define(eq=False)
 class _Report:
-    lease_deadline: LeaseDeadline
-    keys: list[bytes]
-    sent_at: float = -math.inf
-    awaited: list[Connection] = field(factory=list)
-    """The connections that have it, and have not answered."""
+    def __init__(self, lease_deadline: LeaseDeadline, keys: list[bytes]) -> None:
+        self.lease_deadline = lease_deadline
+        self.keys = keys
+        self.sent_at = -math.inf
+        self.awaited: list[Connection] = []
+        """The connections that have it, and have not answered."""
 
     def arguments(self) -> list[Any]:
         lost = self.lease_deadline
