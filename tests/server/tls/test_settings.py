@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from bench.launcher import until
 from coord.config import load, read_file
 from coord.config.addresses import is_certified
 from coord.observe.log import RecordingLog
@@ -68,8 +69,9 @@ def test_a_final_dot_is_no_part_of_the_certified_name(tmp_path: Path) -> None:
 def test_the_certified_hosts_follow_the_file(tmp_path: Path) -> None:
     ca = trustme.CA()
     clients = node_with(files_of(tmp_path, ca, "n1.example")).clients
+    first = clients.context()
     files_of(tmp_path, ca, "*.coord.svc", "a-longer-name.example")
-    clients.context()
+    until(lambda: clients.context() is not first, 60)  # a thread reads the files
     hosts = ("n1.example", "n1.coord.svc", "N1.coord.svc.", "coord.svc", "a.b.coord.svc")
     assert [is_certified(host, clients.hosts()) for host in hosts] == [False, True, True, False, False]
 
