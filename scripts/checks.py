@@ -50,7 +50,7 @@ STAGES: Final = {
     "release": ("dh", needs.SYSTEM_PYTHON),
     "systemd": _OF_GUESTS,
     "kubernetes": (
-        *(*_CONTROL_PLANE, "coredns", "helm", "kube-proxy", "kubectl", "kubelet", "weed"),
+        *(*_CONTROL_PLANE, "argocd", "coredns", "helm", "kube-proxy", "kubectl", "kubelet", "redis-server", "weed"),
         *(*_OF_GUESTS, "buildah", "git", "ip", "mount", "nft", "nsenter", "openssl", "unshare"),
     ),
 }

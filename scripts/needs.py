@@ -61,6 +61,7 @@ DEBIAN: Final = {
 """The packages for each program or file."""
 CONDA: Final = {
     "actionlint": "actionlint",
+    "argocd": "argocd-cli=3.4",
     "cargo": "rust",
     "coredns": "coredns>=1.8.4",
     "go": "go-nocgo>=1.26",

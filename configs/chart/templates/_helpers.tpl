@@ -74,7 +74,7 @@ labels: {{- include "coord.selector" . | nindent 2 }}
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  {{- with .Values.runAsUser }}
+  {{- with and (ne (toString .Values.runAsUser) "auto") .Values.runAsUser }}
   runAsUser: {{ int64 . }}
   runAsGroup: {{ int64 . }}
   fsGroup: {{ int64 . }}

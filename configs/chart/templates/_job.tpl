@@ -25,9 +25,12 @@ spec:
         - --storage={{ toJson .Values.storage | sha256sum }}
         - --timeout={{ int64 .Values.jobTimeoutSeconds }}s
       terminationMessagePolicy: FallbackToLogsOnError
-      resources:
-        requests: {cpu: 100m, memory: 128Mi}
-        limits: {memory: 512Mi}
+      resources: {{ include "coord.jobResources" . }}
+{{- end }}
+
+{{/* With --reuse-values, the value may be missing although it has a default. */}}
+{{- define "coord.jobResources" -}}
+{{ .Values.jobResources | default (fromYaml "{requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}") | toJson }}
 {{- end }}
 
 {{/* Kubernetes lets no Job change. So other values, or another chart, make Jobs of other names. */}}

@@ -49,7 +49,10 @@ spec:
   volumeClaimTemplates:
     {{- range $claim := list "data" "backups" }}
     {{- $volume := index $.Values.storage $claim }}
-    - metadata: {name: {{ $claim }}}
+    # The API server would add these two fields, and Argo CD with server-side apply would see a difference for ever.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: {{ $claim }}}
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: {{ $volume.size | quote }}}}

@@ -1,4 +1,4 @@
-"""The chart without Helm's releases: as plain manifests, and in the order of Argo CD."""
+"""The chart without Helm's releases: as plain manifests, and under Argo CD."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from typing import Any
 
 import yaml
 
-from tests.kubernetes import manual, pods, release
+from tests.kubernetes import argo, manual, pods, release
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import attempt, refused, sh, until
+from tests.kubernetes.shell import delete, refused, sh, until
 
 _TEAM = "--set teams.billing.namespace=billing/"
+_SHOP = {"shop": {"secretNamespace": "shop", "namespace": "shop/"}}
+_OTHERS = {"billing": {"namespace": "billing/"}, "mail": {"namespace": "mail/"}}
 
 
 def rendered() -> None:
@@ -46,51 +48,46 @@ def rendered() -> None:
 
 
 def synced() -> None:
-    """As under Argo CD, nothing happens unless an object differs that is no hook."""
+    """Argo CD installs, changes teams and resizes. It holds commits back while a pod is down, until it is told."""
     release.start_anew()
-    assert _sync("--set size=1")
-    release.start_program()
-    for flags, size in ((_TEAM, 3), ("", 3), ("--set size=1", 1)):
-        assert _sync(flags)
-        assert ("billing" in release.users()) == (flags == _TEAM)
-        release.check_members(count=size)
+    with argo.running():
+        argo.sync(size=1, teams=_SHOP)
+        release.start_program()
+        argo.sync(size=3, teams=_SHOP | _OTHERS)
+        release.check_members(count=3)
+        assert _OTHERS.keys() <= set(release.users())
+
+        host = release.member_pods()["coord-2"]["spec"]["nodeName"]
+        sh(f"kubectl cordon {host}; kubectl label node {host} cut-off=true")
+        try:
+            _remove_teams_while_a_pod_is_down()
+        finally:
+            sh(f"kubectl label node {host} cut-off-; kubectl uncordon {host}")
+        # Unlike a kubelet, a staged host does not report a pod as ready again.
+        delete(KUBECTL, "pod/coord-2")
+
+        argo.sync(size=1, teams=_SHOP)
+        release.check_members(count=1)
         pods.check_program("shop")
-        assert not _sync(flags), "the Jobs have changed what Git declares"
+        argo.declare("ServerSideApply=true")
+        argo.sync(size=1, teams=_SHOP | _OTHERS)
+        assert _OTHERS.keys() <= set(release.users())
 
 
-def _sync(flags: str) -> bool:
-    """Return False if there is nothing to do. The last Job runs only when all pods are ready."""
-    objects = _render(flags)
-    ordinary = [one for one in objects if not _annotation(one, "hook")]
-    if attempt("kubectl diff -f -", yaml.safe_dump_all(ordinary))[0] == 0:
-        return False
-    _run_hooks(objects, "pre-upgrade")
-    _apply(ordinary)
-    sh(f"{KUBECTL} rollout status statefulset/coord --timeout=5m")
-    _run_hooks(objects, "post-upgrade")
-    _delete([one for one in objects if "hook-succeeded" in _annotation(one, "hook-delete-policy")])
-    return True
-
-
-def _run_hooks(objects: list[Any], phase: str) -> None:
-    hooks = [one for one in objects if phase in _annotation(one, "hook")]
-    hooks.sort(key=lambda one: int(_annotation(one, "hook-weight") or 0))
-    _delete(hooks)
-    sh("kubectl apply --field-manager=argocd-controller -f -", yaml.safe_dump_all(hooks))
-    sh(f"{KUBECTL} wait --for=condition=complete job/{hooks[-1]['metadata']['name']} --timeout=5m")
+def _remove_teams_while_a_pod_is_down() -> None:
+    until(lambda: not release.is_ready(release.member_pods()["coord-2"]), "Kubernetes notices the lost host")
+    argo.commit(size=3, teams=_SHOP | {"mail": _OTHERS["mail"]})
+    until(lambda: "billing" not in release.users(), "the first commit takes its team out")
+    argo.commit(size=3, teams=_SHOP)
+    time.sleep(20)
+    assert "mail" in release.users(), "Argo CD no longer holds commits back, so correct the manual"
+    manual.run(manual.blocks("When Argo CD waits for a pod")[0])
+    until(lambda: "mail" not in release.users(), "the second commit takes its team out")
 
 
 def _render(flags: str) -> list[Any]:
     return list(yaml.safe_load_all(manual.run(f"helm template coord configs/chart -n coord -f values.yaml {flags}")))
 
 
-def _annotation(one: Any, name: str) -> str:
-    return one["metadata"].get("annotations", {}).get(f"helm.sh/{name}", "")
-
-
 def _apply(objects: list[Any]) -> None:
     sh("kubectl apply -f -", yaml.safe_dump_all(objects))
-
-
-def _delete(objects: list[Any]) -> None:
-    sh("kubectl delete --ignore-not-found -f -", yaml.safe_dump_all(objects))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from coord.tools.certs.cluster_ca import new_ca
 from tests.integration.releases import SIXTH
 from tests.kubernetes import guest as machine
 from tests.kubernetes import images, manual, pods, release
@@ -36,16 +37,28 @@ def former_chart() -> None:
 
 
 def dependency() -> None:
-    """A pod of the parent chart gets ready only with its team's Secret, and Helm waits for that pod."""
+    """A pod of the parent chart gets ready only with its team's Secret, and Helm waits for that pod.
+
+    The parent brings the CA's Secret too, and the namespace has a quota on limits.cpu.
+    """
     release.start_anew()
+    # The cluster runs no controller of quotas, which would write this status.
+    status = {"status": {"hard": {"limits.cpu": "20"}, "used": {"limits.cpu": "0"}}}
+    sh(f"""kubectl -n shop create quota cpu --hard=limits.cpu=20
+        kubectl -n shop patch quota cpu --subresource=status --type=merge -p '{json.dumps(status)}'""")
     command = ["sh", "-c", "coord put a b --profile=/coord/profile.toml && exec python -m http.server"]
     probe = {"httpGet": {"path": "/", "port": 8000}, "periodSeconds": 2}
     pod = pods.manifest("web", secret="shop-coord-web", command=command, readinessProbe=probe)
     pod["spec"]["restartPolicy"] = "Always"
+    pod["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "1"}, "requests": {"cpu": "100m"}}
     parent = templates.parent_chart()
     # The Deployment of `helm create` needs an image of nginx.
     (parent / "templates/deployment.yaml").write_text(json.dumps(pod))
-    values = f"coord.image={images.IMAGE},coord.size=1,coord.teams.web.namespace=web/"
+    ca = {"type": "kubernetes.io/tls", "stringData": dict(zip(("tls.crt", "tls.key"), new_ca(), strict=True))}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"}, **ca}
+    (parent / "templates/ca.yaml").write_text(json.dumps(secret))
+    values = f"coord.image={images.IMAGE},coord.size=1,coord.teams.web.namespace=web/,coord.caSecret=own"
+    values += ",coord.resources.limits.cpu=2,coord.jobResources.limits.cpu=1"
     sh(f"helm install shop {parent} -n shop --set {values} --wait --wait-for-jobs")
     assert sh("kubectl -n shop exec shop-coord-0 -- coord get web/a --print-value-only") == "b"
 

@@ -17,7 +17,12 @@ def templates() -> None:
     sh("helm lint --strict configs/chart --set image=some")
     assert sh(_RENDER) == sh(_RENDER)
     assert not {"Secret", "PodMonitor", "PrometheusRule"} & _objects("").keys()
-    assert "runAsUser" not in sh(f"{_RENDER} --set runAsUser=null")
+    for no_user in ("auto", "null"):
+        assert "runAsUser:" not in sh(f"{_RENDER} --set runAsUser={no_user}")
+    assert "runAsUser" in refused(f"{_RENDER} --set runAsUser=root")
+    for flags, limits in (("jobResources.limits.cpu=1", {"cpu": 1}), ("jobResources=null", {})):
+        (container,) = _objects(f"--set {flags}")["Job"]["spec"]["template"]["spec"]["containers"]
+        assert container["resources"]["limits"] == {"memory": "512Mi", **limits}
     assert "--set image=" in refused("helm template coord configs/chart")
     for name, value in (("size", 4), ("replicas", 5), ("runAsUser", 0), ("teams.shop.qouta", 1), ("restore", "file")):
         assert name.split(".")[-1] in refused(f"{_RENDER} --set {name}={value}")

@@ -10,7 +10,7 @@ from attrs import define, field
 from coord.errors import Unavailable
 from coord.protocol.entries import Member
 from coord.tools.errors import NotYetError
-from coord.tools.kubernetes.api import Api
+from coord.tools.kubernetes.api import Api, DeniedError
 from coord.tools.kubernetes.release import Release
 
 RELEASE = Release("locks", "infra")
@@ -61,7 +61,7 @@ class FakeApi(Api):
     def request(self, method: str, path: str, body: Any = None) -> Any:
         key = unquote(path.partition("/namespaces/")[2])
         if any(text in f"{method} {key}" for text in self.forbidden):
-            raise NotYetError(f"{method} {key} is forbidden")
+            raise DeniedError(f"{method} {key} is forbidden")
         if method == "POST" and self.objects.setdefault(f"{key}/{body['metadata']['name']}", body) is not body:
             raise NotYetError("it exists already")
         if method in ("PATCH", "PUT"):

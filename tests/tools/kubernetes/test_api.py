@@ -10,7 +10,7 @@ import pytest
 import trustme
 
 from coord.tools.errors import CommandError, NotYetError
-from coord.tools.kubernetes.api import ApiServer
+from coord.tools.kubernetes.api import ApiServer, DeniedError
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -79,7 +79,15 @@ def test_a_stateful_set_is_scaled(served) -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "error"), [(403, NotYetError), (404, NotYetError), (409, NotYetError), (422, CommandError)]
+    ("status", "error"),
+    [
+        (401, DeniedError),
+        (403, DeniedError),
+        (429, NotYetError),
+        (404, NotYetError),
+        (409, NotYetError),
+        (422, CommandError),
+    ],
 )
 def test_a_refusal_has_the_words_of_the_server(served, status: int, error) -> None:
     server, api = served

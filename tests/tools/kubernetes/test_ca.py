@@ -122,8 +122,13 @@ def test_the_copy_outlasts_a_renewal_but_not_its_release(site) -> None:
 
 
 def test_an_own_ca_is_waited_for_and_checked(site) -> None:
-    with pytest.raises(CommandError, match="waited in vain: the Secret infra/own of the value caSecret does not"):
-        site.job(ca_secret="own").prepare()
+    site.job(ca_secret="own").prepare()
+    assert "must come with this installation" in site.said[-1]
+    site.api.run()
+    for step in (site.job(ca_secret="own").prepare, site.job(ca_secret="own").finish):
+        with pytest.raises(CommandError, match="waited in vain: the Secret infra/own of the value caSecret does not"):
+            step()
+    del site.api.objects["infra/statefulsets/locks"]
     site.api.create_secret("infra", "own", {**new(), "tls.key": new()["tls.key"]})
     with pytest.raises(CommandError, match=r"infra/own cannot be used: tls\.key is not the key of tls\.crt"):
         site.job(ca_secret="own").prepare()

@@ -1,8 +1,12 @@
 """Which pods are replaced ahead of Kubernetes, and which delay their stop."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from coord.errors import Unavailable
+from coord.tools.errors import NotYetError
+from coord.tools.kubernetes.api import DeniedError
 from coord.tools.kubernetes.members import Members
 from coord.tools.kubernetes.rollout import TAKEOVER_S, Rollout
 from tests.tools.kubernetes.fakes import RELEASE
@@ -108,6 +112,17 @@ def test_a_pod_goes_on_waiting_while_the_api_server_is_away(site, monkeypatch) -
     site.api.make_pods("ready", "", "old ending")
     Rollout(RELEASE, site.api, print).delay_stop("locks-2", Members(RELEASE, site.cluster, print))
     assert not events
+
+
+def test_a_pod_outlasts_a_busy_api_server_but_not_its_account(site, monkeypatch) -> None:
+    answers = [NotYetError("429"), NotYetError("timed out"), False, True, NotYetError("429"), DeniedError("401")]
+    monkeypatch.setattr("coord.tools.wait.Wait.pause", lambda _: None)
+    monkeypatch.setattr(Rollout, "may_stop", Mock(side_effect=answers))
+    rollout = Rollout(RELEASE, site.api, print)
+    members = Members(RELEASE, site.cluster, print)
+    rollout.delay_stop("locks-2", members)
+    with pytest.raises(DeniedError):
+        rollout.delay_stop("locks-2", members)
 
 
 def test_neither_a_learner_nor_a_pod_that_is_gone_waits(site) -> None:

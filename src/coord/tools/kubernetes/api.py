@@ -27,6 +27,10 @@ _GROUPS: Final = {"statefulsets": "/apis/apps/v1", "jobs": "/apis/batch/v1"}
 Object = Mapping[str, Any]
 
 
+class DeniedError(NotYetError):
+    """The pod's account is gone, or lacks a permission."""
+
+
 class Api(ABC):
     """Each method raises `NotYetError` if a repeat can help, and else `CommandError`."""
 
@@ -118,4 +122,6 @@ class ApiServer(Api):
         if response.status == HTTPStatus.NOT_FOUND and method == "GET":
             return None
         why = f"the API server of Kubernetes refuses {method} {path}: {answer.get('message', response.status)}"
+        if response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            raise DeniedError(why)
         raise CommandError(why) if response.status in _FINAL else NotYetError(why)

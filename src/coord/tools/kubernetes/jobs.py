@@ -76,6 +76,9 @@ class Job:
                 self._teams.check()
                 self._repeat(self._check_name_stays)
                 self._repeat(self._check_storage_stays)
+            if self._repeat(self._may_ca_come_with_release):
+                self.say(f"The Secret {self.values.ca_secret} of the value caSecret must come with this installation.")
+                return
             with self._connect(self._repeat(self._settle_ca)) as members:
                 self._repeat(partial(self._resize_ahead, members))
 
@@ -176,6 +179,13 @@ class Job:
     def _unblock_pods(self, members: Members, wait: Wait) -> None:
         Rollout(self.release, self.api, self.say).unblock(self._stateful_set(), wait.waited_s)
         self._restore_quorum(members)
+
+    def _may_ca_come_with_release(self) -> bool:
+        """A parent chart's Secret is applied only after this hook. The pods and the later Jobs wait for it."""
+        own = self.values.ca_secret
+        if not own or self.release.stateful_set(self.api):
+            return False
+        return self.api.secret(self.release.namespace, own) is None
 
     def _settle_ca(self) -> Cas:
         keeps_copy = bool(self.values.digest)

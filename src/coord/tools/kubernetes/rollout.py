@@ -10,7 +10,7 @@ from attrs import define, field
 
 from coord.errors import CoordError
 from coord.tools.errors import NotYetError
-from coord.tools.kubernetes.api import Api, Object
+from coord.tools.kubernetes.api import Api, DeniedError, Object
 from coord.tools.kubernetes.members import Members
 from coord.tools.kubernetes.release import SIZE_MAX, Release, StatefulSet
 from coord.tools.wait import Wait
@@ -52,12 +52,17 @@ class Rollout:
         wait = Wait(pause_s_max=1.0)
         # The pod's own node is asked. If it has no quorum, or has ended at its removal, there is nothing to wait for.
         with suppress(CoordError):
-            is_free = self.may_stop(pod, members, 0.0)
-            while not is_free:
+            has_answered = False
+            while True:
+                try:
+                    if self.may_stop(pod, members, wait.waited_s):
+                        return
+                    has_answered = True
+                except NotYetError as error:
+                    # An uninstallation has deleted the account. A busy or silent API server says nothing of that.
+                    if isinstance(error, DeniedError) and not has_answered:
+                        raise
                 wait.pause()
-                # Only the first refusal ends the wait, as after an uninstallation, which has deleted the account.
-                with suppress(NotYetError):
-                    is_free = self.may_stop(pod, members, wait.waited_s)
 
     def may_stop(self, pod: str, members: Members, waited_s: float) -> bool:
         """Return False while the quorum needs a pod that a smaller size or an update stops. Raises `CoordError`."""
