@@ -65,7 +65,7 @@ def modules_of_others(tree: ast.Module) -> set[str]:
 def test_every_library_that_is_imported_is_declared() -> None:
     project = tomllib.loads(ROOT.joinpath("pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    requirements = project["dependencies"] + extras["dns"] + extras["render"]
+    requirements = project["dependencies"] + extras["bucket"] + extras["dns"] + extras["render"]
     declared = {re.split("[><=]", requirement)[0] for requirement in requirements}
     imported = {PROJECTS.get(name, name) for tree in TREES for name in modules_of_others(tree)}
     assert imported - OF_TESTS == declared

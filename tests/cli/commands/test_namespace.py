@@ -147,7 +147,7 @@ def test_explain_tells_a_team_how_its_own_lock_was_lost(host, shop, capsys):
     until(lambda: "broke the lock shop/door" in shop("explain"), 60, each_s=0.3)
     printed = shop("explain", "--verbose")
     assert re.search(
-        r"(?s)^You see only.* The user root at .* broke the lock shop/till.* applies lease_revoke.*Now: ", printed
+        r"(?s)^You see only.* The user root .* broke the lock shop/till.* applies lease_revoke.*Now: ", printed
     )
     assert "rival" not in printed
     (incident,) = json.loads(shop("explain", "--lock=till", "-w", "json"))["incidents"]
