@@ -22,6 +22,8 @@ NOT_RUN = {
     "Practise a restore",
     "Get keys back from a backup",
     "Go back to any moment",
+    # It is for hosts from `coord init`: see tests/integration/test_volume_snapshots.py.
+    "Go back to snapshots of volumes",
     # See test_members.py and test_renumber.py.
     "Add a member",
     "Replace a member",

@@ -25,7 +25,7 @@ class Service:
         self.file, self.port, self.peer = place / "coord.toml", free_port(), f"http://127.0.0.1:{free_port()}"
         self._stack = stack
 
-    def start(self, settings: str = "", *flags: str) -> None:
+    def start(self, settings: str = 'data-dir = "data"', *flags: str) -> None:
         self.file.write_text(settings)
         name = f"coord-service-{free_port()}"
         self._manager = self._stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
