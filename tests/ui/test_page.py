@@ -192,7 +192,7 @@ def test_a_user_without_a_right_sees_nothing(
             "#/locks": "There is no lock that you may see",
             "#/keys": "There is no key that you may see",
             "#/keys?key=payroll/known": "You have no permission",
-            "#/incidents": "You see only your lost locks",
+            "#/incidents": "You see only your losses",
             "#/clients": "There is nothing here that you may see",
         }.items():
             show(page, route)

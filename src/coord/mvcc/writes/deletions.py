@@ -19,7 +19,7 @@ from coord.protocol.ops import Op
 from coord.types import EventType
 
 _DELETE: Final = int(EventType.DELETE)
-_SLICE_ITEMS: Final = 4 * 2_000
+_SLICE_KEYS: Final = 200
 _PREFIX_BYTES_MAX: Final = 128
 
 
@@ -44,8 +44,8 @@ def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deleti
     count = 0
     examined = 0
     ends: list[bytes] = []
-    for begin in range(0, len(draft), _SLICE_ITEMS):
-        items = draft[begin : begin + _SLICE_ITEMS]
+    for begin in range(0, len(draft), 4 * _SLICE_KEYS):
+        items = draft[begin : begin + 4 * _SLICE_KEYS]
         deleted = {items[at]: items[at + 3] for at in range(0, len(items), 4) if items[at + 1] == _DELETE}
         if deleted:
             count += len(deleted)
@@ -54,7 +54,7 @@ def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deleti
             state = unpack_state(packed)
             if lease := state[LEASE]:
                 examined += _add_owned(writer.leases, victims, key, lease, state[CREATE], examined)
-        if writer.budget.should_yield(len(deleted) >> 1):
+        if writer.budget.should_yield(len(items) >> 3):
             yield
     if not count:
         return None
