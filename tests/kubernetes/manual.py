@@ -1,4 +1,4 @@
-"""The commands and files of docs/kubernetes.md, so that the steps do what a reader does."""
+"""The commands and files of docs/kubernetes.md and its reference, so that the steps do what a reader does."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ HOME = RUN / "reader"
 
 
 def blocks(section: str, language: str = "sh") -> list[str]:
-    page = (ROOT / "docs/kubernetes.md").read_text().replace("YOUR-REGISTRY/coord:YOUR-TAG", IMAGE)
+    page = "".join((ROOT / name).read_text() for name in ("docs/kubernetes.md", "docs/reference/kubernetes.md"))
+    page = page.replace("YOUR-REGISTRY/coord:YOUR-TAG", IMAGE)
     text = re.split(r"\n##+ ", page.split(f"## {section}\n")[1])[0]
     return [dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", text, re.DOTALL)]
 

@@ -19,7 +19,7 @@ _OTHERS = {"billing": {"namespace": "billing/"}, "mail": {"namespace": "mail/"}}
 def rendered() -> None:
     """kubectl applies all objects at once, hooks too. It deletes nothing, and cannot change a Job."""
     release.start_anew()
-    clean, apply, wait = manual.blocks("Deploy from Git")[0].splitlines()
+    clean, apply, wait = manual.blocks("Apply the rendered manifests")[0].splitlines()
     with release.stranger_at_members():
         for one in reversed(_render("")):
             _apply([one])
