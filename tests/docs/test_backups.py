@@ -10,12 +10,13 @@ from tests.docs.test_operations import SERVE
 from tests.docs.test_walkthrough import BLOCK, SECTION, Shell
 
 PAGE = Path(__file__).parents[2] / "docs" / "backups.md"
+REFERENCE = PAGE.parent / "reference" / "backups.md"
 
 
 @pytest.mark.slow
 def test_a_restore_goes_back_to_the_moment_before_a_mistake(shell: Shell) -> None:
-    sections = SECTION.split(PAGE.read_text(encoding="utf-8"))
-    start, wait, restore = BLOCK.findall(sections[sections.index("Go back to any moment") + 1])
+    sections = SECTION.split(REFERENCE.read_text(encoding="utf-8"))
+    start, wait, restore = BLOCK.findall(sections[sections.index("The archive") + 1])
     assert "Snapshot saved at daily.snapshot: revision 2" in shell.run(start)
     assert shell.run(wait) == "1\n"
     said = shell.run(restore)

@@ -21,9 +21,8 @@ NOT_RUN = {
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
     "Practise a restore",
     "Get keys back from a backup",
-    "Go back to any moment",
-    # It is for hosts from `coord init`: see tests/integration/test_volume_snapshots.py.
-    "Go back to snapshots of volumes",
+    # It needs systemd and a bucket: tests/integration/test_bucket.py runs the unit's command.
+    "Save to a bucket each day",
     # See test_members.py and test_renumber.py.
     "Add a member",
     "Replace a member",

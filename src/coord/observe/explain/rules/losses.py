@@ -60,7 +60,7 @@ def reported_rollbacks(logs: Logs) -> Iterator[Finding]:
             began_s=first.at_s,
             ended_s=run[-1].at_s,
             cause=cause,
-            advice="Follow 'Check whether the cluster has gone back' in backups.md of the manual.",
+            advice="Follow 'Check whether the cluster has gone back' in reference/backups.md of the manual.",
             events=run,
         )
 
