@@ -50,7 +50,7 @@ def is_there(path: Path, anchor: str) -> bool:
     return anchor in {re.sub(r"[^\w\- ]", "", text).replace(" ", "-") for text in texts}
 
 
-OF_UPGRADES = ROOT / "CHANGELOG.md", ROOT / "docs/upgrades.md", ROOT / "docs/internals/upgrades.md"
+OF_UPGRADES = ROOT / "CHANGELOG.md", *ROOT.glob("docs/**/upgrades.md")
 NOT_PROSE = re.compile(
     r"^```.*?^```|^    [^\n]*|`[^`\n]*`|<!-- figures.*?end of figures -->|^#+ coord upgrade.*?(?=^#+ coord )",
     re.MULTILINE | re.DOTALL,

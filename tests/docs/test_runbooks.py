@@ -23,6 +23,8 @@ NOT_RUN = {
     "Get keys back from a backup",
     # It needs systemd and a bucket: tests/integration/test_bucket.py runs the unit's command.
     "Save to a bucket each day",
+    # It is for hosts from `coord init`: see tests/integration/test_way_back.py.
+    "Replace the CA",
     # See test_members.py and test_renumber.py.
     "Add a member",
     "Replace a member",

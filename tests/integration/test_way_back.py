@@ -1,4 +1,4 @@
-"""A cluster from `coord init` goes back to earlier releases and up again, by the lines of docs/upgrades.md."""
+"""A cluster from `coord init` goes back to earlier releases and up again, by the lines of the manual."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from .test_registered_keys import certificate, put
 
 pytestmark = pytest.mark.slow
 THIS_RELEASE = __version__.rpartition(".")[0]
-PAGE = Page("upgrades.md")
-(AFTER_ROTATION,) = PAGE["Take a cluster from `init` back to 0.4"]
+PAGE = Page("reference/upgrades.md")
+(AFTER_ROTATION,) = Page("tls.md")["Replace the CA"]
 PASSWORD, SETTINGS_OF_THIRD, SETTINGS_BACK = PAGE["Take a cluster from `init` back to 0.3"]
 (REQUIRE,) = PAGE["From 0.3 and 0.4"]
 
@@ -51,7 +51,7 @@ def start(host: Host, release: Release, *words: str) -> None:
 
 
 def install(cluster: list[Host], release: Release, name: str, block: str = "", *login: str) -> None:
-    """Replace one node after the other, as the top of the page says."""
+    """Replace one node after the other, as docs/upgrades.md says."""
     for host in (*cluster, None):
         until(lambda: cluster[0].run("upgrade", "check", f"--to={name}", *login) == 0, WAIT_S, each_s=0.5)
         if host is not None:
@@ -88,7 +88,8 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
 
     releases = [*(unpack(commit, tmp_path / commit) for commit in EARLIER.values()), TODAY]
     added = {f"0.{minor}": new - old for minor, (old, new) in enumerate(pairwise(map(settings, releases)), 2)}
-    rows = re.findall(r"^\| (0\.\d+) \| `(.*)` \|$", (ROOT / "docs/upgrades.md").read_text("utf-8"), re.MULTILINE)
+    page = (ROOT / "docs/reference/upgrades.md").read_text("utf-8")
+    rows = re.findall(r"^\| (0\.\d+) \| `(.*)` \|$", page, re.MULTILINE)
     assert {release: set(names.split("`, `")) for release, names in rows} == {
         release: names for release, names in added.items() if names
     }
