@@ -10,8 +10,8 @@ from typing import Final
 from attrs import evolve
 
 from coord.observe.explain.incident import Incident
+from simulators.explain.ground_truth import DOWN, NETWORK, Fact, Truth
 from simulators.explain.losses import ACTIONS, LOSSES, false_actions, false_losses
-from simulators.explain.truth import DOWN, NETWORK, Fact, Truth
 
 MEANS: Final[dict[str, tuple[str, ...]]] = {
     "member_died": ("died", "failed start"),

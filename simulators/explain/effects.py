@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from simulators.explain.truth import DOWN, NETWORK, Fact, Step, Truth
+from simulators.explain.ground_truth import DOWN, NETWORK, Fact, Step, Truth
 
 _AWAY: Final = (*DOWN, "starting", "paused")
 _CAUSES: Final = (*_AWAY, *NETWORK, "slow disk", "rolled back", "wiped", "moved")

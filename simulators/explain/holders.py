@@ -23,10 +23,10 @@ from coord.mvcc.auth.store import ROOT, Login
 from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
 from coord.testing.deterministic import fork
+from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.network import HTTP2
 from coord.testing.sim.node import SimClient, client_url
 from coord.transport.link import CLIENT_PING_TIMEOUTS
-from coord.transport.memory import MemoryLink
 from coord.types import PermissionType
 from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel

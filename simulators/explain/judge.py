@@ -16,9 +16,9 @@ from coord.observe.explain.incident import Incident
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES, shifted
 from simulators.explain.effects import faults_with_effect
+from simulators.explain.ground_truth import NETWORK, Truth
 from simulators.explain.losses import ACTIONS, LOSSES, cause_of, must_be_told, question_about, tells
 from simulators.explain.record import Logs, Run
-from simulators.explain.truth import NETWORK, Truth
 
 _OWN_ID: Final = ("node.identity.loaded", "node.arrival.joined")
 

@@ -9,8 +9,8 @@ from typing import Final
 
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.questions import Question
+from simulators.explain.ground_truth import DOWN, Fact, Truth
 from simulators.explain.record import Action
-from simulators.explain.truth import DOWN, Fact, Truth
 
 LOSSES: Final = ("lock_lost", "service_lost")
 ACTIONS: Final = ("keys_deleted", "action")

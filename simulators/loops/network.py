@@ -10,8 +10,8 @@ from attrs import define, field
 from coord.client.connection.endpoints import Endpoint
 from coord.runtime.current import current_loop
 from coord.runtime.loop import Nursery
+from coord.testing.memory_links import MemoryWire
 from coord.transport.link import Link, LinkClosed, LinkFailed
-from coord.transport.memory import MemoryWire
 from simulators.loops.cluster import Cluster, Connection
 
 TICK_S: Final = 1 / 1024

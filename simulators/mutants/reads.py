@@ -18,7 +18,7 @@ MUTANTS: Final = (
         "add all stalls to a lease",
         "S22",
         "all_members_are_starved",
-        "leases.stalls",
+        "leases.lessor",
         "min(self.total_s - since, longest_s + ttl_s)",
         "self.total_s - since",
     ),

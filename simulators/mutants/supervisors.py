@@ -15,7 +15,7 @@ MUTANTS: Final = (
     _mutant(
         "record a run across a restore",
         "across a restore",
-        "workers.once.late",
+        "workers.once.late_success",
         "now.cluster_id != began.cluster_id",
         "False",
     ),
@@ -29,7 +29,9 @@ MUTANTS: Final = (
     _mutant(
         "record a run that knew of its loss", "was not complete", "workers.once.completion", "not is_told and ", ""
     ),
-    _mutant("record a run although a later one has begun", "late", "workers.once.late", "[*is_last, lock]", "[]"),
+    _mutant(
+        "record a run although a later one has begun", "late", "workers.once.late_success", "[*is_last, lock]", "[]"
+    ),
 )
 
 

@@ -11,12 +11,12 @@ from urllib.parse import unquote
 import trio
 from attrs import define, field
 
+from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.connection import ConnectionLost
 from coord.testing.sim.network import Endpoint
 from coord.transport.http2 import frames
 from coord.transport.http2.hpack import HeaderTable
 from coord.transport.link import Link, LinkClosed, LinkFailed
-from coord.transport.memory import MemoryLink
 
 _CANCEL: Final = 0x8
 _PREFIX: Final = struct.Struct("!BL")

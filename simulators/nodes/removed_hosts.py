@@ -19,8 +19,8 @@ from coord.mvcc.machine import StateMachine
 from coord.node.node import Node
 from coord.protocol.peer.frames import decode_frame
 from coord.testing.cluster import Cluster
+from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.node import SimHost
-from coord.transport.memory import MemoryLink
 from simulators.nodes.rotations import key_of
 
 _CHECK_S: Final = 0.05

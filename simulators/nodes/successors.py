@@ -22,8 +22,8 @@ from coord.errors import CoordError
 from coord.protocol.ops import PEER_SUBPROTOCOL, PeerFrame
 from coord.protocol.peer.hello import RefusalCode
 from coord.testing.deterministic import Trace, run_traced
+from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.node import SimClient, peer_url
-from coord.transport.memory import MemoryLink
 from simulators.nodes.site import BREAK_S, SETTLE_S, Report, Site
 from simulators.nodes.successor_series import series, series_with_keys
 

@@ -28,7 +28,7 @@ from attrs import define, field
 
 import coord
 from coord.client.layout import records
-from coord.client.recipes.workers.once import late
+from coord.client.recipes.workers.once import late_success
 from coord.client.recipes.workers.once.steps import Caller as JobCaller
 from coord.client.steps import Steps
 from coord.errors import CoordError
@@ -87,7 +87,7 @@ class _Observer:
             self.report.happened["complete across a restore"] += client._driver.core.cluster_id != period[0]
 
     def record_late(self, caller: JobCaller) -> Steps[bool]:
-        is_recorded = yield from late.record_late(caller)
+        is_recorded = yield from late_success.record_late(caller)
         self.report.happened["recorded late" if is_recorded else "not recorded"] += 1
         if is_recorded:
             self.recorded.add(period := _period_of(caller))

@@ -1,7 +1,6 @@
 """The types of coord's data model.
 
-Ids are NewTypes, so that mypy finds an index where a revision belongs. An *index* is a position in the Raft log, a
-*revision* is a state of the store. `docs/internals/glossary.md` defines all words.
+`docs/internals/glossary.md` defines all words.
 """
 
 from __future__ import annotations
@@ -12,26 +11,10 @@ from typing import Any, NamedTuple, NewType, NoReturn
 
 from attrs import frozen
 
-MemberId = NewType("MemberId", int)
-"""A member of the cluster: 1 … 2⁶⁴−1. The id of a removed member is never used again."""
-ClusterId = NewType("ClusterId", int)
-"""The cluster: a random number, 1 … 2⁶⁴−1, from the first committed entry (S1)."""
-Term = NewType("Term", int)
-"""A Raft term."""
-Index = NewType("Index", int)
-"""A position in the Raft log; the first entry has index 1."""
 Revision = NewType("Revision", int)
 """A state of the store. An empty store is at revision 1; the first write makes revision 2."""
 LeaseId = NewType("LeaseId", int)
 """A lease: 1 … 2⁶³−1."""
-WatchId = NewType("WatchId", int)
-"""A watch, unique within its connection."""
-ClientId = NewType("ClientId", int)
-"""A registered client: the index of the entry that registered it (S17); 0 for a client without a record."""
-Number = NewType("Number", int)
-"""The sequence number that a client gives one of its writes (S18); 0 for a write without one."""
-RequestId = NewType("RequestId", int)
-"""A request, chosen by the client; unique among the open requests of its connection."""
 
 FIRST_REVISION = Revision(1)
 """The revision of an empty store."""

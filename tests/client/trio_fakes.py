@@ -13,8 +13,8 @@ from trio.testing import MockClock
 import coord
 from coord.client.client import Client, connect
 from coord.client.connection.endpoints import Endpoint
+from coord.testing.memory_links import MemoryWire
 from coord.transport.link import Link, LinkClosed, LinkFailed, PingTimeouts
-from coord.transport.memory import MemoryWire
 
 from .fake_node import FakeNode, Session
 

@@ -24,11 +24,11 @@ from coord.client.client import Client
 from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import process, run_seeded
-from coord.transport.memory import MemoryLink
+from coord.testing.memory_links import MemoryLink
 
 Request = Callable[[Client], Awaitable[object]]
 
-STAND_INS: Final = ("SimWorker.run", "coord.transport.memory")
+STAND_INS: Final = ("SimWorker.run", "coord.testing.memory_links")
 """Tasks that stand for a thread, and for the time that a link takes."""
 KEY: Final = b"key"
 VALUE: Final = bytes(256)

@@ -10,12 +10,12 @@ import trio
 from attrs import evolve
 
 from coord.client import requests
+from coord.client.batched_reads import together
 from coord.client.layout.job_status import status_of_all
 from coord.client.layout.queue_counts import QueueCounts
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.queue.inspect import counts_of_all
 from coord.client.steps import Reply, call
-from coord.client.together import together
 from coord.errors import DeadlineExceeded, LockLost, PermissionDenied
 from coord.mvcc.index.key_index import KeyIndex
 from coord.observe.metrics import Metrics

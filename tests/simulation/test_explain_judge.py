@@ -17,10 +17,10 @@ from simulators.explain import sim
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
+from simulators.explain.ground_truth import Truth
 from simulators.explain.judge import judge
 from simulators.explain.record import Action, Run
 from simulators.explain.runs import play
-from simulators.explain.truth import Truth
 
 
 def did(at_s: float, what: str, member: str = "", **fields: Any) -> Action:

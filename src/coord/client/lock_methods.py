@@ -10,11 +10,11 @@ from coord.client.txn import Key
 from coord.limits import SESSION_TTL_S_DEFAULT
 
 if TYPE_CHECKING:
-    from coord.client.recipes.locks.lock import several
+    from coord.client.recipes.locks.lock import multiple_names
     from coord.client.recipes.locks.lock import steps as lock_steps
     from coord.client.recipes.locks.session_pool import state as pool_state
 else:
-    several = LazyModule("coord.client.recipes.locks.lock.several")
+    several = LazyModule("coord.client.recipes.locks.lock.multiple_names")
     lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
     pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
 
@@ -58,7 +58,11 @@ class ClientLocks(Generic[Context]):
         `acquire()` and `release()`, which hold the lock without a block.
         """
         return self._lock(
-            several.locks_of(pool_state.NO_LEASE, (name, *names), value), wait, ttl, release_in_background, reentrant
+            multiple_names.locks_of(pool_state.NO_LEASE, (name, *names), value),
+            wait,
+            ttl,
+            release_in_background,
+            reentrant,
         )
 
     def read_lock(

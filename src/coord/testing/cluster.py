@@ -35,13 +35,13 @@ from coord.raft.types import Entry
 from coord.testing.checks.durability import DurabilityChecker
 from coord.testing.checks.ledger import Ledger
 from coord.testing.deterministic import Freezer, fork, process
+from coord.testing.memory_links import MemoryLink
 from coord.testing.programs import Program, Programs
 from coord.testing.sim.connection import Connection
 from coord.testing.sim.disk import SimDisk, SyncFailure
 from coord.testing.sim.network import SimNetwork
 from coord.testing.sim.node import SimHost, SimSettings, client_url
 from coord.transport.link import PingTimeouts
-from coord.transport.memory import MemoryLink
 from coord.types import Role
 
 PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)

@@ -10,8 +10,8 @@ import trio
 from coord.client.client import connect
 from coord.client.connection.endpoints import Endpoint
 from coord.client.connection.reconnect import DIALS_MAX
+from coord.testing.memory_links import MemoryWire
 from coord.transport.link import Link, LinkFailed
-from coord.transport.memory import MemoryWire
 from tests.client.recipes.async_rig import ONE
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run

@@ -12,8 +12,8 @@ from coord.client.client import connect
 from coord.client.connection.endpoints import Endpoint
 from coord.errors import ConnectionFailed, Unavailable, no_leader
 from coord.protocol.ops import Notification
+from coord.testing.memory_links import MemoryWire
 from coord.transport.link import CLOSE_TRY_LATER, Link
-from coord.transport.memory import MemoryWire
 from tests.client.fake_node import FakeNode
 from tests.client.sync import test_client as test_blocking
 from tests.client.threaded_fakes import listening

@@ -18,8 +18,7 @@ from coord.client.fence import KeyFence
 from coord.errors import ApiError, Code, InvalidArgument, PermissionDenied, SequenceClosed, Unavailable
 from coord.limits import CLIENT_WINDOW, USER_WAIT_S_MAX, USER_WAITING_MAX
 from coord.mvcc.auth.store import Login
-from coord.node.clients.limiter import Account, _Request
-from coord.node.clients.write_costs import VERSION_BYTES, written_bytes
+from coord.node.clients.limiter import VERSION_BYTES, Account, _Request, written_bytes
 from coord.observe.metrics import Metrics, render
 from coord.protocol.ops import Method, Op
 from coord.protocol.user_limits import NO_LIMITS

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from coord.errors import ApiError
-from coord.node.leases.stalls import Stalls
+from coord.node.leases.lessor import Stalls
 from coord.node.node import Node
 from coord.protocol.ops import Method, Op
 from coord.testing.sim.node import SimClient, SimHost

@@ -15,8 +15,8 @@ from coord.protocol.ops import PEER_SUBPROTOCOL
 from coord.protocol.peer.frames import decode_frame, encode_frame
 from coord.protocol.peer.hello import Purpose, Refusal, RefusalCode, Welcome, decode_answer, encode_hello
 from coord.protocol.peer.messages import Append, Heartbeat
+from coord.testing.memory_links import WINDOW_BYTES, MemoryLink, MemoryWire
 from coord.transport.link import CLOSE_INVALID_DATA, Link, LinkClosed, LinkEnd, LinkFailed
-from coord.transport.memory import WINDOW_BYTES, MemoryLink, MemoryWire
 from tests.node.peer_rig import CLUSTER, PeerCluster, Rig, beat, dial_as, member_row, of_kind, play, url_of
 from tests.transport.helpers import cancelled_at
 

@@ -14,8 +14,8 @@ from coord.observe.events import CONDITIONS
 from coord.protocol.ops import Method
 from coord.protocol.peer.hello import Welcome
 from coord.store.data_directory import JoinMode
+from coord.testing.memory_links import MemoryLink
 from coord.testing.sim.node import SimHost, peer_url
-from coord.transport.memory import MemoryLink
 from coord.types import Role
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 from tests.node.fake_context import fake_context

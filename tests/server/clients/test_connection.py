@@ -20,8 +20,8 @@ from coord.protocol.client_protocol import writes_frame
 from coord.protocol.id_run import reply_run
 from coord.protocol.server_protocol import FrameHeads
 from coord.server.clients.connection import FRAME_SPLIT_BYTES, Connection
+from coord.testing.memory_links import WINDOW_BYTES, MemoryLink, MemoryWire
 from coord.transport.link import LinkClosed
-from coord.transport.memory import WINDOW_BYTES, MemoryLink, MemoryWire
 from tests.server.fake_node import FakeNode, get, put
 
 NULL = b"\xf6"

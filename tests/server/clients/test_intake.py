@@ -27,9 +27,9 @@ from coord.protocol.peer.frames import check_call, decode_frame, encode_frame
 from coord.protocol.peer.messages import Call, PeerMessage
 from coord.protocol.server_protocol import Refused, decode_message
 from coord.server.clients.connection import Connection
+from coord.testing.memory_links import MemoryWire
 from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, read_in_turns
 from coord.transport.link import CLOSE_TOO_BIG, LinkClosed
-from coord.transport.memory import MemoryWire
 from tests.server.clients.test_connection import ConnectionRig, rig, with_rig
 from tests.server.fake_node import get
 from tests.server.peers.test_peer_listener import members

@@ -15,8 +15,8 @@ from coord.raft.types import Configuration, HardState
 from coord.runtime.on_trio import TRIO
 from coord.testing.checks.durability import DurabilityChecker, DurableLog, NotDurable
 from coord.testing.cluster import Cluster
+from coord.testing.memory_links import MemoryWire
 from coord.testing.sim.disk import SimDisk
-from coord.transport.memory import MemoryWire
 from simulators.nodes.scenarios import others, play
 from tests.wal.rig import Rig, random_step
 

@@ -16,8 +16,8 @@ from coord.limits import (
     CONTROL_FRAMES_PER_SECOND,
     FRAGMENTS_PER_MESSAGE,
 )
+from coord.testing.memory_links import MemoryWire
 from coord.transport.link import LinkClosed, LinkEnd
-from coord.transport.memory import MemoryWire
 from coord.transport.websocket.link import WebSocketLink
 from tests.transport.helpers import (
     BINARY,

@@ -15,11 +15,11 @@ from attrs import Factory, field, frozen
 
 from coord.client import op, requests
 from coord.client.admin import listings
+from coord.client.batched_reads import together
 from coord.client.fence import Fence
 from coord.client.requests import RangeOptions, Request
 from coord.client.responses import RangeResponse
 from coord.client.steps import Steps, call
-from coord.client.together import together
 from coord.client.txn import create_revision
 from coord.errors import (
     ConnectionFailed,

@@ -6,10 +6,10 @@ import os
 
 from attrs import frozen
 
+from coord.client.batched_reads import together
 from coord.client.layout import catalog, records
 from coord.client.layout.records import FAILED, LOST, RUNNING, Due, RunRecord
 from coord.client.steps import Steps
-from coord.client.together import together
 from coord.client.txn import Key
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from math import exp, inf, nextafter
 from typing import Any, Final
@@ -34,9 +34,9 @@ from coord.limits import (
     USER_WRITE_BYTES_BURST_S,
 )
 from coord.mvcc.index.key_index import CREATE
+from coord.mvcc.writes.txn import Plan
 from coord.node.clients.connected import ConnectedClients, users_of
 from coord.node.clients.token_bucket import TokenBucket
-from coord.node.clients.write_costs import deletes_of, puts_of, taken_operations_of, written_bytes
 from coord.node.core.activity import Activity
 from coord.node.core.context import Part
 from coord.node.core.ports import ConnectedClient, Sink
@@ -45,7 +45,7 @@ from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import client_of
 from coord.protocol.check import check_write
 from coord.protocol.id_run import Ids
-from coord.protocol.intervals import Interval, interval
+from coord.protocol.intervals import Interval, each_operation, interval
 from coord.protocol.ops import Method, Op
 from coord.protocol.requests import Trait, methods_with
 from coord.protocol.user_limits import NO_LIMITS, Limits, limit_text
@@ -63,6 +63,42 @@ _PLACE_KEPT_S: Final = 10.0
 """A refused write that comes again within this time has its old place in the queue."""
 _EXCESS_S: Final = 5.0
 """A connection above the limit has so long to learn why."""
+VERSION_BYTES: Final = 128
+"""What a version takes in the store besides its key and value, with the delete that may follow. Without it, a loop of
+empty puts could fill the history."""
+_PUT, _DELETE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
+
+
+def puts_of(op: int, arguments: list[Any]) -> Iterator[list[Any]]:
+    """Yield the arguments of each put that a write may make."""
+    if op == Op.REVERT:
+        return (change for change in arguments[3] if len(change) > 1)
+    if op == Op.IMPORT_PART:
+        return (put for put in arguments[2])
+    return (inner for one, inner in each_operation([[op, arguments]]) if one == _PUT)
+
+
+def deletes_of(op: int, arguments: list[Any]) -> list[Interval]:
+    """Return the keys that a write may delete."""
+    found = (inner for one, inner in each_operation([[op, arguments]]) if one == _DELETE)
+    return [interval(inner[0], inner[1] if len(inner) > 1 else b"") for inner in found]
+
+
+def taken_operations_of(plan: Plan) -> Iterator[tuple[int, list[Any]]]:
+    """Yield what a transaction does once its compares are evaluated."""
+    for op, inner in plan[1]:
+        yield from taken_operations_of(inner) if op == _TXN else [(op, inner)]
+
+
+def written_bytes(op: int, arguments: list[Any], value_bytes: Callable[[bytes], int]) -> int:
+    """Return how much a write can add to the history. Of two branches, the larger counts."""
+    if op == _TXN:
+        return max(sum(written_bytes(one, inner, value_bytes) for one, inner in branch) for branch in arguments[1:])
+    # A put with `ignore_value` stores the old value once more.
+    return sum(
+        VERSION_BYTES + len(put[0]) + (value_bytes(put[0]) if len(put) > 4 and put[4] else len(put[1]))
+        for put in puts_of(op, arguments)
+    )
 
 
 @define(eq=False)

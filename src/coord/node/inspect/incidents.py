@@ -25,7 +25,7 @@ from coord.mvcc.slicing import SliceBudget, Steps
 from coord.node.core.request import Request, Serve
 from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
-from coord.observe.explain import own
+from coord.observe.explain import user_incidents
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
@@ -45,7 +45,7 @@ _PAUSE_S_MAX: Final = 30.0
 _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
 """A page has the lines of one process."""
 _LINE_WORK: Final = 4
-_OF_USERS: Final = re.compile("|".join(own.EVENTS).encode())
+_OF_USERS: Final = re.compile("|".join(user_incidents.EVENTS).encode())
 _ONLY_OWN: Final = "You see only your losses, and what quotas and limits did to you. The role root sees all."
 
 
@@ -179,7 +179,7 @@ class Incidents:
         auth = self.machine.auth
         sees_all = not auth.is_enabled or auth.permissions_of(user).is_root
         if question or not sees_all:
-            viewer = own.Viewer(user, partial(self._may_read, user), question)
+            viewer = user_incidents.Viewer(user, partial(self._may_read, user), question)
             return (yield from self._own(viewer, limit, has_evidence, [] if question else [_ONLY_OWN]))
         rows = self._encoded.get(has_evidence, [])[-limit:]
         tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides
@@ -190,12 +190,12 @@ class Incidents:
         keys = prefix_interval(prefix.encode())
         return not auth.is_enabled or auth.permissions_of(user).has(Access.READ, *keys)
 
-    def _own(self, viewer: own.Viewer, limit: int, has_evidence: bool, unseen: list[str]) -> Steps[bytes]:
+    def _own(self, viewer: user_incidents.Viewer, limit: int, has_evidence: bool, unseen: list[str]) -> Steps[bytes]:
         if self._has_news_of_users:
             # Who has just lost a lock asks once, and must not conclude that the cluster knows nothing.
             wait_s = max(1, ceil(self._next_search_at - self.clock()))
             unseen.append(f"The newest events are not read yet. Ask again in {wait_s} s.")
-        found, omitted = yield from own.own_incidents(self._read, viewer, SliceBudget().should_yield)
+        found, omitted = yield from user_incidents.own_incidents(self._read, viewer, SliceBudget().should_yield)
         rows = [_to_wire(one, has_evidence) for one in found[-limit:]]
         return encode([rows, len(found) > limit, sorted(self._silent.values()), [*unseen, *self._unseen, *omitted]])
 

@@ -16,8 +16,11 @@ A member that no longer leads acknowledges nothing, and forwards requests (S9).
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
+from operator import itemgetter
+from typing import Final
 
 from attrs import define, field
 
@@ -32,8 +35,6 @@ from coord.mvcc.apply_result import ApplyResult
 from coord.node.core.context import Part
 from coord.node.leases.commit_probe import CommitProbe
 from coord.node.leases.expiries import ExpiryLog, Silence
-from coord.node.leases.stalls import Stalls
-from coord.node.leases.terms import Term, Terms
 from coord.node.leases.timer_wheel import TimerWheel
 from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind
@@ -46,6 +47,74 @@ _RENEWED_WITHIN = 0.35
 """The share of its TTL in which a living session renews: a third, and some delay."""
 _TERM_ERROR_TICKS = 3
 """How well a member knows the length of a term. An idle follower looks at every second heartbeat."""
+_STALLS_KEPT: Final = 256
+_STALL_END: Final = itemgetter(0)
+
+
+@define
+class Term:
+    """What this member saw of a term."""
+
+    number: int
+    applied_index: int
+    """This member's, when it first heard the leader."""
+    led_s: float = 0.0
+
+
+@define
+class Terms:
+    """The last two terms in which a leader was heard. The next leader plans its checkpoints by them (S23).
+
+    A process begins with a term of no length, because it may restart often.
+    """
+
+    current: Term
+    gap_s_max: float
+    """A longer silence counts only as this much, because the leader may have been stalled or dead."""
+    previous: Term = field(init=False)
+    _heard_at: float = 0.0
+
+    def __attrs_post_init__(self) -> None:
+        self.previous = self.current
+
+    def heard(self, term: int, applied_index: int, now: float) -> None:
+        """Note that the leader of `term` runs."""
+        if term == self.current.number:
+            self.current.led_s += min(now - self._heard_at, self.gap_s_max)
+        else:
+            self.previous, self.current = self.current, Term(term, applied_index)
+        self._heard_at = now
+
+
+@define
+class Stalls:
+    """How long the process has stalled, while clients could not renew their leases.
+
+    A moment is named by what `total_s` was then.
+    """
+
+    total_s: float = 0.0
+    _longest: list[tuple[float, float]] = field(factory=list)
+    """`(total_s after it, its length)` of each stall that is longer than all later ones."""
+
+    def add(self, length_s: float) -> None:
+        """Count a stall that has just ended."""
+        self.total_s += length_s
+        longest = self._longest
+        while longest and (longest[-1][1] <= length_s or len(longest) >= _STALLS_KEPT):
+            # When the list is full, a stall counts as long as the one before it. That never shortens a lease.
+            length_s = max(length_s, longest.pop()[1])
+        longest.append((self.total_s, length_s))
+
+    def credit_s(self, since: float, ttl_s: float) -> float:
+        """Return the time that a lease gains by the stalls after a moment.
+
+        S22: it is at most the longest stall and one TTL. On a host that stalls all the time, leases must still end.
+        """
+        if since == self.total_s:
+            return 0.0
+        _, longest_s = self._longest[bisect_right(self._longest, since, key=_STALL_END)]
+        return min(self.total_s - since, longest_s + ttl_s)
 
 
 def _silence_s_max(ttl_s: int) -> float:

@@ -7,7 +7,7 @@ an earlier leader is still to come.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from attrs import define, evolve, field
@@ -21,7 +21,6 @@ from coord.node.core.listing import Listing
 from coord.node.election import Election
 from coord.node.membership import conf_change
 from coord.node.membership.conf_change import Introduced, Move, View
-from coord.node.membership.stuck_followers import StuckFollowers
 from coord.protocol.entries import Member, Membership, encode_members, initial_member_id
 from coord.protocol.ops import Method
 from coord.protocol.requests import check_request
@@ -32,6 +31,26 @@ Done = Callable[[Any], None]
 """Takes the result of a change, as coord.cddl defines it, or the `ApiError` that refused it."""
 
 _POLLS_PER_ELECTION_TIMEOUT = 10
+
+
+@define
+class StuckFollowers:
+    """Finds the followers that answer heartbeats but take no entries, as with a hung or full disk (S43).
+
+    A follower is stuck if it lacks committed entries, and has acknowledged none for `timeout_s`.
+    """
+
+    timeout_s: float
+    _since: dict[tuple[int, int], float] = field(factory=dict)
+    """When each `(member, match)` was first seen behind."""
+
+    def sample(self, match: Mapping[int, int], committed: int, now: float) -> None:
+        """Note how far each follower is."""
+        self._since = {one: self._since.get(one, now) for one in match.items() if one[1] < committed}
+
+    def find(self, match: Mapping[int, int], now: float) -> frozenset[int]:
+        """Return those that are stuck now."""
+        return frozenset(one[0] for one in match.items() if now - self._since.get(one, now) >= self.timeout_s)
 
 
 def initial_members(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]]) -> tuple[Member, ...]:

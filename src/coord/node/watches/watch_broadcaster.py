@@ -55,7 +55,6 @@ class WatchBroadcaster(Part):
     by_user: Counter[str] = field(factory=Counter)
     refusal: Callable[[Sink, str, str], errors.ApiError] = field(init=False)
     """Returns the error for a user that is at a limit."""
-    slow_watches: int = 0
     is_paused: bool = False
     """True while a snapshot replaces the state. Nothing may read it then."""
     delivery: Delivery = field(init=False)
@@ -376,7 +375,6 @@ class WatchBroadcaster(Part):
         revision, count = self._unsent_revision, _UNSYNCED_PER_STEP
         if lagging := slow[:count]:
             self.log("watch.client.lagging", **client_of(lagging[0].sink), watches=len(lagging), revision=revision)
-            self.slow_watches += len(lagging)
             self._make_unsynced(lagging, revision)
         self._make_unsynced(large[:count], revision, WHOLE, has_previous=revision > self.machine.compact_revision)
         self.delivery.work += len(slow) + len(large)

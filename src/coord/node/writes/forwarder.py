@@ -61,8 +61,6 @@ class Forwarder(Part):
     is_leaving: Callable[[int], bool]
     """Returns whether a member's removal may be in the log. The member would not learn of later outcomes."""
     wall_clock: Callable[[], float]
-    proposed_count: int = 0
-    """Entries that were proposed here or sent to the leader."""
     _queue: deque[Waiter] = field(factory=deque)
     _queue_bytes: int = 0
     _target: int = 0
@@ -274,7 +272,6 @@ class Forwarder(Part):
         return Proposal(waiters, header, encode_writes(header, [waiter.frame for waiter in waiters]), self.clock())
 
     def _dequeue(self, proposal: Proposal) -> None:
-        self.proposed_count += 1
         for waiter in proposal.waiters:
             self._queue.popleft()
             self._queue_bytes -= len(waiter.frame.body)

@@ -38,10 +38,10 @@ from coord.observe.explain.rules import (
     quotas,
     refusals,
     resources,
-    rest,
     slow_readers,
     starts,
     successors,
+    unexplained,
     user_limits,
 )
 from coord.observe.explain.shared_disks import with_disks_joined
@@ -253,7 +253,7 @@ class Explainer:
         for before, until_s in hidden_gaps(logs) if rules is RULES else ():
             logs.coverage.add_gap(before.node, before.at_s, until_s)
         last: list[Rule] = [partial(present_faults, now=self.present[name])] if name in self.present else []
-        last.append(partial(rest.other_events, since_s=self._since_s, until_s=self._until_s))
+        last.append(partial(unexplained.other_events, since_s=self._since_s, until_s=self._until_s))
         for rule in (*map(self._as_asked, rules), *last):
             found = []
             yield

@@ -15,6 +15,7 @@ from typing import Any, Final
 import trio
 from attrs import define, field
 
+from coord.client.batched_reads import together
 from coord.client.layout import catalog, records
 from coord.client.layout.catalog import Entry
 from coord.client.layout.job_status import JobStatus, status_or_error
@@ -23,7 +24,6 @@ from coord.client.layout.queue_keys import DELAY_S_MAX, delayed_id
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.client.steps import CallAll, CallCluster, Outcome, Reply, Steps
-from coord.client.together import together
 from coord.errors import ApiError
 from coord.node.node import Node
 from coord.observe.metrics import Metrics

@@ -15,8 +15,8 @@ import trio
 from attrs import define, field
 
 from coord.etcd.link import ByteLink
+from coord.testing.memory_links import MemoryLink
 from coord.transport.link import Link, LinkFailed, PingTimeouts
-from coord.transport.memory import MemoryLink
 
 DELAY_S_MIN: Final = 0.0002
 DELAY_S_MAX: Final = 0.003

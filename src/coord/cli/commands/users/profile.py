@@ -41,7 +41,7 @@ def _refresh(line: Parsed, settings: Settings) -> None:
     values = changes(saved, current)
     with file_errors():
         change_profile(own, Path(saved.path), values)
-    ca = ", and the cluster's current CA" * ("cacert" in values)
+    ca = ", and the cluster's current CA" if "cacert" in values else ""
     show(text_lines([f"{file} has the endpoints {', '.join(current.endpoints)}{ca}"]))
 
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from coord.client import requests
-from coord.client.recipes.workers.supervisor.refusals import Refusals
+from coord.client.recipes.workers.supervisor.slots import Refusals
 from coord.codec import encode
 from coord.errors import ConnectionFailed, InvalidArgument, PermissionDenied, SessionLost, Unavailable
 from coord.protocol.ops import Op

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final, Generic, cast
 
 from coord.client.clock import boot_time
@@ -14,7 +15,7 @@ from coord.client.driver import Driver
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder, let_generators_close
 from coord.client.recipes.locks.lease.claims import TAKES_TURNS, claim_timeout_cause
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, margin_s
-from coord.client.recipes.locks.lock.owner_question import WITHDRAW_S, OwnerQuestion
+from coord.client.recipes.locks.lock.multiple_names import confirm, enter_if_free
 from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned, Ownership
 from coord.client.recipes.locks.lock.reentry import (
     TakenByCaller,
@@ -24,7 +25,6 @@ from coord.client.recipes.locks.lock.reentry import (
     reenter,
     remove_holder,
 )
-from coord.client.recipes.locks.lock.several import confirm, enter_if_free
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.locks.lock.unreachable import as_unreachable, warn_of_unreachable
@@ -38,6 +38,31 @@ from coord.types import LeaseId
 Kind = Callable[[LeaseHolder, Sequence[Contender]], Owned]
 REFUSED_S: Final = 1.2
 """A single try ends after this time if every endpoint refuses. A node that restarts may be back by then."""
+WITHDRAW_S: Final = 0.3
+"""S26: a wait that has ended gives the cluster this time to remove its key, and to say who has the lock."""
+
+
+class OwnerQuestion:
+    """Asks who has a name. It is a read, which a slow disk does not delay, and runs beside the removal of a key."""
+
+    def __init__(self, driver: Driver, nursery: Nursery, contender: Contender, tries_once: bool) -> None:
+        self._driver = driver
+        self._has_ended = driver.loop.event()
+        self._owner: str | None = None
+        timeout_s = driver.cleanup_timeout_s if tries_once and driver.core.active is not None else WITHDRAW_S
+        nursery.start_soon(self._ask, contender, timeout_s)
+
+    async def _ask(self, contender: Contender, timeout_s: float) -> None:
+        try:
+            with self._driver.loop.within(timeout_s), suppress(CoordError):
+                self._owner = await run(self._driver, contender.describe_owner())
+        finally:
+            self._has_ended.set()
+
+    async def answer(self) -> str | None:
+        """Return who has the name, an empty string if nobody is in the way, or None without an answer."""
+        await self._has_ended.wait()
+        return self._owner
 
 
 class Acquisition(ABC, Generic[Owned]):

@@ -10,7 +10,7 @@ from coord.client import requests
 from coord.client.program.misuse import Unpicklable
 from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lock.block_scope import BlockScope
-from coord.client.recipes.locks.lock.several import confirm
+from coord.client.recipes.locks.lock.multiple_names import confirm
 from coord.client.recipes.locks.lock.state import RELEASED, Held
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.client.recipes.runner.aio import run

@@ -9,6 +9,7 @@ from typing import Final
 from attrs import frozen
 
 from coord.client import op, requests
+from coord.client.batched_reads import together
 from coord.client.layout import catalog
 from coord.client.layout.queue_counts import QueueCounts, counts_at
 from coord.client.layout.queue_keys import (
@@ -29,7 +30,6 @@ from coord.client.recipes.workers.queue.state import QueueState
 from coord.client.requests import RangeOptions
 from coord.client.responses import TxnResponse, ranges_of
 from coord.client.steps import Steps, ask_once
-from coord.client.together import together
 from coord.client.txn import Key, integer, key_bytes, mod_revision
 from coord.errors import InvalidArgument, Kind
 from coord.types import KeyValue

@@ -18,7 +18,7 @@ from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
-from coord.client.recipes.workers.once.late import record_late
+from coord.client.recipes.workers.once.late_success import record_late
 from coord.client.recipes.workers.once.periods import schedule_of
 from coord.client.recipes.workers.once.retries import Retries
 from coord.client.recipes.workers.once.steps import Caller, job_of

@@ -6,8 +6,8 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from coord.testing.memory_links import WINDOW_BYTES, MemoryLink, MemoryWire
 from coord.transport.link import LinkClosed, LinkEnd, PingTimeouts
-from coord.transport.memory import WINDOW_BYTES, MemoryLink, MemoryWire
 
 from .helpers import cancelled_at, run
 

@@ -147,7 +147,7 @@ class MemoryLink(Link):
         if due and due > self._loop.now():
             if not self._is_transmitting:
                 self._is_transmitting = True
-                self._loop.spawn(self._transmit_later, name="coord.transport.memory")
+                self._loop.spawn(self._transmit_later, name="coord.testing.memory_links")
             return False
         return True
 
