@@ -48,7 +48,7 @@ STAGES: Final = {
     "soak": ("ps",),
     "workflows": ("actionlint",),
     "release": ("dh", needs.SYSTEM_PYTHON),
-    "systemd": _OF_GUESTS,
+    "systemd": (*_OF_GUESTS, "weed"),
     "kubernetes": (
         *(*_CONTROL_PLANE, "argocd", "coredns", "helm", "kube-proxy", "kubectl", "kubelet", "redis-server", "weed"),
         *(*_OF_GUESTS, "buildah", "git", "ip", "mount", "nft", "nsenter", "openssl", "unshare"),

@@ -18,6 +18,18 @@ from scripts import needs
 BUCKET = "vault"
 SECRET = "s3cr3t-of-the-bucket"
 USERS = {"admin": ["Admin", "Read", "Write", "List"], "reader": ["Read", "List"], "writer": ["Read", "Write"]}
+_SIGNERS = [
+    {"name": user, "credentials": [{"accessKey": f"key-of-{user}", "secretKey": SECRET}], "actions": actions}
+    for user, actions in USERS.items()
+]
+IDENTITIES = json.dumps({"identities": [*_SIGNERS, {"name": "anonymous", "actions": ["Read", "List"]}]})
+"""The text of `s3.json`. Tests that cannot sign a request look at the bucket anonymously."""
+SERVER_FLAGS = (
+    *("-s3", "-dir=.", "-s3.config=s3.json", "-s3.port.iceberg=0", "-master.telemetry=false"),
+    *("-volume.max=100", "-volume.minFreeSpace=0"),
+    *("-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.raftBootstrap"),
+    *("-filer.localSocket=filer.socket", "-s3.localSocket=s3.socket"),
+)
 
 
 def variables(port: int, user: str = "admin") -> dict[str, str]:
@@ -52,20 +64,12 @@ def object_storage(directory: Path) -> Iterator[int]:
     """Run a server with one empty bucket, and yield its port."""
     weed = needs.find("weed")
     assert weed, "needs SeaweedFS: 'python3 -m scripts.checks test-processes' installs it"
-    identities = [
-        {"name": user, "credentials": [{"accessKey": f"key-of-{user}", "secretKey": SECRET}], "actions": actions}
-        for user, actions in USERS.items()
-    ]
-    identities.append({"name": "anonymous", "actions": ["Read", "List"]})  # for `unfinished_uploads`
-    (directory / "s3.json").write_text(json.dumps({"identities": identities}))
+    (directory / "s3.json").write_text(IDENTITIES)
     ports = {
         f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")
     }
     command = [
-        *(weed, "server", "-s3", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3.config=s3.json"),
-        *("-s3.port.iceberg=0", "-master.telemetry=false", "-volume.max=100", "-volume.minFreeSpace=0"),
-        *("-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.raftBootstrap"),
-        *("-filer.localSocket=filer.socket", "-s3.localSocket=s3.socket"),
+        *(weed, "server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", *SERVER_FLAGS),
         *(f"-{name}={port}" for name, port in ports.items()),
     ]
 

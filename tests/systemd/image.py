@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from scripts import debian_package
+from scripts import debian_package, needs
 from scripts.needs import DOWNLOAD
 
 ROOT = Path(__file__).parents[2]
@@ -56,6 +56,9 @@ def build() -> None:
         _inside(f"ln -sf /dev/null /etc/systemd/system/{unit}")
     _inside("systemctl disable nginx")
     shutil.copy(Path(__file__).with_name("guest.sh"), DEBIAN)
+    shutil.copy(
+        needs.find("weed") or sys.exit("needs SeaweedFS: 'make release-check STAGES=systemd' installs it"), DEBIAN
+    )
     (DEBIAN / "etc/machine-id").write_text("")
     (DEBIAN / "var/lib/dbus/machine-id").unlink(missing_ok=True)
     (DEBIAN / "hosts").mkdir(exist_ok=True)

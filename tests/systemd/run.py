@@ -13,7 +13,7 @@ from typing import Any
 
 from tests.docs.test_runbooks import Page
 
-from . import image
+from . import bucket, image
 from .machine import Host, Machine, booted
 
 SETTINGS = "/etc/coord/coord.toml"
@@ -247,8 +247,10 @@ def an_upgrade_restarts_no_node(hosts: list[Host]) -> None:
 
 def a_purge_keeps_data_and_ca(hosts: list[Host]) -> None:
     host = hosts[0]
+    host.run("systemctl start coord-backup.timer")
     apt(host, "purge coord")
     assert host.unit("ActiveState") == "inactive"
+    assert host.run("systemctl show coord-backup.timer --value -p ActiveState") == "inactive"
     host.run("test ! -e /usr/lib/coord; ls /etc/coord/ca.key /var/lib/coord/store/data.mdb")
     apt(host, "install /coord.deb")
     assert host.unit("ActiveState") == "inactive"
@@ -364,11 +366,33 @@ def two_hosts_are_lost(hosts: list[Host]) -> None:
     check_cluster(hosts)
 
 
+def revision_at(host: Host) -> int:
+    return int(host.run("coord get greeting -w json | jq .header.revision"))
+
+
+def all_disks_go_back(hosts: list[Host]) -> None:
+    first, *others = hosts
+    for host in hosts:
+        host.run("systemctl kill -s STOP coord; cp -a /var/lib/coord volume; systemctl kill -s CONT coord")
+    first.run("coord --command-timeout=60s del greeting")
+    lost_revision = revision_at(first)
+    for host in hosts:
+        host.run("systemctl stop coord; rm -r /var/lib/coord/*; mv volume/* /var/lib/coord; rm -r volume")
+    (rejoin,) = Page("backups.md")["Go back to snapshots of volumes"]
+    for host, join in zip(others, invitations(first.run("coord recover --yes")), strict=True):
+        host.run(rejoin.replace("coord join TOKEN", join))
+    check_cluster(hosts)
+    assert revision_at(first) > lost_revision
+
+
 def all_data_is_lost(hosts: list[Host]) -> None:
     old, *others = hosts
+    storage = new_host(old.machine)
+    variables = bucket.serve_bucket(storage)
     old.run("""mkdir saved; coord user add app --read-prefix greeting --save-profile saved/app.toml
-        coord snapshot save saved/backup
         find /etc/coord /var/lib/coord-members -regex '.*[/.]ca.\\(crt\\|key\\)' -exec cp {} saved ';'""")
+    bucket.start_timer(old, variables)
+    bucket.check_failure_fails_the_unit(old)
     hosts[0] = new = new_host(old.machine)
     old.machine.run(f"cp -r {old.home}/saved {new.home}")
     old.kill()
@@ -376,9 +400,12 @@ def all_data_is_lost(hosts: list[Host]) -> None:
     for host in others:
         host.run("coord leave --force --delete-data --wait 5s")
         check_no_unit_and_no_key(host)
-    join_all(others, new.run(f"coord init --from saved/backup --ca saved --address {new.address}"))
+    join_all(others, new.run(f"{variables} coord init --from {bucket.URL} --ca saved --address {new.address}"))
     check_cluster(hosts)
     new.run(f"coord get greeting --profile saved/app.toml --endpoints {new.address}:7379")
+    bucket.start_timer(new, variables, "coord user passwd backups --save-profile /etc/coord/backup.toml")
+    bucket.remove_timer(new)
+    storage.kill()
 
 
 def all_hosts_leave_and_one_founds_a_cluster(hosts: list[Host]) -> None:
@@ -391,6 +418,10 @@ def all_hosts_leave_and_one_founds_a_cluster(hosts: list[Host]) -> None:
     check_no_unit_and_no_key(last, "ca.key")
     last.run(f"coord init --address {last.address}")
     assert not last.run("coord get greeting")
+    revision = revision_at(last)
+    last.run("systemctl stop coord; coord recover --yes")
+    wait_until_ready(last)
+    assert revision_at(last) > revision
 
 
 BY_HAND = (
@@ -422,6 +453,7 @@ BY_INIT = (
     the_ca_is_replaced,
     one_host_and_then_all_get_new_addresses,
     two_hosts_are_lost,
+    all_disks_go_back,
     all_data_is_lost,
     all_hosts_leave_and_one_founds_a_cluster,
 )

@@ -1,0 +1,47 @@
+"""A host with SeaweedFS, and the manual's timer that saves to it."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+from tests.docs.test_runbooks import Page
+from tests.integration.object_storage import BUCKET, IDENTITIES, SECRET, SERVER_FLAGS
+
+from .machine import Host
+
+URL = f"s3://{BUCKET}/coord/"
+
+
+def serve_bucket(host: Host) -> str:
+    """Start the storage, and return the variables with which a command can use it."""
+    addresses = f"-ip={host.address} -ip.bind={host.address}"
+    host.run(f"""echo {shlex.quote(IDENTITIES)} > s3.json
+        systemd-run --unit=storage --same-dir /weed server {addresses} {shlex.join(SERVER_FLAGS)}""")
+    host.until(f"curl -fs -X POST http://{host.address}:8888/buckets/{BUCKET}/")
+    host.until(f"curl -fs -F file=@/usr/bin/curl http://{host.address}:8888/probe")
+    endpoint = f"http://{host.address}:8333"
+    host.until(f"curl -fs {endpoint}/{BUCKET}")
+    return f"AWS_ENDPOINT_URL={endpoint} AWS_ACCESS_KEY_ID=key-of-admin AWS_SECRET_ACCESS_KEY={SECRET}"
+
+
+def start_timer(host: Host, variables: str, make_profile: str = "") -> None:
+    """Follow the manual. `make_profile` replaces its step that adds the user."""
+    settings, add_user, start = Page("backups.md")["Save to a bucket each day"]
+    settings = re.sub(r"AWS_.*KEY.*\n", "", settings).replace("YOUR-BUCKET", BUCKET)
+    host.run(settings.replace("AWS_REGION=YOUR-REGION", "\n".join(variables.split())))
+    host.run(make_profile or add_user)
+    host.run(re.sub(r".*# not with the Debian package\n", "", start))
+    host.until(f"journalctl -u coord-backup | grep -F 'Snapshot saved at {URL}coord-'")
+    assert "coord-backup.service" in host.run("systemctl list-timers coord-backup.timer")
+
+
+def check_failure_fails_the_unit(host: Host) -> None:
+    host.run(f"sed -i s/{SECRET}/wrong-{SECRET}/ /etc/coord/backup.env")
+    assert host.run("systemctl start coord-backup &> /dev/null || systemctl is-failed coord-backup") == "failed"
+    journal = host.until("journalctl -u coord-backup -o cat | grep -C99 'Error: .*credentials'")
+    assert SECRET not in journal
+
+
+def remove_timer(host: Host) -> None:
+    host.run("systemctl disable --now coord-backup.timer; rm /etc/coord/backup.*")
