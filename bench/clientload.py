@@ -152,6 +152,20 @@ def of_kazoo(options: argparse.Namespace) -> Iterator[Operations]:
         client.close()
 
 
+@contextmanager
+def of_redis_threads(options: argparse.Namespace) -> Iterator[Operations]:
+    from redis import Redis
+
+    host, port = first(options.endpoints)
+    value = bytes(options.value_bytes)
+    with Redis(host, port) as client:
+        yield {
+            "put": lambda key: client.set(b"key:0000" + key, value),
+            "get": lambda key: client.get(b"key:0000" + key),
+            "lock": lambda _: hold_here(client.lock(LOCK, LOCK_TTL_S)),
+        }
+
+
 def hold_here(lock: AbstractContextManager[object]) -> None:
     with lock:
         pass
@@ -265,6 +279,7 @@ CLIENTS: dict[str, Callable[[argparse.Namespace], Report]] = {
     "etcd3": partial(with_threads, of_etcd3),
     "kazoo": partial(with_threads, of_kazoo),
     "redis": partial(on_asyncio, of_redis),
+    "redis-threads": partial(with_threads, of_redis_threads),
 }
 
 

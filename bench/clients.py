@@ -84,9 +84,10 @@ SIDES = (
     Side("uvloop", "coord on uvloop", "coord", "uvloop"),
     Side("threads", "coord with threads", "coord", "coord", has_threads=True),
     Side("aetcd", "aetcd on asyncio", "etcd", "aetcd"),
-    Side("etcd3", "etcd3 with threads", "etcd", "etcd3", has_threads=True),
+    Side("etcd3", "python-etcd3 with threads", "etcd", "etcd3", has_threads=True),
     Side("kazoo", "kazoo with threads", "zookeeper", "kazoo", has_threads=True),
     Side("redis", "redis-py on asyncio", "redis", "redis"),
+    Side("redis-threads", "redis-py with threads", "redis", "redis", has_threads=True),
 )
 
 

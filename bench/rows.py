@@ -45,6 +45,11 @@ class Row:
         return self.is_secure or bool(self.sync_delay_ms) or self.is_gap or self.mode == "idle-clients"
 
     @property
+    def has_ratio(self) -> bool:
+        """False if the sides do different work: only coord checks its hashes."""
+        return self.mode != "hash-check"
+
+    @property
     def is_gap(self) -> bool:
         return self.mode == "failover"
 
@@ -58,8 +63,8 @@ class Row:
 
 
 ROWS = (
-    # These come first: other rows leave more in the store of the faster side. coord may take 1.2 times as much as etcd.
-    Row("memory", "fill", 10, 1000, 0.83, 1.0),
+    # These come first: other rows leave more in the store of the faster side.
+    Row("memory", "fill", 10, 1000, 0.93, 1.0),
     Row("idle-hash-check", "hash-check", 0, 0, None, None),
     Row("idle", "idle", 0, 0, 0.83, 1.0),
     Row("put-1-1", "put", 1, 1, 1.05, 1.8),

@@ -248,7 +248,7 @@ class Result:
             "row": self.row.name,
             "unit": self.row.unit,
             "clients": self.row.clients,
-            "ratio": spread(self.ratios),
+            "ratio": spread(self.ratios) if self.row.has_ratio else None,
             "must": self.row.must,
             "goal": self.row.goal,
             "limit_ms": self.row.limit_ms,
@@ -375,8 +375,9 @@ def speed_line(result: Result) -> str:
         must, goal = (f"{limit:.0f} ms" for limit in row.limit_ms)
     else:
         must, goal = ("" if bar is None else f"{bar:g}" for bar in (row.must, row.goal))
+    ratio = shown(spread(result.ratios), 2) if row.has_ratio else ""
     return (
-        f"{row.name:17} {shown(theirs):>26} {shown(ours):>26} {row.unit:4} {shown(spread(result.ratios), 2):>19} "
+        f"{row.name:17} {shown(theirs):>26} {shown(ours):>26} {row.unit:4} {ratio:>19} "
         f"{must:>7} {goal:>7} {result.verdict}"
     )
 

@@ -18,7 +18,7 @@ _SPACE_IN_FIGURE: Final = re.compile(r"(?<=\d) (?=\d{3}\b|(?:[mµ]?s|[KMG]iB|kB|
 _ROWS: Final = {
     "memory": "peak of the three nodes while 100 000 keys are put",
     "idle": "CPU time without clients, after those puts",
-    "idle-hash-check": "the same while coord's members compare their states",
+    "idle-hash-check": "the same while only coord's members compare their states",
     "put-1-1": "puts: 1 connection, 1 caller",
     "put-100-100": "puts: 100 connections, 100 callers",
     "put-100-1000": "puts: 100 connections, 1 000 callers",
@@ -85,13 +85,15 @@ def page(path: Path) -> str:
 
 def _comparison(result: dict[str, Any]) -> str:
     rows = {row["row"]: row for row in result["rows"]}
-    head = "row", "what is done", "etcd", "coord", "ratio (least–most)", "CPU ms: etcd, coord", "sync ms: etcd, coord"
+    of_both = (f"{figure}: etcd, coord" for figure in ("p99 ms", "CPU ms", "sync ms"))
+    head = "row", "what is done", "etcd", "coord", "ratio (least–most)", *of_both
     lines = [
         (
             f"`{name}`",
             _ROWS[name].format(clients=f"{rows[name]['clients']:,}".replace(",", " ")),
             *(_value(rows[name], side) for side in ("etcd", "coord")),
             _ratio(rows[name], with_spread=True),
+            _of_both(rows[name], "p99_ms", 1) if rows[name]["unit"] == "/s" else "",
             _of_both(rows[name], "server_cpu_s", 3),
             _of_both(rows[name], "sync_ms", 1),
         )
@@ -135,6 +137,8 @@ def _value(row: dict[str, Any], side: str) -> str:
 
 
 def _ratio(row: dict[str, Any], *, with_spread: bool = False) -> str:
+    if row["ratio"] is None:
+        return ""
     median, least, most = (f"{row['ratio'][name]:.2f}" for name in ("median", "least", "most"))
     text = f"{median} ({least}–{most})" if with_spread and least != most else median
     return f"**{text}**" if float(median) < 1 else text
