@@ -49,11 +49,14 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="coord-archive-") as directory:
         archive, backup, data = (Path(directory, name) for name in ("archive", "backup", "data"))
-        writes, ratios, costs = 0, [], []
+        writes = 0
+        ratios = []
+        costs = []
         with running(3) as plain, running(3, f"--archive-dir={archive}") as archived:
             coord("snapshot", "save", str(backup), f"--endpoints={archived.endpoints}")
             for _ in range(options.pairs):
-                without, with_archive = load(plain, options), load(archived, options)
+                without = load(plain, options)
+                with_archive = load(archived, options)
                 writes += with_archive["operations"]
                 ratios.append(with_archive["ops_per_s"] / without["ops_per_s"])
                 costs.append(with_archive["node_us"] / without["node_us"])

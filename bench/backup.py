@@ -34,7 +34,9 @@ RATIO_MAX = 1.25
 """While a store of 4 GB is backed up, the p99 of writes may rise by less than a quarter."""
 WRITES_AT_ONCE = 64
 SETTLE_S = 5.0
-RUN_S, TAIL_S, REST_S = 0.7, 0.03, 0.27
+RUN_S = 0.7
+TAIL_S = 0.03
+REST_S = 0.27
 
 
 async def fill(client: coord.Client, size_bytes: int, value_bytes: int) -> None:
@@ -54,7 +56,9 @@ async def fill(client: coord.Client, size_bytes: int, value_bytes: int) -> None:
 async def save(load: Load, endpoint: str, file: Path) -> tuple[Waits, Waits, float]:
     """Make a backup, as an operator would. Return the waits in its rests and beside it, and how long it ran."""
     command = [sys.executable, "-m", "coord", "snapshot", "save", str(file), f"--endpoints={endpoint}"]
-    resting, beside, ran_s = Waits(), Waits(), 0.0
+    resting = Waits()
+    beside = Waits()
+    ran_s = 0.0
     process = await trio.lowlevel.open_process(command, stdout=subprocess.DEVNULL)
     try:
         while process.poll() is None:
@@ -79,7 +83,8 @@ async def save(load: Load, endpoint: str, file: Path) -> tuple[Waits, Waits, flo
 
 async def measure(cluster: Cluster, options: argparse.Namespace) -> list[float]:
     """Return the ratio of each backup."""
-    options.endpoints, options.conns = cluster.endpoints, len(cluster.nodes)
+    options.endpoints = cluster.endpoints
+    options.conns = len(cluster.nodes)
     ratios = []
     with tempfile.TemporaryDirectory(prefix="coord-backup-", dir=options.to) as directory:
         async with connected(options, options.conns) as clients, trio.open_nursery() as nursery:

@@ -182,18 +182,21 @@ def first(endpoints: str) -> tuple[str, int]:
 
 def drawing(options: argparse.Namespace) -> Callable[[], bytes]:
     """Return a function for random keys, which threads may share."""
-    draw, keys = random.Random(1).random, options.keys
+    draw = random.Random(1).random
+    keys = options.keys
     return lambda: key(int(draw() * keys))
 
 
 async def with_tasks(opened: Tasks, run_callers: Callable[..., Awaitable[None]], options: argparse.Namespace) -> Report:
-    clock, draw = time.perf_counter, drawing(options)
+    clock = time.perf_counter
+    draw = drawing(options)
     async with opened(options) as operations:
         call = operations[options.mode]
 
         async def measure(seconds: float) -> Cycles:
             cycles = Cycles()
-            took_s, ends = cycles.took_s, cycles.began + seconds
+            took_s = cycles.took_s
+            ends = cycles.began + seconds
 
             async def run() -> None:
                 ended = 0.0
@@ -242,7 +245,8 @@ def on_uvloop(opened: Tasks, options: argparse.Namespace) -> Report:
 
 
 def with_threads(opened: Threads, options: argparse.Namespace) -> Report:
-    clock, draw = time.perf_counter, drawing(options)
+    clock = time.perf_counter
+    draw = drawing(options)
     with opened(options) as operations, ThreadPoolExecutor(options.clients) as threads:
         call = operations[options.mode]
 
@@ -253,7 +257,8 @@ def with_threads(opened: Threads, options: argparse.Namespace) -> Report:
 
             def run() -> None:
                 ready.wait()
-                ends, ended = cycles.began + seconds, 0.0
+                ends = cycles.began + seconds
+                ended = 0.0
                 # On a busy machine a thread can begin when the time is over. It makes one call then.
                 while ended < ends:
                     began = clock()

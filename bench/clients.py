@@ -181,7 +181,8 @@ def missed(results: Sequence[Result], chosen: Sequence[Side]) -> Iterator[str]:
     ours, *others = chosen
     for result in results:
         for side in others:
-            must, ratio = side.must(result.row), median(result.ratios(ours, side))
+            must = side.must(result.row)
+            ratio = median(result.ratios(ours, side))
             if must is not None and ratio < must:
                 yield f"{result.row.name}: {ours.about} is {ratio:.2f} times as fast as {side.about}, not {must:g}"
 

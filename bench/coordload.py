@@ -55,7 +55,8 @@ LARGE_BYTES = 100 << 10
 @asynccontextmanager
 async def connected(options: argparse.Namespace, conns: int) -> AsyncIterator[list[coord.Client]]:
     """Open connections. Each has another endpoint first."""
-    nodes, access = options.endpoints.split(","), for_clients()
+    nodes = options.endpoints.split(",")
+    access = for_clients()
     async with AsyncExitStack() as stack:
         yield [
             await stack.enter_async_context(coord.connect([*nodes[at:], *nodes[:at]], timeout=CALL_TIMEOUT_S, **access))
@@ -86,12 +87,15 @@ async def fill(options: argparse.Namespace) -> Cycles:
 
 
 async def closed_loop(options: argparse.Namespace, call: Callable[[coord.Client, bytes], Awaitable[object]]) -> Cycles:
-    clock, draw, keys = time.perf_counter, random.Random(1).random, options.keys
+    clock = time.perf_counter
+    draw = random.Random(1).random
+    keys = options.keys
     async with connected(options, options.conns) as clients:
 
         async def measure(seconds: float) -> Cycles:
             cycles = Cycles()
-            took_s, ends = cycles.took_s, cycles.began + seconds
+            took_s = cycles.took_s
+            ends = cycles.began + seconds
 
             async def run(client: coord.Client) -> None:
                 while (began := clock()) < ends:
@@ -146,7 +150,8 @@ async def txns(options: argparse.Namespace) -> Cycles:
 
 
 async def mixed(options: argparse.Namespace) -> Cycles:
-    value, turns = bytes(options.value_bytes), count()
+    value = bytes(options.value_bytes)
+    turns = count()
 
     def get_or_put(client: coord.Client, key: bytes) -> Awaitable[object]:
         return client.txn(then=[op.put(key, value) if next(turns) % 2 else op.get(key)])
@@ -264,7 +269,8 @@ async def watch(options: argparse.Namespace) -> Cycles:
         for number in range(options.clients):
             await watching.start(follow, number == 0)
         watching.cancel_scope.deadline = trio.current_time() + WATCH_GIVE_UP_S
-        cycles.began, cycles.spent_s = time.perf_counter(), time.process_time()
+        cycles.began = time.perf_counter()
+        cycles.spent_s = time.process_time()
         await callers([client], WATCH_PUTTERS, put_numbers(sent))
     if watching.cancel_scope.cancelled_caught:
         raise TimeoutError(f"not all events were seen after {WATCH_GIVE_UP_S} s")
@@ -289,7 +295,8 @@ async def failover(options: argparse.Namespace) -> Cycles:
     value = bytes(options.value_bytes)
     async with connected(options, options.conns) as clients:
         cycles = Cycles()
-        last, ends = 0.0, cycles.began + options.seconds
+        last = 0.0
+        ends = cycles.began + options.seconds
 
         async def run(client: coord.Client) -> None:
             nonlocal last
@@ -316,7 +323,8 @@ async def failover(options: argparse.Namespace) -> Cycles:
 
 
 async def neighbour(options: argparse.Namespace, *, only_lists: bool = False) -> Cycles:
-    large, cycles = bytes(LARGE_BYTES), Cycles()
+    large = bytes(LARGE_BYTES)
+    cycles = Cycles()
 
     async def watch_for_ever(client: coord.Client, task_status: trio.TaskStatus[None]) -> None:
         async with client.watch(SHOP_ITEMS, prefix=True):

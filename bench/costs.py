@@ -148,7 +148,8 @@ class Loads:
     connections: list[GrpcConnection] = field(factory=list)
 
     def rows(self) -> dict[str, Callable[[], Load]]:
-        put, get = partial(self.client.put, value=VALUE), self.client.get
+        put = partial(self.client.put, value=VALUE)
+        get = self.client.get
         return {
             "idle-second": lambda: self.idle,
             "put-1-1": lambda: partial(self.callers, put, 1, 200),
@@ -239,8 +240,10 @@ def recover_nodes(stack: ExitStack, clock: MockClock, nodes: dict[int, Node]) ->
         flags = {"name": name, "data-dir": f"{directory}/{name}", "initial-cluster": cluster}
         flags |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), f"http://127.0.0.1:{port}")
         flags |= dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), f"http://127.0.0.1:{peer}")
-        config, log = load(flags, {}, str), open_log(Level.ERROR, "json", {})
-        certificate, saver = SelfSignedCertificate(config, make_none), EventSaver(log)
+        config = load(flags, {}, str)
+        log = open_log(Level.ERROR, "json", {})
+        certificate = SelfSignedCertificate(config, make_none)
+        saver = EventSaver(log)
         stack.callback(saver.stop)
         recovered = server._recovered(Platform(config), certificate, log, Notifier.from_environ({}), saver)
         process = stack.enter_context(recovered)
@@ -276,7 +279,8 @@ async def measure(name: str, prepare: Callable[[], Load], rounds: int, shown: in
     """Print a row. The fastest round counts, because other programs can only add time."""
     times_us = []
     for _ in range(rounds):
-        load, began = prepare(), time.thread_time()
+        load = prepare()
+        began = time.thread_time()
         operations = await load()
         times_us.append((time.thread_time() - began) / operations * 1e6)
     load = prepare()
@@ -302,7 +306,8 @@ def main() -> None:
     parser.add_argument("--quotas", type=int, default=0, metavar="N", help="so many of the keys get a quota")
     options = parser.parse_args()
     # Time jumps when nothing has happened for a moment. The threads of the stores need that moment.
-    clock, nodes = MockClock(autojump_threshold=0.002), dict[int, Node]()
+    clock = MockClock(autojump_threshold=0.002)
+    nodes = dict[int, Node]()
 
     async def run(processes: list[server.Process]) -> None:
         if (poller := current_poller()) is not None:

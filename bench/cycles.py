@@ -27,7 +27,8 @@ class Cycles:
 
     def start(self) -> None:
         """Count from now on."""
-        self.began, self.spent_s = time.perf_counter(), time.process_time()
+        self.began = time.perf_counter()
+        self.spent_s = time.process_time()
 
     def done(self, took_s: float) -> None:
         self.took_s.append(took_s)

@@ -79,7 +79,9 @@ class Writer:
 
 def measure(what: str, command: Sequence[str], node: Server | None = None) -> None:
     """Run a command, and print its time and memory."""
-    before, peak, ended = peak_bytes(node.pid) if node else 0, 0, 0
+    before = peak_bytes(node.pid) if node else 0
+    peak = 0
+    ended = 0
     with Writer(node) as writer, tempfile.TemporaryFile() as complaint:
         began = time.monotonic()
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=complaint)
@@ -113,7 +115,9 @@ def ranged(channel: grpc.Channel, start: bytes, limit: int) -> list[list[object]
 
 def digest(node: Server, *, is_whole: bool) -> tuple[int, str]:
     """Return how many keys there are, and a hash of keys and values; with `is_whole`, of their revisions too."""
-    hashed, count, start = hashlib.sha256(), 0, b"\0"
+    hashed = hashlib.sha256()
+    count = 0
+    start = b"\0"
     with grpc.insecure_channel(node.endpoint, [("grpc.max_receive_message_length", MESSAGE_BYTES_MAX)]) as channel:
         while pairs := ranged(channel, start, PAGE_KEYS):
             ours = [pair for pair in pairs if pair[0] != BESIDE]
@@ -152,7 +156,8 @@ def main() -> None:
         places = [chosen.programs / name for name in names] if chosen.programs else []
         return next((str(place) for place in places if place.exists()), names[-1])
 
-    etcdctl, restore = program("etcdctl"), program("etcdutl", "etcdctl")
+    etcdctl = program("etcdctl")
+    restore = program("etcdutl", "etcdctl")
     own = [sys.executable, "-m", "coord"]
     with tempfile.TemporaryDirectory(dir=chosen.dir) as directory:
         first, new, running = (Server(Path(directory, name), name) for name in ("coord", "new-coord", "running-coord"))

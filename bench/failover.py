@@ -220,7 +220,8 @@ class Fault:
 
     def summary(self, losses: Sequence[Loss]) -> str:
         gaps = sorted(loss.gap_ms for loss in losses)
-        p50_ms, p95_ms = percentile(gaps, 0.5), percentile(gaps, 0.95)
+        p50_ms = percentile(gaps, 0.5)
+        p95_ms = percentile(gaps, 0.95)
         verdict = self.verdict(losses)
         return (
             f"{self.name}: longest gap between acknowledged writes, ms: p50 {p50_ms:.0f}  p95 {p95_ms:.0f}  "
@@ -255,7 +256,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace, faults: Sequenc
 async def lose(fault: Fault, cluster: Cluster, node: Server, load: Load, client: coord.Client) -> Loss:
     """Lose a node under load, and wait until it follows again."""
     await load.go_on()
-    unknown, refused = load.unknown, load.refused
+    unknown = load.unknown
+    refused = load.refused
     load.gap_s = 0.0
     gap_s, back_s = await fault.lose(cluster, node, load)
     if (await leader_of(cluster.nodes)) is node:

@@ -62,7 +62,8 @@ def writes(op: int, arguments: list[Any], count: int = 1) -> list[Any]:
 
 
 def calls(path: str, messages: list[bytes], count: int = 1) -> bytes:
-    encoder, parts = Encoder(), [frames.PREFACE, frames.settings({frames.SETTING_WINDOW_BYTES: 2**30})]
+    encoder = Encoder()
+    parts = [frames.PREFACE, frames.settings({frames.SETTING_WINDOW_BYTES: 2**30})]
     parts.append(frames.window_update(0, 2**30))
     headers = {":method": "POST", ":scheme": "http", ":path": path, "content-type": "application/grpc"}
     data = b"".join(pack_prefix(0, len(message)) + message for message in messages)
@@ -178,7 +179,8 @@ def main(patterns: list[str]) -> int:
     misses = 0
     for name in [name for name in ROWS if any(fnmatch(name, pattern) for pattern in patterns)]:
         with tempfile.TemporaryDirectory() as directory:
-            pauses, log = Path(directory, "pauses"), Path(directory, "log")
+            pauses = Path(directory, "pauses")
+            log = Path(directory, "log")
             pauses.write_bytes(bytes(16))
             program = (str(Path(__file__).with_name("timed_node.py")), str(pauses))
             node = Server(Path(directory), program=(sys.executable, *program, "serve"))
@@ -188,11 +190,13 @@ def main(patterns: list[str]) -> int:
                 kind = name.rpartition("-")[2]
                 if kind == "unread":
                     store_values(node)
-                numbers, began_s = numbers_of(pauses), loop_s(node.pid)
+                numbers = numbers_of(pauses)
+                began_s = loop_s(node.pid)
                 numbers[LONGEST] = 0.0
                 flood(node, ROWS[name](), CONNECTIONS.get(kind, 1), reads=kind != "unread")
                 peak_kib = int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.pid}/status").read_text())[0])
-                pause_ms, work_s = numbers[LONGEST] * 1000, loop_s(node.pid) - began_s
+                pause_ms = numbers[LONGEST] * 1000
+                work_s = loop_s(node.pid) - began_s
             finally:
                 node.kill()
             is_miss = pause_ms > PAUSE_MS_MAX or peak_kib > MEMORY_KIB_MAX or "connection.failed" in log.read_text()

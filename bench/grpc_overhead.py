@@ -28,7 +28,8 @@ from coord.transport.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS,
 
 SECONDS: Final = 2.0
 CALLS: Final = 1_000
-KEY, VALUE = b"k0000001", b"v" * 256
+KEY = b"k0000001"
+VALUE = b"v" * 256
 REVISION: Final = 1_000_000
 FOUND: Final = [KEY, REVISION, REVISION, 1, 0, VALUE]
 WIDE_WINDOWS: Final = frame(SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff") + frame(WINDOW_UPDATE, 0, 0, b"\x7f\0\0\0")
@@ -83,7 +84,8 @@ def arrivals(name: str, together: int) -> list[bytes]:
         "user-agent": "grpc-go/1.83.2",
         "te": "trailers",
     }
-    encoder, data = Encoder(), b"\0" + len(message).to_bytes(4, "big") + message
+    encoder = Encoder()
+    data = b"\0" + len(message).to_bytes(4, "big") + message
     calls = [
         frame(HEADERS, END_HEADERS, number, encoder.encode(headers.items())) + frame(DATA, END_STREAM, number, data)
         for number in range(1, 2 * CALLS, 2)

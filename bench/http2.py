@@ -92,7 +92,8 @@ def main() -> None:
         recording = path.read_bytes()
         for together in (1, 50):
             arrivals = list(chunks(recording, together))
-            ours, theirs = microseconds(with_coord, arrivals), microseconds(with_h2, arrivals)
+            ours = microseconds(with_coord, arrivals)
+            theirs = microseconds(with_h2, arrivals)
             print(f"{path.stem:20} {together:8} {ours:8.1f} {theirs:8.1f}")
 
 

@@ -30,7 +30,8 @@ TIMEOUT_S = 60
 
 async def hang(endpoints: str, leader: Callable[[], Server]) -> dict[str, float]:
     """Return after how many milliseconds each client was served."""
-    is_hung, served_at = trio.Event(), {}
+    is_hung = trio.Event()
+    served_at = {}
     # On a busy machine, the watch can begin after the put.
     async with coord.connect(endpoints, timeout=TIMEOUT_S) as first:
         next_revision = await first.put("first", b"") + 1

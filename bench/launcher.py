@@ -31,7 +31,8 @@ def _ports() -> Iterator[int]:
     No outgoing connection gets one of them while its node is down. None ends in 0, 1 or 2, because such ports are for
     the nodes of `coord dev`.
     """
-    worker, workers = os.environ.get("PYTEST_XDIST_WORKER", "gw0"), os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")
+    worker = os.environ.get("PYTEST_XDIST_WORKER", "gw0")
+    workers = os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")
     mine = [port for port in range(10_000, 32_768) if port % 10 > 2][int(worker[2:]) :: int(workers)]
     random.shuffle(mine)
     return iter(mine)
@@ -117,7 +118,8 @@ class Server:
     def spawn(self, *flags: str, environ: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
         """Start the process; its log goes to `log_path`."""
         self.lives += 1
-        client, peer = f"{self.scheme}://{self.endpoint}", f"{self.scheme}://127.0.0.1:{self.peer_port}"
+        client = f"{self.scheme}://{self.endpoint}"
+        peer = f"{self.scheme}://127.0.0.1:{self.peer_port}"
         command = [
             *self.wrapper, *self.program, f"--name={self.name}", f"--data-dir={self.data}",
             f"--listen-client-urls={client}", f"--advertise-client-urls={client}",

@@ -78,9 +78,11 @@ async def stream(size: int, count: int, batch: int = 20) -> None:
 
 
 def measure(name: str, size: int, count: int, run: Callable[[], object]) -> None:
-    began, began_cpu = time.perf_counter(), time.process_time()
+    began = time.perf_counter()
+    began_cpu = time.process_time()
     run()
-    took, cpu = time.perf_counter() - began, time.process_time() - began_cpu
+    took = time.perf_counter() - began
+    cpu = time.process_time() - began_cpu
     print(f"{name:24} {size:6} B {count / took:10.0f} frames/s {cpu / count * 1e6:8.1f} us CPU a frame")
 
 

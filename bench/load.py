@@ -71,7 +71,8 @@ class Load:
     """Runs one mode: `clients` tasks on `conns` connections, until `total` operations are done."""
 
     def __init__(self, options: argparse.Namespace, mode: str) -> None:
-        self.options, self.mode = options, mode
+        self.options = options
+        self.mode = mode
         self.left = options.total
         self.latencies_s: list[float] = []
         self.randomness = random.Random(options.seed)
@@ -98,7 +99,8 @@ class Load:
             await trio.sleep_forever()
 
     async def caller(self, client: coord.Client) -> None:
-        clock, latencies = time.perf_counter, self.latencies_s
+        clock = time.perf_counter
+        latencies = self.latencies_s
         while self.left > 0:
             self.left -= 1
             key = b"%08d" % int(self.randomness.random() * self.options.keys)
@@ -114,9 +116,11 @@ class Load:
 
 def measure(options: argparse.Namespace, mode: str, endpoints: str, pids: Sequence[int]) -> dict[str, Any]:
     load = Load(options, mode)
-    server_before, own_before = sum(map(cpu_s, pids)), time.process_time()
+    server_before = sum(map(cpu_s, pids))
+    own_before = time.process_time()
     elapsed = trio.run(load.run, endpoints)
-    server, own = sum(map(cpu_s, pids)) - server_before, time.process_time() - own_before
+    server = sum(map(cpu_s, pids)) - server_before
+    own = time.process_time() - own_before
     ordered = sorted(load.latencies_s)
     count = len(ordered)
     return {
@@ -140,7 +144,9 @@ def measure_all(options: argparse.Namespace, endpoints: str, pids: Sequence[int]
         return
     for mode in ("put", "get"):
         for conns, clients, total in ROWS:
-            options.conns, options.clients, options.total = conns, clients, total
+            options.conns = conns
+            options.clients = clients
+            options.total = total
             yield measure(options, mode, endpoints, pids)
 
 

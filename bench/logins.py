@@ -117,7 +117,8 @@ def read(sock: socket.socket, received: bytearray) -> str:
 
 async def measure(cluster: Cluster, elsewhere: Executor, options: argparse.Namespace) -> dict[str, list[float]]:
     """Return the ratios of each crowd."""
-    options.endpoints, options.conns = cluster.endpoints, len(cluster.nodes)
+    options.endpoints = cluster.endpoints
+    options.conns = len(cluster.nodes)
     ratios: dict[str, list[float]] = {name: [] for name in options.crowds}
     leader = cluster.leader().endpoint
     async with connected(options, options.conns) as clients, trio.open_nursery() as nursery:

@@ -103,7 +103,8 @@ def restart(count: int) -> None:
     started = last = time.process_time()
     for _ in restarted.load():
         now = time.process_time()
-        longest, last = max(longest, now - last), now
+        longest = max(longest, now - last)
+        last = now
     spent = (last - started) / count
     print(f"restart, {spent * 1e6:.2f} s of CPU for a million records, longest slice {longest * 1e3:.1f} ms")
 

@@ -28,7 +28,8 @@ def term(cluster: Cluster) -> int:
 
 
 def count_elections(cluster: Cluster, row: Row, scale: float) -> int:
-    before, endpoint = term(cluster), cluster.leader().endpoint
+    before = term(cluster)
+    endpoint = cluster.leader().endpoint
     with ExitStack() as stack, suppress(Refused, *BROKEN):
 
         def connect() -> NativeClient:

@@ -122,7 +122,8 @@ def measure(row: str, chosen: list[ClusterSide], pairs: int, seconds: float) -> 
     for side, found in zip(chosen, zip(*samples, strict=True), strict=True):
         kept = sorted(beside["ops_per_s"] / alone["ops_per_s"] for alone, beside in found)
         rates = "".join(f"{median(one[place]['ops_per_s'] for one in found):10.0f}" for place in (0, 1))
-        errors, p99_ms = sum(beside["errors"] for _, beside in found), median(beside["p99_ms"] for _, beside in found)
+        errors = sum(beside["errors"] for _, beside in found)
+        p99_ms = median(beside["p99_ms"] for _, beside in found)
         spread = f"{kept[0]:.0%} to {kept[-1]:.0%}"
         print(f"{row:12}{side.name:6}{rates}{median(kept):10.0%}{spread:>14}{p99_ms:10.1f}{errors:8}", flush=True)
         # A node slows only a team that has limits.

@@ -103,7 +103,9 @@ def main() -> None:
         print(f"before any page: {median(map(max, idle)):.2f} %", flush=True)
         with coord.connect_sync(cluster.endpoints, timeout=PATIENCE_S) as client:
             fill(client, name, options.keys)
-        page, url, last = browser.new_page(), f"http://{cluster.leader().endpoint}/ui", name(options.keys - 1)
+        page = browser.new_page()
+        url = f"http://{cluster.leader().endpoint}/ui"
+        last = name(options.keys - 1)
         page.set_default_timeout(1000 * PATIENCE_S)
         print_waits(page, url, last, options.rounds)
         print_costs(page, url, last, cluster, options.rounds, options.seconds)

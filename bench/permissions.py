@@ -37,7 +37,8 @@ from rows import Row, add_arguments
 from side_by_side import FILLING, command_of, load, running
 
 COST_MAX = 0.05
-USER, PASSWORD = "app", "secret"
+USER = "app"
+PASSWORD = "secret"
 MOMENT_S = 0.1
 MOMENTS_PER_LOAD = 5
 """So many pairs of moments are taken for each of `--pairs`."""

@@ -11,7 +11,8 @@ import pygal
 from attrs import frozen
 from pygal.style import Style
 
-GREY, FAINT = "#808080", "#80808040"
+GREY = "#808080"
+FAINT = "#80808040"
 """Colours that are readable on light and dark pages, and so are the two lines."""
 STYLE = Style(
     background="transparent",
@@ -30,7 +31,8 @@ STYLE = Style(
     legend_font_size=14,
     title_font_size=16,
 )
-WIDTH, HEIGHT = 640, 380
+WIDTH = 640
+HEIGHT = 380
 AXES = {
     "clients": "callers on up to 10 connections, three nodes",
     "keys": "keys, three nodes, 1 000 callers",
@@ -98,7 +100,8 @@ def plot(curve: str, figure: Figure, points: Sequence[Mapping[str, Any]]) -> byt
 
 def ticks(values: Sequence[float]) -> list[float]:
     """Return 1, 2 and 5 times the powers of ten, from below the values to above them."""
-    lowest, highest = math.floor(math.log10(min(values))), math.ceil(math.log10(max(values)))
+    lowest = math.floor(math.log10(min(values)))
+    highest = math.ceil(math.log10(max(values)))
     steps = [step * 10.0**power for power in range(lowest, highest + 1) for step in (1, 2, 5)]
     first = max(step for step in steps if step <= min(values))
     last = min(step for step in steps if step >= max(values))

@@ -124,7 +124,9 @@ def cycle_figures(cycles: Cycles, name: str, what: str) -> list[Figure]:
 
 async def lock_beside_puts(client: coord.Client, seconds: float) -> list[float]:
     """Return the time of a lock as a part of that of two puts. Short turns give both the same machine."""
-    value, ratios, ends = bytes(256), [], time.perf_counter() + seconds
+    value = bytes(256)
+    ratios = []
+    ends = time.perf_counter() + seconds
     async with client.session() as session:
         while (began := time.perf_counter()) < ends:
             for number in range(2 * LOCKS_IN_TURN):
@@ -179,7 +181,8 @@ class Waiters:
 
 
 async def crowd(cluster: Cluster, options: argparse.Namespace) -> list[Figure]:
-    name, count = f"waiters, {options.waiters}", options.waiters
+    name = f"waiters, {options.waiters}"
+    count = options.waiters
     async with (
         many_clients(cluster, options.conns) as clients,
         many_sessions(clients, count + 1, options.ttl) as sessions,
@@ -267,7 +270,8 @@ class Expiry:
             many_sessions(clients, options.sessions // 10, options.ttl) as self.sessions,
             clients[0].watch("bench/expiry/", prefix=True, since=self.revision + 1) as watch,
         ):
-            left, first = options.leases, 0.0
+            left = options.leases
+            first = 0.0
             with trio.fail_after(options.ttl + TIMEOUT_MARGIN_S):
                 async for batch in watch:
                     first = first or time.perf_counter()
@@ -275,7 +279,8 @@ class Expiry:
                     if not left:
                         break
             last = time.perf_counter()
-            self.gone_s, self.taking_s = last - self.renewed - options.ttl, last - first
+            self.gone_s = last - self.renewed - options.ttl
+            self.taking_s = last - first
 
 
 def measure_expiry(options: argparse.Namespace) -> list[Figure]:
@@ -335,9 +340,12 @@ async def keep_alive(cluster: Cluster, options: argparse.Namespace) -> list[Figu
         # For a TTL, the renewals come in bursts, in the rhythm in which the sessions were opened.
         await trio.sleep(options.ttl)
         before = await trio.to_thread.run_sync(cluster.metrics)
-        began, own_s, cpus_s = time.perf_counter(), time.process_time(), [cpu_s(node.pid) for node in cluster.nodes]
+        began = time.perf_counter()
+        own_s = time.process_time()
+        cpus_s = [cpu_s(node.pid) for node in cluster.nodes]
         await trio.sleep(2 * options.ttl)
-        took_s, own_s = time.perf_counter() - began, time.process_time() - own_s
+        took_s = time.perf_counter() - began
+        own_s = time.process_time() - own_s
         shares = [(cpu_s(node.pid) - at) / took_s for node, at in zip(cluster.nodes, cpus_s, strict=True)]
         counted = await trio.to_thread.run_sync(cluster.metrics) - before
     at = cluster.nodes.index(leader)
@@ -428,8 +436,10 @@ async def fill_queue(client: coord.Client, name: str, kind: str, size: int) -> N
 
 async def pass_items(cluster: Cluster, kind: str, options: argparse.Namespace) -> list[Figure]:
     """Put and claim items in a short and a long queue. Short turns give both the same machine."""
-    node, sizes = cluster.nodes[0], {"short": SHORT_QUEUE, "long": options.backlog}
-    costs_s, items = dict.fromkeys(sizes, 0.0), options.turns * ITEMS_IN_TURN
+    node = cluster.nodes[0]
+    sizes = {"short": SHORT_QUEUE, "long": options.backlog}
+    costs_s = dict.fromkeys(sizes, 0.0)
+    items = options.turns * ITEMS_IN_TURN
     async with coord.connect(cluster.endpoints, timeout=TIMEOUT_S) as client:
         for name, size in sizes.items():
             await fill_queue(client, name, kind, size)
@@ -437,7 +447,8 @@ async def pass_items(cluster: Cluster, kind: str, options: argparse.Namespace) -
         async with client.session(ttl=600) as session:
             before = await trio.to_thread.run_sync(cluster.metrics)
             for name in [*sizes] * options.turns:
-                queue, began_s = client.queue(name), cpu_s(node.pid) + time.process_time()
+                queue = client.queue(name)
+                began_s = cpu_s(node.pid) + time.process_time()
                 for _ in range(ITEMS_IN_TURN):
                     await queue.put(ITEM, delay=0.001 if kind == "due" else 0)
                     async with queue.claim(session):

@@ -13,8 +13,11 @@ from typing import Any
 
 import coord
 
-CA, CERTIFICATE, KEY = "BENCH_CA", "BENCH_CERTIFICATE", "BENCH_KEY"
-USER, PASSWORD = "BENCH_USER", "BENCH_PASSWORD"
+CA = "BENCH_CA"
+CERTIFICATE = "BENCH_CERTIFICATE"
+KEY = "BENCH_KEY"
+USER = "BENCH_USER"
+PASSWORD = "BENCH_PASSWORD"
 
 
 @contextmanager
@@ -41,7 +44,8 @@ def with_users(*endpoints: str) -> Iterator[None]:
         calls += [("user/grant", {"user": name, "role": name})]
     for endpoint in endpoints:
         for path, body in (*calls, ("role/grant", {"name": "app", "perm": all_keys}), ("enable", {})):
-            url, headers = f"{scheme()}://{endpoint}/v3/auth/{path}", {"Content-Type": "application/json"}
+            url = f"{scheme()}://{endpoint}/v3/auth/{path}"
+            headers = {"Content-Type": "application/json"}
             request = urllib.request.Request(url, json.dumps(body).encode(), headers)
             urllib.request.urlopen(request, timeout=30, context=for_pages()).close()
     os.environ |= {USER: "app", PASSWORD: "secret"}
@@ -60,7 +64,9 @@ def node_flags() -> list[str]:
     """Return the flags that coord's and etcd's nodes need."""
     if CA not in os.environ:
         return []
-    certificate, key, ca = os.environ[CERTIFICATE], os.environ[KEY], os.environ[CA]
+    certificate = os.environ[CERTIFICATE]
+    key = os.environ[KEY]
+    ca = os.environ[CA]
     return [
         f"--cert-file={certificate}", f"--key-file={key}", f"--peer-cert-file={certificate}", f"--peer-key-file={key}",
         f"--peer-trusted-ca-file={ca}", "--peer-client-cert-auth=true",

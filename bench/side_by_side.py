@@ -157,7 +157,8 @@ def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sa
     with subprocess.Popen(command_of(side, row, options, RENEWAL_S), stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         process.stdout.readline()
-        usage, began = Usage(side.pids), time.monotonic()
+        usage = Usage(side.pids)
+        began = time.monotonic()
         process.stdout.readline()
         sample = Sample(1000 * usage.cpu_s() / (time.monotonic() - began), 0, 0.0, 0.0, 0, None, 0.0, usage.peak_mib())
         report = process.stdout.read()
@@ -170,7 +171,8 @@ def idle_clients(side: ClusterSide, row: Row, options: argparse.Namespace) -> Sa
 
 def fill(side: ClusterSide, options: argparse.Namespace) -> Sample:
     """Put every key once into the empty store. The value is the peak of memory, the flushes afterwards included."""
-    syncs, usage = side.syncs(), Usage(side.pids)
+    syncs = side.syncs()
+    usage = Usage(side.pids)
     sample = load(side, FILLING, options)
     time.sleep(SETTLE_S)
     return evolve(sample, value=usage.peak_mib(), sync_ms=side.sync_ms_since(syncs))
@@ -237,7 +239,8 @@ class Result:
             must, goal = (p95_ms <= limit for limit in self.row.limit_ms)
         elif self.row.must is not None and self.row.goal is not None:
             ratio = statistics.median(self.ratios)
-            must, goal = ratio >= self.row.must, ratio >= self.row.goal
+            must = ratio >= self.row.must
+            goal = ratio >= self.row.goal
         else:
             return ""
         return "goal" if goal else "must" if must else "BELOW"

@@ -104,7 +104,8 @@ class ClusterSide:
         count = took_s = 0.0
         for pid, (count_now, took_now_s) in self.syncs().items():
             count_before, took_before_s = before.get(pid, (0.0, 0.0))
-            count, took_s = count + count_now - count_before, took_s + took_now_s - took_before_s
+            count = count + count_now - count_before
+            took_s = took_s + took_now_s - took_before_s
         return 1000 * took_s / count if count else None
 
 
@@ -126,7 +127,8 @@ def earlier_side(directory: Path, python: str, revision: str, source: Path) -> C
 
 def etcd_side(directory: Path) -> ClusterSide:
     build_etcd()
-    program, load = str(BUILT / "etcd"), [str(BUILT / "etcdload")]
+    program = str(BUILT / "etcd")
+    load = [str(BUILT / "etcdload")]
     version = output(program, "--version").splitlines()[0].rpartition(" ")[2]
     version = f"{version}, {output('go', 'version').split()[2]}"
     return ClusterSide("etcd", version, load, load, members_in(directory / "etcd", [program], "/health"))
@@ -138,7 +140,8 @@ def members_in(directory: Path, command: list[str], ready_path: str) -> list[Ser
     flags = (_initial_cluster(members), f"--quota-backend-bytes={QUOTA_BYTES}", "--log-level=error")
     for member in members:
         member.flags = (*flags, *secured.node_flags())
-        member.ready_path, member.ca_file = ready_path, os.environ.get(secured.CA, "")
+        member.ready_path = ready_path
+        member.ca_file = os.environ.get(secured.CA, "")
     return members
 
 

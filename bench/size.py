@@ -164,7 +164,8 @@ def probe(endpoint: str, pid: int, control: Connection) -> None:
     took: list[tuple[float, float]] = []
     control.send(None)
     while not control.poll():
-        waited, began = waited_ms(pid), time.perf_counter()
+        waited = waited_ms(pid)
+        began = time.perf_counter()
         client.call(Method.RANGE, b"probe", b"", 0, 0, 0, 0, True)
         read_ms = (time.perf_counter() - began) * 1e3
         took.append((read_ms, max(0.0, read_ms - (waited_ms(pid) - waited))))
@@ -179,9 +180,13 @@ def probing(name: str, endpoint: str, pid: int, figures: list[Figure]) -> Iterat
     process = multiprocessing.get_context("fork").Process(target=probe, args=(endpoint, pid, theirs))
     process.start()
     ours.recv()
-    turns, waited, started, cpu = stalled_turns(endpoint), waited_ms(pid), time.perf_counter(), cpu_s(pid)
+    turns = stalled_turns(endpoint)
+    waited = waited_ms(pid)
+    started = time.perf_counter()
+    cpu = cpu_s(pid)
     yield
-    took, cpu = time.perf_counter() - started, cpu_s(pid) - cpu
+    took = time.perf_counter() - started
+    cpu = cpu_s(pid) - cpu
     ours.send(None)
     reads = ours.recv()
     process.join()
@@ -356,13 +361,15 @@ def measure_snapshot(home: NodeDirectory) -> list[Figure]:
         job = store.snapshot_job(Path(directory))
         thread = threading.Thread(target=job.run)
         longest = 0.0
-        started, cpu = time.perf_counter(), time.process_time()
+        started = time.perf_counter()
+        cpu = time.process_time()
         thread.start()
         while thread.is_alive():
             asleep = time.perf_counter()
             time.sleep(0.001)
             longest = max(longest, time.perf_counter() - asleep - 0.001)
-        took, cpu = time.perf_counter() - started, time.process_time() - cpu
+        took = time.perf_counter() - started
+        cpu = time.process_time() - cpu
         size = job.path.stat().st_size / MIB
     store.close()
     return [

@@ -22,15 +22,26 @@ SYSTEM_CALLS = {
     "x86_64": {"seccomp": 317, "fsync": 74, "fdatasync": 75, "msync": 26, "pwritev2": 328},
     "aarch64": {"seccomp": 277, "fsync": 82, "fdatasync": 83, "msync": 227, "pwritev2": 287},
 }
-PIDFD_OPEN, RWF_DSYNC, RWF_SYNC = 434, 2, 4
+PIDFD_OPEN = 434
+RWF_DSYNC = 2
+RWF_SYNC = 4
 """A Python that was built for an old C library lacks these, as that of conda-forge does."""
-PR_SET_TIMERSLACK, PR_SET_NO_NEW_PRIVS = 29, 38
+PR_SET_TIMERSLACK = 29
+PR_SET_NO_NEW_PRIVS = 38
 SET_MODE_FILTER = 1
-SPEC_ALLOW, NEW_LISTENER, WAIT_KILLABLE_RECV = 4, 8, 32
-LOAD, JUMP_IF_EQUAL, JUMP_IF_SET, RETURN = 0x20, 0x15, 0x45, 0x06
-NUMBER_OFFSET, SIXTH_ARGUMENT_OFFSET = 0, 56
-RET_ALLOW, RET_USER_NOTIF = 0x7FFF0000, 0x7FC00000
-NOTIF_RECV, NOTIF_SEND = 0xC0502100, 0xC0182101
+SPEC_ALLOW = 4
+NEW_LISTENER = 8
+WAIT_KILLABLE_RECV = 32
+LOAD = 0x20
+JUMP_IF_EQUAL = 0x15
+JUMP_IF_SET = 0x45
+RETURN = 0x06
+NUMBER_OFFSET = 0
+SIXTH_ARGUMENT_OFFSET = 56
+RET_ALLOW = 0x7FFF0000
+RET_USER_NOTIF = 0x7FC00000
+NOTIF_RECV = 0xC0502100
+NOTIF_SEND = 0xC0182101
 NOTIFICATION_BYTES = 80
 FLAG_CONTINUE = 1
 
@@ -84,8 +95,10 @@ def delay_syncs(listener: int, delay_s: float, program: int) -> None:
 def main() -> None:
     if len(sys.argv) < 3:
         sys.exit(__doc__)
-    delay_s, command = float(sys.argv[1]) / 1000, sys.argv[2:]
-    listener, program = report_syncs(), libc.syscall(PIDFD_OPEN, os.getpid(), 0)
+    delay_s = float(sys.argv[1]) / 1000
+    command = sys.argv[2:]
+    listener = report_syncs()
+    program = libc.syscall(PIDFD_OPEN, os.getpid(), 0)
     if os.fork():
         os.execvp(command[0], command)
     delay_syncs(listener, delay_s, program)

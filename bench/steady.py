@@ -52,7 +52,10 @@ FLAGS = (
     "--auto-compaction-mode=periodic",
     "--auto-compaction-retention=10s",
 )
-COMPACT_AT, STOP_AT, CALM_AT, CALM_LEAST = 0.2, 1 / 3, 0.5, 0.25
+COMPACT_AT = 0.2
+STOP_AT = 1 / 3
+CALM_AT = 0.5
+CALM_LEAST = 0.25
 """Parts of the total time."""
 PACE_S = 0.002
 LOOK_S = 0.05
@@ -126,7 +129,8 @@ class Load:
     async def pace(self, rate: float) -> None:
         """Make `rate` writes a second due, at equal distances."""
         self.is_paced = True
-        began, released = trio.current_time(), 0
+        began = trio.current_time()
+        released = 0
         while True:
             wanted = int((trio.current_time() - began) * rate)
             self.due.extend(began + number / rate for number in range(released, wanted))
@@ -145,7 +149,8 @@ class Load:
         interval.ended = trio.current_time()
 
     async def _caller(self, client: coord.Client, number: int) -> None:
-        value, clock = bytes(self.options.value_bytes), trio.current_time
+        value = bytes(self.options.value_bytes)
+        clock = trio.current_time
         while True:
             due = await self._next_due() if self.is_paced else clock()
             sent = clock()
@@ -293,7 +298,9 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> tuple[list[F
             f"peak {peak_a_s:.0f} puts a second; from now on {options.rate:.0f}, {options.minutes:g} minutes",
             flush=True,
         )
-        memory, first_term, failed = Memory(cluster.nodes), term(cluster), load.failed
+        memory = Memory(cluster.nodes)
+        first_term = term(cluster)
+        failed = load.failed
         nursery.start_soon(memory.watch)
         began = trio.current_time()
         async with load.interval() as all_of_it:
@@ -307,7 +314,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> tuple[list[F
             print("a late follower is back", flush=True)
             calm = max(began + seconds * CALM_AT, trio.current_time())
             await trio.sleep_until(max(began + seconds, calm + seconds * CALM_LEAST))
-        changes, syncs = term(cluster) - first_term, slow_syncs(cluster)
+        changes = term(cluster) - first_term
+        syncs = slow_syncs(cluster)
         nursery.cancel_scope.cancel()
     results = [
         Figure("peak of puts", peak_a_s, "/s"),

@@ -66,7 +66,10 @@ def fill(store: Store, records: int, record: bytes) -> None:
 
 def busy_flushes(store: Store, records: int, record: bytes) -> None:
     """Flush next to a loop that never sleeps, and measure how long the loop was blocked at most."""
-    took, stall, revision, loops = 0.0, 0.0, records + 2, 0
+    took = 0.0
+    stall = 0.0
+    revision = records + 2
+    loops = 0
     flushes = 20
     for number in range(flushes):
         for _ in range(FLUSH_RECORDS):

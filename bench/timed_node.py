@@ -22,7 +22,8 @@ from coord.limits import GIB
 
 MEMORY_BYTES_MAX = 4 * GIB
 """A node that needs more ends, and leaves the machine alive."""
-LONGEST, BEGAN = 0, 1
+LONGEST = 0
+BEGAN = 1
 """The places of two numbers in the file: the longest pause, and when the running one began (0 if the loop waits)."""
 
 

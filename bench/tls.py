@@ -59,7 +59,8 @@ def start(
 
 def measure(row: Row, plain: Clusters, secure: Clusters, options: argparse.Namespace) -> tuple[Result, Result]:
     """Return the results of a row without TLS, and with it."""
-    without, within = Result(row, [], []), Result(row, [], [])
+    without = Result(row, [], [])
+    within = Result(row, [], [])
     turns = [
         (plain, plain.etcd, without.theirs),
         (secure, secure.etcd, within.theirs),

@@ -62,7 +62,8 @@ def receive(client: RawClient, watches: int, puts: int, arrivals: Arrivals) -> N
                 continue
             if notification[0] != Notification.EVENTS:
                 raise RuntimeError(f"not an event: {notification}")
-            ids, events = notification[1], notification[3]
+            ids = notification[1]
+            events = notification[3]
             missing -= len(ids) * len(events)
             arrivals += [(int(event[1][0][len(PREFIX) :]), now, len(ids)) for event in events]
 
@@ -89,7 +90,9 @@ def follow(endpoint: str, conns: int, shares: Sequence[int], puts: int, control:
 
 def put_all(endpoint: str, puts: int) -> list[float]:
     """Put a key for each number, and return the times."""
-    client, sent, unanswered = RawClient(endpoint), [0.0] * puts, 0
+    client = RawClient(endpoint)
+    sent = [0.0] * puts
+    unanswered = 0
     for number in range(puts):
         while unanswered >= PUTS_OPEN:
             unanswered -= len(client.replies())
@@ -104,7 +107,8 @@ def put_all(endpoint: str, puts: int) -> list[float]:
 
 def percentile(weighted: Sequence[tuple[float, int]], share: float) -> float:
     """Return the percentile `share` of sorted, weighted values."""
-    below, wanted = 0, share * sum(weight for _, weight in weighted)
+    below = 0
+    wanted = share * sum(weight for _, weight in weighted)
     for value, weight in weighted:
         below += weight
         if below >= wanted:
@@ -127,7 +131,8 @@ def measure(count: int, conns: int, events: int) -> list[Figure]:
         connected_mib = private_mib(pid)
         ours.send(None)
         ours.recv()
-        watched_mib, cpu = private_mib(pid), cpu_s(pid)
+        watched_mib = private_mib(pid)
+        cpu = cpu_s(pid)
         sent = put_all(endpoint, puts)
         arrivals: list[Arrivals] = ours.recv()
         cpu = cpu_s(pid) - cpu

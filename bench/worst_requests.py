@@ -148,7 +148,8 @@ class Bench:
     def end(self) -> None:
         if self.node is not None:
             self.node.kill()
-        self.node, self.store = None, ""
+        self.node = None
+        self.store = ""
 
     def node_with(self, store: str) -> Server:
         """Return a running node. A store is filled only once."""
@@ -206,9 +207,12 @@ class Bench:
         numbers[LONGEST] = 0.0
         Path(f"/proc/{node.pid}/clear_refs").write_text("5")  # resets the peak of memory
         began_s = now_s = loop_s(node.pid)
-        answer, memory_mib, is_finished = _in_thread(lambda: _outcome(send)), 0.0, False
+        answer = _in_thread(lambda: _outcome(send))
+        memory_mib = 0.0
+        is_finished = False
         while not is_finished and now_s - began_s < self.timeout_s:
-            was_answered, before_s = answer.done(), now_s
+            was_answered = answer.done()
+            before_s = now_s
             time.sleep(0.5) if was_answered else wait([answer], 0.2)
             now_s = loop_s(node.pid)
             # An ended process has no such line.

@@ -174,7 +174,8 @@ def _tiny(kind: str) -> Callable[[Setting], Send]:
     """Return a transaction that fills a request with fields of the smallest size."""
 
     def prepare(at: Setting) -> Send:
-        size, items = at.count(BODY_BYTES), at.count(limits.CBOR_ITEMS_MAX - 16)
+        size = at.count(BODY_BYTES)
+        items = at.count(limits.CBOR_ITEMS_MAX - 16)
         head = b"\x81\x84\x00\x03\xf6"
         bodies = {
             ("coord", "compares"): head + b"\x83" + array_head(items) + b"\x80" * items + b"\x80\x80",
@@ -197,7 +198,8 @@ def _watched(change: Values | None, streams: int, watches: int = 1, start: int =
     """Return a row in which watchers with `prev_kv` read the events of an operation, or of the history."""
 
     def read(messages: Iterator[bytes]) -> int:
-        size, last = 0, (LAST_KEY, base64.b64encode(LAST_KEY))
+        size = 0
+        last = (LAST_KEY, base64.b64encode(LAST_KEY))
         for message in messages:
             size += len(message)
             if any(key in message[-200:] for key in last):
@@ -269,7 +271,8 @@ def _lease_of_user(at: Setting) -> None:
 
 
 def _import(at: Setting) -> Send:
-    parts, puts = at.count(200), limits.IMPORT_PART_WRITES_MAX
+    parts = at.count(200)
+    puts = limits.IMPORT_PART_WRITES_MAX
     at.own.ask(Op.LEASE_GRANT, [3_600, LEASE])
 
     def send() -> int:

@@ -76,7 +76,8 @@ def each(options: argparse.Namespace, caller: int) -> Iterator[str]:
 
 def drawn(options: argparse.Namespace, caller: int) -> Iterator[str]:
     """Yield random keys until the time is over."""
-    randomness, ends = random.Random(caller), time.perf_counter() + options.seconds
+    randomness = random.Random(caller)
+    ends = time.perf_counter() + options.seconds
     while time.perf_counter() < ends:
         yield path(randomness.randrange(options.keys))
 
@@ -138,7 +139,8 @@ def share(options: argparse.Namespace, number: int, together: threading.Barrier)
     numbers = range(number, options.conns, together.parties)
     with connected(options, numbers) as clients:
         together.wait(START_TIMEOUT_S)
-        cycles, ended = Cycles(), threading.Semaphore(0)
+        cycles = Cycles()
+        ended = threading.Semaphore(0)
         callers = [
             Caller(client, paths(options, caller), request, bytes(options.value_bytes), cycles, ended)
             for number, client in zip(numbers, clients, strict=True)

@@ -56,7 +56,8 @@ def _free_port() -> int:
 
 @contextmanager
 def _cluster(port: int, home: Path, environ: dict[str, str]) -> Iterator[None]:
-    log, command = home / "dev.log", ("coord", "dev", f"--port={port}")
+    log = home / "dev.log"
+    command = ("coord", "dev", f"--port={port}")
     with (
         log.open("w") as output,
         subprocess.Popen(command, cwd=home, env=environ, stdin=subprocess.DEVNULL, stdout=output, stderr=output) as dev,

@@ -143,7 +143,8 @@ def refuse_skip(report: Report) -> Report:
     """Turn a skip, or an expected failure, into a failure if the release check runs."""
     if report.skipped and os.environ.get("SKIPS_FAIL"):
         reason = vars(report).pop("wasxfail") if hasattr(report, "wasxfail") else report.longrepr[2]
-        report.outcome, report.longrepr = "failed", f"the release check allows no skip: {reason}"
+        report.outcome = "failed"
+        report.longrepr = f"the release check allows no skip: {reason}"
     return report
 
 

@@ -142,8 +142,10 @@ def test_no_cause_keeps_an_error_from_being_pickled() -> None:
     travelled = pickle.loads(pickle.dumps(caused(LockLost("a"), group)))
     assert "several" in str(travelled.__cause__)
     assert "no leader" in str(travelled.__cause__)
-    first, second = LockLost("first"), LockLost("second")
-    first.__cause__, second.__cause__ = second, first
+    first = LockLost("first")
+    second = LockLost("second")
+    first.__cause__ = second
+    second.__cause__ = first
     travelled = pickle.loads(pickle.dumps(first))
     assert str(travelled.__cause__) == "second"
     assert travelled.__cause__.__cause__ is travelled

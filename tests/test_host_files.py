@@ -35,7 +35,8 @@ def sign(host: HostFiles, *, is_old_release: bool = False) -> bytes:
     "make", [new_key, ed25519.Ed25519PrivateKey.generate, lambda: rsa.generate_private_key(3, 2048)]
 )
 def test_a_fingerprint_is_the_hash_of_the_public_key(make) -> None:
-    now, key = datetime.now(UTC), make()
+    now = datetime.now(UTC)
+    key = make()
     pair = make_client(make_ca(now, 1), "ann", now, 1, key)
     expected = sha256(key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
     der = pair.certificate.public_bytes(Encoding.DER)
@@ -59,7 +60,8 @@ def test_the_key_outlasts_an_upgrade_and_the_loss_of_either_copy(host: HostFiles
 def test_only_the_hosts_own_profile_takes_its_key(host: HostFiles, tmp_path: Path) -> None:
     old = sign_root(tmp_path / "ca.crt", tmp_path / "ca.key")
     text = render_profile(Profile(("https://h1:7379",), "ca.crt", *old, members_file=str(host.members_file)))
-    own, copy = tmp_path / "client.toml", tmp_path / "home/client.toml"
+    own = tmp_path / "client.toml"
+    copy = tmp_path / "home/client.toml"
     copy.parent.mkdir()
     for path in (own, copy, tmp_path / "coord.toml"):
         path.write_text(text)

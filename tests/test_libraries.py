@@ -146,7 +146,8 @@ def test_a_task_of_asyncio_has_a_switch_for_its_warning() -> None:
 
 
 def test_websockets_exposes_what_waits_to_be_sent_and_how_a_link_ended() -> None:
-    server, client = Protocol(Side.SERVER, max_size=10), Protocol(Side.CLIENT)
+    server = Protocol(Side.SERVER, max_size=10)
+    client = Protocol(Side.CLIENT)
     assert (server.writes, server.parser_exc, server.close_sent, server.close_rcvd) == ([], None, None, None)
     client.send_binary(b"x" * 11)
     server.receive_data(b"".join(client.data_to_send()))

@@ -81,7 +81,9 @@ def kill(processes: Iterable[int]) -> None:
 def watch(process: int) -> None:
     """Read what `process` writes to standard input, until `process` ends."""
     # Read without a buffer, because `select` does not see buffered data.
-    pending, limit_s, name = b"", 0.0, ""
+    pending = b""
+    limit_s = 0.0
+    name = ""
     give_up: float | None = None
     while True:
         left_s = None if give_up is None else max(give_up - time.monotonic(), 0.0)
@@ -96,7 +98,8 @@ def watch(process: int) -> None:
         *lines, pending = (pending + data).split(b"\n")
         if lines:
             seconds, _, text = lines[-1].decode().partition(" ")
-            limit_s, name = float(seconds), text
+            limit_s = float(seconds)
+            name = text
             give_up = time.monotonic() + limit_s if limit_s else None
 
 

@@ -90,7 +90,8 @@ def _differences(ours: str, blocking: str) -> str:
 def _function(title: str, function: Any, blocking: Any = None, note: str = "") -> str:
     """Return the heading and text of a function or method, with what differs in the blocking client."""
     name = title.rpartition(".")[2]
-    code, text = declaration(name, function), note + text_of(function)
+    code = declaration(name, function)
+    text = note + text_of(function)
     if blocking:
         if other := _differences(code, declaration(name, blocking)):
             code += f"\n\n# blocking client:\n{other}"
@@ -106,10 +107,12 @@ def _class(name: str, kind: type, blocking: type | None = None) -> str:
         parts.append(f"*`{blocking.__name__}`:* {_differences(text_of(kind), text_of(blocking)) or 'the same.'}")
     if declared := ["".join(f"# {line}\n" for line in text.splitlines()) + code for code, text in fields(kind)]:
         parts.append(fence("\n".join(declared), "py"))
-    ours, theirs = members(kind), members(blocking) if blocking else {}
+    ours = members(kind)
+    theirs = members(blocking) if blocking else {}
     notes = {one: "Blocking client only. " for one in theirs if one not in ours}
     notes |= {one: "Async client only. " for one in ours if blocking and one not in theirs}
-    properties, methods = [], []
+    properties = []
+    methods = []
     for one, member in (ours | {one: theirs[one] for one in theirs if one not in ours}).items():
         if isinstance(member, property) and member.fget:
             meaning = notes.get(one, "") + " ".join(text_of(member).split())

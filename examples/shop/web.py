@@ -20,7 +20,8 @@ orders = client.queue("orders")
 
 
 def take_order(form: dict[str, str]) -> tuple[str, str]:
-    quantity, limit = form.get("quantity", ""), settings.current.quantity_max
+    quantity = form.get("quantity", "")
+    limit = settings.current.quantity_max
     if "warehouse" not in form or not quantity.isdecimal() or int(quantity) > limit:
         return "400 Bad Request", f"name a warehouse, and a quantity of at most {limit}"
     order_id = uuid.uuid4().hex
@@ -32,7 +33,8 @@ def take_order(form: dict[str, str]) -> tuple[str, str]:
 
 
 def app(environ: WSGIEnvironment, start_response: StartResponse) -> list[bytes]:
-    status, text = "200 OK", f"order up to {settings.current.quantity_max}"
+    status = "200 OK"
+    text = f"order up to {settings.current.quantity_max}"
     if environ["REQUEST_METHOD"] == "POST":
         status, text = take_order(dict(parse_qsl(environ["QUERY_STRING"])))
     start_response(status, [("Content-Type", "text/plain")])

@@ -94,7 +94,8 @@ class Run:
 
     def _cost(self, forks: Forks, source: Path, test: str) -> float:
         """Prefer fast tests, and those of close files. Many others run a line without checking what it does."""
-        closest, file = self.related.get(source, []), Path(test.partition("::")[0])
+        closest = self.related.get(source, [])
+        file = Path(test.partition("::")[0])
         return forks.seconds[test] * (1 + (closest.index(file) if file in closest else len(closest)))
 
 
@@ -131,7 +132,9 @@ def report(trials: list[Trial], harmless: int) -> bool:
 
 def choose(lines: dict[Path, set[int]]) -> tuple[list[Trial], int]:
     """Return the mutants of these lines that are not harmless, and the number of the others."""
-    harmless, trials, count = read_harmless(), [], 0
+    harmless = read_harmless()
+    trials = []
+    count = 0
     for path, numbers in sorted(lines.items()):
         mutants = mutants_of(path)
         known = mutants.keys() | {name.partition("\n")[0] for name in mutants}

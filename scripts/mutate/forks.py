@@ -26,7 +26,8 @@ from coverage import Coverage
 from scripts.mutate.changes import module_name
 from scripts.mutate.mutants import Mutant
 
-HANG_S, HANG_FACTOR = 3.0, 10
+HANG_S = 3.0
+HANG_FACTOR = 10
 """A test hangs if it takes this many seconds, plus this many times its usual time."""
 
 
@@ -88,7 +89,8 @@ class Forks:
         first, second = _last_word_of(work)
         if isinstance(first, str):
             raise UnmutatedError(f"{first} fails without a mutant:\n{second}")
-        self.seconds, (self.tests_by_line, setups_s) = first, second
+        self.seconds = first
+        (self.tests_by_line, setups_s) = second
         self._setup_s.update(setups_s)
 
     def tests_of(self, mutant: Mutant) -> set[str]:

@@ -54,12 +54,15 @@ def mutants_of(path: Path) -> dict[str, Mutant]:
     wrapper = MetadataWrapper(cst.parse_module(text), unsafe_skip_copy=True)
     spans = wrapper.resolve(WhitespaceInclusivePositionProvider)
     offsets = [0, 0, *accumulate(len(line) + 1 for line in text.split("\n"))]
-    found, seen = {}, Counter[str]()
+    found = {}
+    seen = Counter[str]()
     for node, parent, function, statement in _walk(wrapper.module, None, (), None):
         for new in dict.fromkeys(map(wrapper.module.code_for_node, _replacements(node, parent))):
             # Only here, because some whitespace has no position.
-            first, last = spans[node].start, spans[node].end
-            start, end = offsets[first.line] + first.column, offsets[last.line] + last.column
+            first = spans[node].start
+            last = spans[node].end
+            start = offsets[first.line] + first.column
+            end = offsets[last.line] + last.column
             lines = range(first.line, last.line + 1)
             mutant = Mutant(path, function, lines, spans[statement].start.line, text, start, end, new)
             seen[name := f"{path} {function}\n{mutant.diff}"] += 1

@@ -52,7 +52,8 @@ def _check(access: Access, passwords: Mapping[str, str], played: Replay, ledger:
     def may_read(first: int, keys: list[bytes]) -> bool:
         return any(users.allows(access.user, Op.RANGE, keys) for users in states(first))
 
-    what, who = access.what, f"user {access.user!r} with the password {access.password!r}"
+    what = access.what
+    who = f"user {access.user!r} with the password {access.password!r}"
     is_open = (has_password(users) or not (users.is_enabled or what is None) for users in states(access.applied))
     if not any(is_open):
         yield f"{who} was let in at {access.called_at:.3f}: {what or 'it got a token'}"

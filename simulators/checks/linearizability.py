@@ -105,7 +105,8 @@ def search(calls: Sequence[Call], steps_max: int = STEPS_MAX, initial: Value = N
             if fits and state not in tried:
                 tried.add(state)
                 stack.append((event, value))
-                value, done = following, done | event.bit
+                value = following
+                done = done | event.bit
                 open_calls -= event.call.returned != float("inf")
                 _lift(event)
                 event = head.after
@@ -134,7 +135,8 @@ def _events(calls: Sequence[Call]) -> _Event:
             ordered.append((call.returned, 1, began.mate))
     head = last = _Event(0, None)
     for _, _, event in sorted(ordered, key=lambda item: item[:2]):
-        last.after, event.before = event, last
+        last.after = event
+        event.before = last
         last = event
     return head
 

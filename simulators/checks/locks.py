@@ -84,7 +84,8 @@ def _check(holding: Holding, played: Replay, ledger: Ledger) -> Iterator[str]:
     def revision_at(time: float) -> int:
         return max((revision for revision, at in made_at.items() if at <= time), default=min(made_at, default=2) - 1)
 
-    past, answered = played.model.past, revision_at(holding.answered_at)
+    past = played.model.past
+    answered = revision_at(holding.answered_at)
     during_call = range(revision_at(holding.called_at), answered + 1)
     if all(_owner(past[revision], holding.prefix) != holding.key for revision in during_call):
         yield "it never was the owner during its call"

@@ -156,7 +156,8 @@ def _log_of(disk: Disk) -> RaftLog:
 @cache
 def vote_guard(member: Member, fault: Fault) -> VoteGuard:
     """Return the product's `VoteGuard` after it has received what this member has received. Do not change it."""
-    disk, ticks = member.disk, _LISTEN_TICKS if member.has_waited else 0
+    disk = member.disk
+    ticks = _LISTEN_TICKS if member.has_waited else 0
     state = State(member.id, _OPTIONS, _log_of(disk), HardState(), view(member).configuration, int, 0, 0, ticks=ticks)
     found = VoteGuard(state)
     found.await_peers(0 if fault is Fault.DOES_NOT_LISTEN else _LISTEN_TICKS)
@@ -171,7 +172,9 @@ def vote_guard(member: Member, fault: Fault) -> VoteGuard:
 @cache
 def hear(member: Member, other: int, evidence: RollbackEvidence) -> Member:
     """Return a member after it has taken what another one said at a hello."""
-    disk, rows, end = member.disk, view(member).rows, member.ends[other - 1]
+    disk = member.disk
+    rows = view(member).rows
+    end = member.ends[other - 1]
     asked = VoteGuard(vote_guard(member, Fault.NONE)._state, disk.reported_committed)
     asked.await_peers(0)
     if end is not None:
@@ -211,7 +214,8 @@ def _one(member: Member) -> Member:
 
 def _normalized(member: Member) -> Member:
     """Follow the applied members, and drop what has no effect any more, so that equal states are equal values."""
-    disk, seen = member.disk, view(member)
+    disk = member.disk
+    seen = view(member)
     rows = ((entry.member, entry.incarnation) for entry in disk.log[: disk.commit] if entry.member)
     replaced = {(other, under) for other, under in rows if other != member.id and under != seen.rows[other]}
     # A log that is not longer than the own one binds no vote further than Raft does.
@@ -255,7 +259,8 @@ def refusal_of(local: Member, sender: Member, before: Member | None, fault: Faul
 
 @cache
 def _local_view(member: Member, fault: Fault) -> LocalView:
-    disk, seen = member.disk, view(member)
+    disk = member.disk
+    seen = view(member)
     voters = frozenset(seen.rows)
     local = LocalView(
         cluster_id=1,

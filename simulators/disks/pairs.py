@@ -60,7 +60,9 @@ def after_hello(sender: Member, local: Member, said: Member, code: RefusalCode |
 @cache
 def elect(candidate: Member, voter: Member, fault: Fault) -> tuple[Member, Member] | None:
     """Return voter and leader, or None if the candidate does not win with this vote. A single voter elects itself."""
-    configuration, last, guard = view(candidate).configuration, candidate.disk.last, vote_guard(voter, fault)
+    configuration = view(candidate).configuration
+    last = candidate.disk.last
+    guard = vote_guard(voter, fault)
     if candidate.leads or vote_guard(candidate, fault).why_not_campaign():
         return None
     if candidate.id not in configuration.voters - configuration.blank:
@@ -99,7 +101,8 @@ def send(leader: Member, follower: Member) -> tuple[Member, Member]:
 
 
 def _commit(leader: Member) -> Member:
-    disk, seen = leader.disk, view(leader)
+    disk = leader.disk
+    seen = view(leader)
     if not seen.configuration.has_quorum(leader.matched | {leader.id}):
         return leader
     disk = disk._replace(commit=len(disk.log))

@@ -75,7 +75,9 @@ def _visit(
     recover: Callable[[W, set[W], list[str]], None],
 ) -> Result:
     came_from: dict[W, tuple[W, str] | None] = dict.fromkeys(beginnings)
-    waiting, recovering, later = deque(came_from), set[W](), list[str]()
+    waiting = deque(came_from)
+    recovering = set[W]()
+    later = list[str]()
     try:
         while waiting:
             world = waiting.popleft()

@@ -52,7 +52,9 @@ class World(NamedTuple):
 
     def having(self, *news: Member) -> World:
         """Return the world with these members. One with a new incarnation has lost its links."""
-        members, acknowledged, world = list(self.members), self.acknowledged, self
+        members = list(self.members)
+        acknowledged = self.acknowledged
+        world = self
         for member in news:
             disk = member.disk
             if disk.incarnation != members[member.id - 1].disk.incarnation:
@@ -128,7 +130,8 @@ class Protocol:
         for pair in PAIRS:
             if pair in world.links and world.late is None:
                 continue
-            one, other = world.members[pair[0] - 1], world.members[pair[1] - 1]
+            one = world.members[pair[0] - 1]
+            other = world.members[pair[1] - 1]
             if other.id not in view(one).rows:
                 one, other = other, one
             if other.id in view(one).rows:
@@ -141,7 +144,8 @@ class Protocol:
     def _late_hellos(self, world: World) -> Iterator[Step]:
         """The words of n1 arrive late: a hello after which it does not answer, or its answer to the probe."""
         if world.late is not None:
-            (said, before), world = world.late, world._replace(late=None)
+            (said, before) = world.late
+            world = world._replace(late=None)
             for what, asked in (("hello", None), ("answer", before)):
                 local = world.members[before.id - 1]
                 code = refusal_of(local, said, asked, self.fault)
@@ -152,7 +156,8 @@ class Protocol:
             sender, local = world.members[:2]
             said = changed(Member(1, sender.disk, has_old_boot=sender.has_old_boot, is_published=sender.is_published))
             late = said, Member(local.id, Disk(acknowledged=local.disk.acknowledged))
-            links, late_hellos = world.links - {(1, 2)}, world.late_hellos + 1
+            links = world.links - {(1, 2)}
+            late_hellos = world.late_hellos + 1
             yield "n1 speaks to n2 on a slow link", world._replace(links=links, late=late, late_hellos=late_hellos)
 
     # Raft.
@@ -227,7 +232,9 @@ class Protocol:
     def _rollbacks(self, world: World) -> Iterator[Step]:
         to_come = self.bounds.rollbacks[world.rollbacks :]
         for member in world.members:
-            name, copies, copy = f"n{member.id}", list(world.copies), world.copies[member.id - 1]
+            name = f"n{member.id}"
+            copies = list(world.copies)
+            copy = world.copies[member.id - 1]
             if member.id in to_come and copy is None and member.id in view(member).rows:
                 copies[member.id - 1] = member.disk
                 yield f"the disk of {name} is copied", world._replace(copies=tuple(copies))

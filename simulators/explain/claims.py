@@ -58,7 +58,8 @@ _LASTING: Final = re.compile("It still lasts|No end is logged|It is not back|No 
 
 def facts_behind(incident: Incident, truth: Truth) -> list[Fact]:
     """Return the facts of the incident's kind, member and time."""
-    kinds, until_s = MEANS.get(incident.kind, ()), inf if incident.ended_s is None else incident.ended_s
+    kinds = MEANS.get(incident.kind, ())
+    until_s = inf if incident.ended_s is None else incident.ended_s
     facts = truth.find(kinds, None, incident.began_s - _LATE_S, until_s + 0.5)
     if incident.kind in ("peer_refused", "partition", "one_way_link"):
         # Each has two sides.
@@ -139,7 +140,8 @@ def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
 
 
 def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
-    began_s, ended_s = incident.began_s - _LATE_S, incident.ended_s or inf
+    began_s = incident.began_s - _LATE_S
+    ended_s = incident.ended_s or inf
     booted = _names("".join(re.findall(r"The hosts of (.*) booted", incident.summary)))
     for name in sorted(booted | ({incident.node or ""} if "Its host has booted" in incident.summary else set())):
         # A simulated host boots in no time, and clocks are aligned only roughly.

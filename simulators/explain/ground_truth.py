@@ -69,7 +69,8 @@ class Truth:
     """The facts of a run. Of real processes, only what was done to them is known: they have no steps and commits."""
 
     def __init__(self, actions: list[Action]) -> None:
-        self.began_s, self.ended_s = actions[0]["at"], actions[-1]["at"]
+        self.began_s = actions[0]["at"]
+        self.ended_s = actions[-1]["at"]
         self.is_real: bool = actions[-1].get("is_real", False)
         self.election_s: float = actions[-1].get("election_s", 1.0)
         self.facts: list[Fact] = []

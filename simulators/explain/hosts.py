@@ -80,10 +80,12 @@ class _Host(SimHost):
 
     def __init__(self, recorder: Recorder, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._recorder, self._booted_at = recorder, -inf
+        self._recorder = recorder
+        self._booted_at = -inf
 
     async def run(self, task_status: trio.TaskStatus[Node]) -> None:
-        place, logs = self.settings.location, self._recorder.logs[self.settings.location]
+        place = self.settings.location
+        logs = self._recorder.logs[self.settings.location]
         self.log = log = ProcessLog(self.settings.name)
         logs.append(log)
         self._ended = trio.Event()
@@ -104,8 +106,11 @@ class _Host(SimHost):
 
     async def _boot(self, pid: int, task_status: trio.TaskStatus[Node]) -> bool:
         """Run one boot of the node. Return False if its cluster has stopped, so that the next one waits (S49)."""
-        place, log, has_ended = self.settings.location, self.log, True
-        self._saving, self._save_at = None, 0.0
+        place = self.settings.location
+        log = self.log
+        has_ended = True
+        self._saving = None
+        self._save_at = 0.0
         log("node.process.started", version=self.release.name, python="3", pid=pid, data_dir="/data")
         try:
             async with trio.open_nursery() as self._tasks:
@@ -121,7 +126,8 @@ class _Host(SimHost):
             log("node.shutdown.finished", ms=0.0)
             self._save()
             self._recorder("gives way", member=place)
-            log.context, has_ended = partial(LogContext, self.settings.name, log.context().cluster), False
+            log.context = partial(LogContext, self.settings.name, log.context().cluster)
+            has_ended = False
             assert self.settings.network is not None
             self.settings.network.kill(place)
             self.restart()
@@ -166,7 +172,8 @@ class _Host(SimHost):
             self._save()
 
     async def shut_down(self, node: Node) -> None:
-        is_removed, began = node.removed.is_set(), trio.current_time()
+        is_removed = node.removed.is_set()
+        began = trio.current_time()
         removal = Reason("this member was removed from the cluster", ReasonCode.MEMBER_REMOVED)
         self._recorder("leaves" if is_removed else "stops", member=self.settings.location)
         self.log("node.shutdown.started", reason=removal if is_removed else "SIGTERM")

@@ -71,7 +71,8 @@ class Reading:
 
 def readings(run: Run, truth: Truth, other: Run | None) -> Iterator[Reading]:
     """Yield the whole logs, and then each damage. The same run always gets the same damage."""
-    randomness, own = random.Random(truth.ended_s), [(truth, 0.0)]
+    randomness = random.Random(truth.ended_s)
+    own = [(truth, 0.0)]
     yield Reading("whole logs", run.logs, own)
     if run.kept:
         yield Reading("the members' own events", run.kept, own)
@@ -89,7 +90,8 @@ def readings(run: Run, truth: Truth, other: Run | None) -> Iterator[Reading]:
 
 def judge(run: Run, other: Run | None = None) -> Verdict:
     """Judge a run. The logs of `other` are mixed in once: its members have the same names."""
-    verdict, truth = Verdict(), Truth(run.actions)
+    verdict = Verdict()
+    truth = Truth(run.actions)
     if truth.is_real:
         # Only its log tells the id of a real process.
         own = (one for one in chain(*run.logs.values()) if one["event"] in _OWN_ID and "member" in one)

@@ -48,14 +48,16 @@ def play(seed: int, fault: str = "") -> Run:
     plan = Plan.of(seed) if seed % 7 else Plan.degraded(seed, fault or tuple(_LASTING)[seed // 7 % len(_LASTING)])
     # With so few writes, members would never need a snapshot.
     plan.options["catch_up_entries"] //= 4
-    scene, recorder = SCENES[seed % len(SCENES)], Recorder()
+    scene = SCENES[seed % len(SCENES)]
+    recorder = Recorder()
     plan.options |= SMALL_QUOTA if scene is dropped_history else {}
     with recorder.hosts():
         return run_seeded(seed, lambda: _play(plan, scene, recorder))
 
 
 async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
-    randomness, report = random.Random(plan.seed), sim.Report(plan)
+    randomness = random.Random(plan.seed)
+    report = sim.Report(plan)
     with trio.fail_after(sim.DURATION_S_MAX * plan.election_s):
         async with (
             open_cluster(plan.size, seed=plan.seed, trace=recorder, **sim.options_of(plan)) as cluster,
@@ -113,7 +115,8 @@ def _kept(recent: RecentEvents) -> list[Line]:
 async def _observe(cluster: Cluster, step_s: float) -> None:
     """Record what the members' memory holds, whenever it has changed."""
     known: dict[str, object] = {}
-    ledger, count = cluster.ledger, 0
+    ledger = cluster.ledger
+    count = 0
     while True:
         for member in cluster.processes:
             state = _state_of(member.node) if member.node and member.state is State.UP else None
@@ -128,7 +131,8 @@ async def _observe(cluster: Cluster, step_s: float) -> None:
 
 
 def _state_of(node: Node) -> dict[str, Any]:
-    machine, configuration = node.machine, node.raft.configuration
+    machine = node.machine
+    configuration = node.raft.configuration
     return {
         "cluster": node.cluster_id,
         "is_ready": is_ready(node),
@@ -147,7 +151,8 @@ def _state_of(node: Node) -> dict[str, Any]:
 
 
 def _start_clients(workload: Workload, nursery: trio.Nursery) -> None:
-    plan, world = workload.plan, workload.world
+    plan = workload.plan
+    world = workload.world
 
     def caller(name: str) -> Caller:
         return Caller(name, world, fork(world.randomness), workload.cluster.login.name)
@@ -168,7 +173,8 @@ async def _write(caller: Caller, election_s: float) -> None:
 
 async def _read_slowly(caller: Caller) -> None:
     await trio.sleep(caller.randomness.uniform(0, 6))
-    connection, history = caller.connect(), caller.world.history
+    connection = caller.connect()
+    history = caller.world.history
     with suppress(ApiError, ConnectionLost):
         await connection.watch(WatchRecord(caller.name, *EVERYTHING, 0, history.tick()), history.tick)
         caller.world.trace("reads slowly", member=caller.member.name)
@@ -180,7 +186,8 @@ async def _read_slowly(caller: Caller) -> None:
 
 async def _expired_certificate(run: Degradation) -> None:
     """The network has no TLS, so dials fail with the texts of a real handshake."""
-    (victim,), dial = run.victims, SimNetwork.dial
+    (victim,) = run.victims
+    dial = SimNetwork.dial
 
     async def refuse(network: SimNetwork, name: str, url: str, *rest: Any) -> Link:
         if url == peer_url(victim):
@@ -199,7 +206,8 @@ async def _expired_certificate(run: Degradation) -> None:
 
 async def _flapping_link(run: Degradation) -> None:
     """Each cut is long enough to end the link."""
-    victim, other = run.victims[0], run.randomness.choice([one for one in run.cluster.names if one not in run.victims])
+    victim = run.victims[0]
+    other = run.randomness.choice([one for one in run.cluster.names if one not in run.victims])
     for _ in range(4):
         run.cluster.cut(victim, other)
         run.cluster.cut(other, victim)

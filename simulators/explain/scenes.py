@@ -45,7 +45,8 @@ async def power_cut(cluster: Cluster, randomness: random.Random) -> None:
 
 async def large_delete(cluster: Cluster, randomness: random.Random) -> None:
     """Many keys go with one write. Sometimes they are a few too few to be named."""
-    client, count = _client(cluster, randomness), LARGE_DELETE_KEYS + randomness.choice((-1, 0, 200, 500))
+    client = _client(cluster, randomness)
+    count = LARGE_DELETE_KEYS + randomness.choice((-1, 0, 200, 500))
     lease, _ = await client.write(Op.LEASE_GRANT, [3])
     puts = [[0, int(Op.PUT), None, [b"many/%d" % number, b"", lease]] for number in range(count)]
     for first in range(0, count, 250):
@@ -62,7 +63,8 @@ async def lost_access(cluster: Cluster, randomness: random.Random) -> None:
     """One user loses its access. Another one is refused too, but has never had any."""
     if not all(USERS.is_on(cluster.node(name).machine.version) for name in cluster.names):
         return
-    root, everything = _client(cluster, randomness), [b"", b"\0"]
+    root = _client(cluster, randomness)
+    everything = [b"", b"\0"]
     await root.write(Op.ROLE_ADD, ["all"])
     await root.write(Op.ROLE_GRANT, ["all", int(PermissionType.READWRITE), *everything])
     for name in (ROOT, "ann", "bob"):

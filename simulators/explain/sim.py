@@ -23,10 +23,12 @@ NAMED_MIN: Final = 0.95
 
 def judge_all(runs: Iterable[tuple[str, Run]]) -> Verdict:
     """Judge runs by their names, and print each finding. The other cluster of a run is the run before it."""
-    total, before = Verdict(), None
+    total = Verdict()
+    before = None
     for name, run in runs:
         assert not run.found, f"{name}: {run.found}"
-        verdict, before = judge(run, before), run
+        verdict = judge(run, before)
+        before = run
         for text in (*verdict.invented, *verdict.unanswered, *verdict.missed):
             print(f"{name}: {text}", flush=True)
         total.add(verdict)

@@ -69,7 +69,8 @@ class InMemory(Cluster):
         return {**answer, "header": {"revision": self.newest}}
 
     def _range(self, body: Json) -> Json:
-        revision, key = int(body.get("revision", 0)), b64decode(body["key"])
+        revision = int(body.get("revision", 0))
+        key = b64decode(body["key"])
         if 0 < revision < self.compacted:
             raise Compacted("compacted")
         found = [one for one in self.at(revision).items() if (one[0] >= key if "range_end" in body else one[0] == key)]
@@ -107,7 +108,8 @@ class InMemory(Cluster):
 
 def try_compactions(randomness: random.Random) -> None:
     """The target becomes equal, whenever the source compacts, and whenever the mirror is stopped."""
-    source, target = InMemory.new("source"), InMemory.new("target")
+    source = InMemory.new("source")
+    target = InMemory.new("target")
     calls_left = 0
 
     def write() -> None:
@@ -142,7 +144,8 @@ def try_compactions(randomness: random.Random) -> None:
 
 def try_pages(randomness: random.Random) -> None:
     """Large values behind small ones come in small pages, also if large answers take too long."""
-    source, small = InMemory.new("source"), randomness.randrange(100)
+    source = InMemory.new("source")
+    small = randomness.randrange(100)
     large = bytes(MIB // 4)
     source.history.append({b"%03d" % number: b"" if number < small else large for number in range(small + 40)})
     source.slow_bytes = randomness.choice((len(large), 1 << 62))

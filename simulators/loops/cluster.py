@@ -101,7 +101,8 @@ class Cluster:
         if method == Method.TXN:
             return decode(run(self.machine.read_txn(arguments, OPS_MAX)[0]()))
         if method == Method.LEASE_TIME_TO_LIVE:
-            lease, ttl_s = arguments[0], self.machine.lease_ttl(arguments[0])
+            lease = arguments[0]
+            ttl_s = self.machine.lease_ttl(arguments[0])
             return [lease, ttl_s or -1, ttl_s, []]
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
@@ -162,8 +163,10 @@ class Connection:
         self._flush()
 
     def _write(self, message: protocol.Writes) -> None:
-        cluster, ids = self.cluster, [one for one, _ in message.ids]
-        mode, refusal = cluster.mode, no_leader()
+        cluster = self.cluster
+        ids = [one for one, _ in message.ids]
+        mode = cluster.mode
+        refusal = no_leader()
         if mode is Mode.LEADER_CHANGING:
             refusal = OutcomeUnknown("coord: the leader has changed")
         if mode is Mode.SERVING or (mode is Mode.LEADER_CHANGING and cluster.randomness.random() < 0.5):
@@ -176,7 +179,8 @@ class Connection:
         self._replies += [[one, 0, None, refusal.to_wire()] for one in ids]
 
     def _answer(self, number: int, method: int, arguments: list[Any]) -> None:
-        cluster, revision = self.cluster, self.cluster.machine.revision
+        cluster = self.cluster
+        revision = self.cluster.machine.revision
         if method == Method.CANCEL:
             return
         if method == Method.WATCH_CANCEL:
@@ -184,7 +188,8 @@ class Connection:
         elif cluster.mode is not Mode.SERVING:
             self._replies.append([number, 0, None, no_leader().to_wire()])
         elif method == Method.WATCH_CREATE:
-            start, watch_id = arguments[2] or revision + 1, arguments[3]
+            start = arguments[2] or revision + 1
+            watch_id = arguments[3]
             self.watches[watch_id] = arguments
             self._replies.append([number, revision, [watch_id, start]])
             first = bisect_left(cluster.history, start, key=itemgetter(0))

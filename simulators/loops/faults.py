@@ -38,7 +38,8 @@ async def _lose_answers(world: World, randomness: Random) -> None:
 
 async def _hold_back(world: World, randomness: Random) -> None:
     """A node is silent. What it was sent before reaches it later, in spite of all that happened meanwhile."""
-    network, name = world.network, randomness.choice(world.network.names)
+    network = world.network
+    name = randomness.choice(world.network.names)
     if name in network.silent:
         return
     network.silent.add(name)
@@ -51,7 +52,8 @@ async def _hold_back(world: World, randomness: Random) -> None:
 
 
 async def _kill(world: World, randomness: Random) -> None:
-    network, name = world.network, randomness.choice(world.network.names)
+    network = world.network
+    name = randomness.choice(world.network.names)
     network.down.add(name)
     for wire in network.of(name):
         wire.reset()
@@ -63,7 +65,8 @@ async def _lose_the_leader(world: World, randomness: Random) -> None:
     cluster = world.cluster
     cluster.mode = randomness.choice((Mode.REFUSING, Mode.LEADER_CHANGING))
     await world.loop.sleep(randomness.choice(_DURATIONS_S))
-    cluster.mode, cluster.leader_id = Mode.SERVING, randomness.randint(1, len(world.network.names))
+    cluster.mode = Mode.SERVING
+    cluster.leader_id = randomness.randint(1, len(world.network.names))
 
 
 async def _revoke(world: World, randomness: Random) -> None:
@@ -84,7 +87,8 @@ class _Rival:
 
 async def _pause(world: World, randomness: Random) -> None:
     """The process is paused. Leases end meanwhile, and another process takes the locks."""
-    cluster, seconds = world.cluster, randomness.choice((0.2, 2.0, 6.0, 30.0))
+    cluster = world.cluster
+    seconds = randomness.choice((0.2, 2.0, 6.0, 30.0))
     ended = cluster.expire(world.loop.now() + seconds)
     world.happened["leases that ended during a pause"] += len(ended)
     rivals: list[Owner] = []

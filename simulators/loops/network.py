@@ -34,7 +34,8 @@ class Network:
 
     async def dial(self, endpoint: Endpoint, timeout: float) -> Link:
         """Open a link, as a client does."""
-        loop, name = current_loop(), str(endpoint)
+        loop = current_loop()
+        name = str(endpoint)
         await loop.sleep(min(self.randomness.choice((0, 1, 20)) * TICK_S, timeout))
         if name in self.down:
             raise LinkFailed(f"{name}: connection refused", is_refused=True)

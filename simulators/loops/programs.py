@@ -122,7 +122,8 @@ class Program:
 
     async def run(self) -> None:
         """Open clients, one after the other, until the end."""
-        world, run = self.world, 0
+        world = self.world
+        run = 0
         while not world.is_over:
             run += 1
             lasts_s = self.randomness.choice((2.0, 10.0, 1000.0))
@@ -155,7 +156,9 @@ class Program:
     # ---- counting
 
     async def _count(self, client: Client, randomness: Random, name: str, is_over: Callable[[], bool]) -> None:
-        key, number, lowest = b"count/%s" % name.encode(), 0, 0
+        key = b"count/%s" % name.encode()
+        number = 0
+        lowest = 0
         while not is_over():
             await self._pause(randomness)
             number += 1
@@ -224,7 +227,8 @@ class Program:
             elif isinstance(outcome, Exception):
                 self.world.report_violation(f"{attempt} was answered {outcome!r}")
             else:
-                attempt.outcome, attempt.revision = Outcome.DONE, outcome
+                attempt.outcome = Outcome.DONE
+                attempt.revision = outcome
 
     async def _limited(self, randomness: Random, limit_s: float, work: Callable[[], Awaitable[None]]) -> None:
         """Do `work` once, or again and again until it is cancelled.
@@ -301,7 +305,8 @@ class Program:
 
     async def _queue(self, queue: Queue, _: Client, randomness: Random, is_over: Callable[[], bool]) -> None:
         """Put items and take some. The tasks of a program take turns."""
-        world, call_log = self.world, self.call_log
+        world = self.world
+        call_log = self.call_log
 
         async def take() -> None:
             call_log.gets_in_doubt += 1

@@ -119,17 +119,21 @@ def run(seed: int, show: Callable[[str], None] | None = None, on: str = "trio", 
     report = Report(plan or Plan.of(seed, on))
     trace = Trace(show)
     RUNS[report.plan.on].play(seed, partial(_play, report, trace))
-    report.digest, report.lines = trace.digest, trace.lines
+    report.digest = trace.digest
+    report.lines = trace.lines
     return report
 
 
 async def _play(report: Report, trace: Trace) -> None:
-    plan, loop = report.plan, current_loop()
-    randomness, virtual = random.Random(plan.seed), RUNS[plan.on]
+    plan = report.plan
+    loop = current_loop()
+    randomness = random.Random(plan.seed)
+    virtual = RUNS[plan.on]
     async with loop.nursery() as servers:
         cluster = Cluster(loop.now, fork(randomness), plan.clients_max)
         network = Network(cluster, servers, fork(randomness), tuple(f"n{index + 1}:1" for index in range(plan.nodes)))
-        world, call_log = World(plan.on, virtual, cluster, network, fork(randomness), trace), CallLog()
+        world = World(plan.on, virtual, cluster, network, fork(randomness), trace)
+        call_log = CallLog()
         servers.start_soon(_expire_leases, cluster)
         uses = LockUses(
             world,
@@ -155,7 +159,8 @@ async def _play(report: Report, trace: Trace) -> None:
         if (left := virtual.count_tasks() - tasks_before) > 0:
             world.report_violation(f"{left} tasks are left")
         _check(world, call_log)
-        report.found, report.happened = world.violations, world.happened
+        report.found = world.violations
+        report.happened = world.happened
         servers.cancel_scope.cancel()
 
 
@@ -209,7 +214,8 @@ def _check_counts(world: World, attempts: list[Attempt]) -> None:
         if (key, int(value)) in settling:
             last[key] = int(value)
     for attempt in attempts:
-        revisions, outcome = applied[attempt.key, attempt.number], attempt.outcome
+        revisions = applied[attempt.key, attempt.number]
+        outcome = attempt.outcome
         if len(revisions) > 1:
             world.report_violation(f"{attempt} was applied at the revisions {revisions}")
         if outcome is Outcome.DONE and revisions != [attempt.revision]:

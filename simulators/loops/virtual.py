@@ -29,7 +29,8 @@ class _Passes:
     """Counts the passes of an event loop at one moment."""
 
     def __init__(self) -> None:
-        self._moment, self._count = -1.0, 0
+        self._moment = -1.0
+        self._count = 0
 
     def count(self, now: float) -> None:
         """Count a pass. Raises `AssertionError` if there are too many, or if it is too late."""

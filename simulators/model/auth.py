@@ -20,7 +20,8 @@ _END = b"\xff" * 256
 """Above all keys of a simulation."""
 _FOR_ALL_USERS = (Op.LEASE_GRANT, Op.REGISTER, Op.IMPORT_PART, Op.IMPORT_SPARE, Op.IMPORT_COMMIT)
 _OF_KEYS = (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.RANGE, Op.LEASE_REVOKE, Op.REVERT)
-_READ, _WRITE = PermissionType.READ, PermissionType.WRITE
+_READ = PermissionType.READ
+_WRITE = PermissionType.WRITE
 
 Attached = Callable[[int], list[bytes]]
 """Returns the keys of a lease."""
@@ -86,7 +87,8 @@ class Users:
     def _change_user(self, op: int, name: str, *rest: Any) -> None:
         require((name in self.roles_of) != (op == Op.USER_ADD), "a new name to add a user, and else a known one")
         if op == Op.USER_ADD:
-            self.roles_of[name], self.hashes_of[name] = set(), [rest[0]]
+            self.roles_of[name] = set()
+            self.hashes_of[name] = [rest[0]]
         elif op == Op.USER_DELETE:
             require(not self.is_enabled or name != ROOT, "that root stays")
             del self.roles_of[name], self.hashes_of[name]

@@ -52,7 +52,8 @@ class Quotas:
         is_move = _lasting_bytes(after) - _lasting_bytes(before) <= vars(real)["QUOTA_MOVE_BYTES"]
         share = 1 if may_last or is_move else 1 / 4
         for prefix, quota in self.by_prefix.items():
-            old, new = use_of(before, prefix, quota.cursor), use_of(after, prefix, quota.cursor)
+            old = use_of(before, prefix, quota.cursor)
+            new = use_of(after, prefix, quota.cursor)
             added = [one - other for one, other in zip(use_of(after, prefix), use_of(before, prefix), strict=True)]
             for unit, least in enumerate(vars(real)[f"QUOTA_ALLOWANCE_{name}_MIN"] for name in ("BYTES", "KEYS")):
                 if not (limit := quota.limits[unit]):

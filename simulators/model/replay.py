@@ -227,8 +227,12 @@ class ReplayModel(Model):
         """Become a restored cluster (S27): the revision jumps, all before it is compacted, and no client is known."""
         self.past[self.revision + jump] = self.now
         self.revision += jump
-        self.compact_revision, self.last_revision, self.no_space = self.revision, 0, False
-        self.clients, self.checkpoints, self._alarms = {}, {}, set()
+        self.compact_revision = self.revision
+        self.last_revision = 0
+        self.no_space = False
+        self.clients = {}
+        self.checkpoints = {}
+        self._alarms = set()
         self.imports.restore(is_point_in_time=is_point_in_time)
 
     def alarm(self, action: int, member: int, alarm: int) -> list[list[int]]:
@@ -284,7 +288,8 @@ def replay(ledger: Ledger, model: ReplayModel | None = None) -> Replay:
             raise LogDivergence(f"nobody committed entry {index}, but later ones were")
         term, data = ledger.entries[index]
         before = dict(played.model.leases)
-        played.model.index, revision = index, played.model.revision
+        played.model.index = index
+        revision = played.model.revision
         played.versions[index] = played.model.version
         is_expiry = _apply(played, index, term, data)
         played.made_by.update(dict.fromkeys(range(revision + 1, played.model.revision + 1), index))
@@ -326,7 +331,8 @@ def _apply(played: Replay, index: int, term: int, data: bytes) -> bool:
             for position, write in enumerate(writes_of(frame.decoded)):
                 if model.revision == model.last_revision:
                     return False
-                model.resolved, model.user = frame.resolved.get(position), frame.principal
+                model.resolved = frame.resolved.get(position)
+                model.user = frame.principal
                 (answer,) = model.frame(frame.client, frame.low, [write])
                 played.writes.append(
                     ReplayedWrite(index, position, frame.client, write[0], write[1], write[3], answer, frame.principal)

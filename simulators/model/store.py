@@ -152,7 +152,8 @@ class Model:
             return Answer(self.revision, False, refusal.args)
         if self._changes:
             self.revision += 1
-            self.events[self.revision], self.past[self.revision] = self._changes, self._draft
+            self.events[self.revision] = self._changes
+            self.past[self.revision] = self._draft
         return Answer(self.revision, True, result)
 
     def _charge(self, *, is_worker: bool, is_fenced: bool) -> None:
@@ -225,7 +226,8 @@ class Model:
         mod = self.revision + 1
         pair: Pair = [key, mod, mod, 1, lease, value]
         if before is not None:
-            pair[1], pair[3] = before[1], before[3] + 1
+            pair[1] = before[1]
+            pair[3] = before[3] + 1
             if ignore_value:
                 pair[5] = before[5]
             if ignore_lease:
@@ -238,7 +240,8 @@ class Model:
                 )
             if pair[4] != before[4] and self.keeps_lease(key, pair[4]):
                 self._delete(key)
-                pair[1], pair[3] = mod, 1
+                pair[1] = mod
+                pair[3] = 1
         self._draft[key] = pair
         self._change(0, pair)
         return before if prev_kv else None

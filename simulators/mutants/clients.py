@@ -366,7 +366,9 @@ def hunt(seed: int, setting: str) -> SeedResult:
             return SeedResult(1, "")
         if setting == "owners":
             drawn = recipe_sim.Plan.of(seed)
-            drawn.faults, drawn.tracks, drawn.seconds = OWNERS, 3, 20.0
+            drawn.faults = OWNERS
+            drawn.tracks = 3
+            drawn.seconds = 20.0
             report = recipe_sim.run(seed, plan=drawn)
         else:
             report = exactly_once_sim.run(seed, plan=_plan(seed, setting))
@@ -380,7 +382,9 @@ def _plan(seed: int, setting: str) -> Plan:
     from simulators.programs.exactly_once_sim import Plan
 
     plan = Plan.of(seed)
-    plan.size, plan.seconds, plan.timeout = 3, 4.0, min(plan.timeout, 3.0)
+    plan.size = 3
+    plan.seconds = 4.0
+    plan.timeout = min(plan.timeout, 3.0)
     for name, value in PLANS[setting].items():
         if hasattr(plan, name):
             setattr(plan, name, value)

@@ -35,8 +35,8 @@ MUTANTS: Final = (
         "S30",
         "the_leader_hangs",
         "node.clients.leader_announcer",
-        "news, list(self._clients)",
-        "news, []",
+        "self._due = list(self._clients)",
+        "self._due = []",
     ),
     _mutant(
         "stay at a deposed leader that answers",

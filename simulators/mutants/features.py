@@ -247,7 +247,14 @@ def hunt(seed: int, setting: str) -> SeedResult:
     from simulators.nodes.sim import run
 
     plan = Plan.plain(seed)
-    plan.features, plan.restore_method, plan.version = tuple(setting.split()), RestoreMethod.REVISION, 2
-    plan.size, plan.seconds, plan.workers, plan.holders, plan.leavers, plan.faults = 3, 8.0, 1, 0, 0, ()
+    plan.features = tuple(setting.split())
+    plan.restore_method = RestoreMethod.REVISION
+    plan.version = 2
+    plan.size = 3
+    plan.seconds = 8.0
+    plan.workers = 1
+    plan.holders = 0
+    plan.leavers = 0
+    plan.faults = ()
     report = run(seed, plan=plan)
     return SeedResult(report.lines, "\n".join(report.found))

@@ -127,6 +127,8 @@ def hunt(seed: int, setting: str = "") -> SeedResult:
 
     plan = Plan.of(seed)
     if setting:
-        plan.programs, plan.seconds, plan.faults = 3, 10.0, ("move",)
+        plan.programs = 3
+        plan.seconds = 10.0
+        plan.faults = ("move",)
     report = run(seed, plan=plan, features=tuple(setting.split(", ")))
     return SeedResult(report.lines, "\n".join(report.found))

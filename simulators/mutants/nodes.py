@@ -212,8 +212,8 @@ MUTANTS: Final = (
         "S15",
         (
             "coord.mvcc.writes.apply",
-            "lease, ttl_s = resolved[1], resolved[2]",
-            "lease, ttl_s = resolved[1], max(arguments[0], 1)",
+            "ttl_s = resolved[2]",
+            "ttl_s = max(arguments[0], 1)",
         ),
     ),
     # etcd #18667: a member gives its own client another answer than the other members.

@@ -87,6 +87,9 @@ def hunt(seed: int, setting: str) -> SeedResult:
     from simulators.nodes.sim import run
 
     plan = Plan.degraded(seed, setting)
-    plan.size, plan.features, plan.faults, plan.slice_s = 3, (), (), 0.005
+    plan.size = 3
+    plan.features = ()
+    plan.faults = ()
+    plan.slice_s = 0.005
     report = run(seed, plan=plan)
     return SeedResult(report.lines, "\n".join(report.found))

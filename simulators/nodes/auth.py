@@ -42,7 +42,8 @@ async def manage_users(caller: Caller, etcd: Caller, cluster: Cluster, version: 
 
     With `keeps_auth`, authentication is never disabled.
     """
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     operator = Operator(cluster, randomness, lambda: world.is_over)
     removes_at = trio.current_time() + randomness.uniform(2, 10)
     while not world.is_over:
@@ -129,7 +130,8 @@ def _hashed(password: str) -> str:
 
 async def guess_passwords(caller: Caller) -> None:
     """Try the present password of a user, those that it had, and the empty one."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     had = [""]
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.05, 0.4))

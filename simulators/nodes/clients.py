@@ -98,13 +98,16 @@ class Caller:
             if self._connection is not None:
                 self._connection.close()
             self.member = self.randomness.choice(self.world.processes)
-            self._is_logged_in, self._password = not self.user, None
+            self._is_logged_in = not self.user
+            self._password = None
             if self.dial_etcd is not None:
                 self._connection = self.dial_etcd(self, self.member)
             else:
                 self._connection = Connection(self.member, self.randomness)
                 if self.user == ROOT:
-                    self._connection.login, self._is_logged_in = Login(ROOT), True  # as with a certificate
+                    # As with a certificate.
+                    self._connection.login = Login(ROOT)
+                    self._is_logged_in = True
         return self._connection
 
     async def log_in(self, connection: AnyConnection) -> None:
@@ -186,7 +189,8 @@ class Caller:
             with trio.move_on_after(2 * _TIMEOUT_S):
                 await self.log_in(connection := self.connect())
                 made = await connection.write(0, 0, [0, int(Op.REGISTER), None, []], _TIMEOUT_S)
-                self.session, self.number = made[1], 0
+                self.session = made[1]
+                self.number = 0
         except (ApiError, ConnectionLost):
             self.connect(fresh=True)
         return self.session > 0
@@ -249,7 +253,8 @@ class Caller:
 
 async def work(caller: Caller) -> None:
     """Make random calls until the run ends."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     while not world.is_over:
         await trio.sleep(randomness.expovariate(CALLS_PER_S))
         key = world.key(randomness)
@@ -274,11 +279,13 @@ async def work(caller: Caller) -> None:
 
 async def work_widely(caller: Caller) -> None:
     """Make calls on many keys at once, which a member has to do in slices."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     keys = [b"w/%02d" % number for number in range(20)]
     while not world.is_over:
         await trio.sleep(randomness.expovariate(CALLS_PER_S / 3))
-        some, exactly_once = sorted(randomness.sample(keys, 2)), randomness.random() < 0.5
+        some = sorted(randomness.sample(keys, 2))
+        exactly_once = randomness.random() < 0.5
         # A limit, no revision, an order and its target.
         ranged = [*some, randomness.choice((0, 3)), 0, randomness.randrange(3), randomness.choice((0, 3, 4))]
         match randomness.randrange(5):
@@ -308,9 +315,11 @@ async def _swap(caller: Caller, key: bytes) -> None:
 
 async def hold_leases(caller: Caller) -> None:
     """Hold leases with keys, one after the other. Renew each for a while, and then revoke it or let it end."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     while not world.is_over:
-        lease, ttl_s = randomness.randrange(1, 2**63), randomness.randint(1, 4)
+        lease = randomness.randrange(1, 2**63)
+        ttl_s = randomness.randint(1, 4)
         # The members' minimum turns one second into two.
         granted = await caller.write(Op.LEASE_GRANT, [ttl_s, lease], exactly_once=True)
         if not granted.is_done:
@@ -335,9 +344,11 @@ async def hold_leases(caller: Caller) -> None:
 
 async def leave_leases(caller: Caller) -> None:
     """Take leases with a key, one after the other, and never renew them, like a client that dies."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     while not world.is_over:
-        lease, ttl_s = randomness.randrange(1, 2**63), randomness.randint(3, 6)
+        lease = randomness.randrange(1, 2**63)
+        ttl_s = randomness.randint(3, 6)
         granted = await caller.write(Op.LEASE_GRANT, [ttl_s, lease], exactly_once=True)
         if granted.is_done:
             await caller.write(Op.PUT, [b"l/3/%x" % lease, caller.tag(), lease], exactly_once=True)
@@ -366,8 +377,10 @@ async def watch(caller: Caller) -> None:
 
 async def _watch(caller: Caller, key: bytes, range_end: bytes) -> None:
     """Watch one range for the whole run, through different members. Each watch resumes where the last one ended."""
-    randomness, world = caller.randomness, caller.world
-    prev_kv, start = randomness.random() < 0.5, 0
+    randomness = caller.randomness
+    world = caller.world
+    prev_kv = randomness.random() < 0.5
+    start = 0
     while not world.is_over:
         connection = caller.connect(fresh=True)
         filtered = randomness.random() < 0.2

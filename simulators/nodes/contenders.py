@@ -27,10 +27,13 @@ ELECTION: Final = ("v3electionpb.Election/Campaign", "v3electionpb.Election/Resi
 
 async def contend_by_etcd(caller: Caller, names: Sequence[bytes]) -> None:
     """Lock or campaign, each time with a new lease. Calls are given up, and repeated through other members."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.01, 0.3))
-        lease, name, is_election = randomness.randrange(1, 2**63), randomness.choice(names), randomness.random() < 0.4
+        lease = randomness.randrange(1, 2**63)
+        name = randomness.choice(names)
+        is_election = randomness.random() < 0.4
         called_at = trio.current_time()
         if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], exactly_once=False)).is_done:
             continue
@@ -50,7 +53,8 @@ async def contend_by_etcd(caller: Caller, names: Sequence[bytes]) -> None:
 
 async def call_once(caller: Caller, method: str, *fields: Any) -> list[Any] | None:
     """Make a call with a short timeout. It may be delayed so long that it arrives after the next one."""
-    randomness, connection = caller.randomness, caller.connect()
+    randomness = caller.randomness
+    connection = caller.connect()
     assert isinstance(connection, EtcdConnection)
     try:
         with trio.move_on_after(randomness.choice((0.01, 0.03, 0.3, 1.0))):

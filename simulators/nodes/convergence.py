@@ -122,7 +122,8 @@ def differences(cluster: Cluster) -> list[str]:
 
 def check_end(cluster: Cluster, played: Replay) -> list[str]:
     """Compare the states of all members with each other and with the model."""
-    first, model = cluster.names[0], played.model
+    first = cluster.names[0]
+    model = played.model
     state = state_of(cluster, first)
     expected = {
         "revision": model.revision,
@@ -159,7 +160,8 @@ def hash_of(machine: StateMachine) -> tuple[int, int]:
 def state_of(cluster: Cluster, name: str) -> dict[str, Any]:
     """Return all replicated state of a member that can be compared."""
     machine = cluster.node(name).machine
-    leases, keys = dict(sorted(machine.leases())), machine.index.slice(b"", None, _KEYS_MAX, machine.revision)
+    leases = dict(sorted(machine.leases()))
+    keys = machine.index.slice(b"", None, _KEYS_MAX, machine.revision)
     return {
         "revision": machine.revision,
         "compact revision": machine.compact_revision,

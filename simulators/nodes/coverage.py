@@ -148,7 +148,9 @@ def _count_changes(counts: Counter[str], lifetime: Lifetime) -> None:
 
 
 def _count_leases(counts: Counter[str], lifetime: Lifetime) -> None:
-    history, played, entries = lifetime.history, lifetime.played, lifetime.ledger.entries
+    history = lifetime.history
+    played = lifetime.played
+    entries = lifetime.ledger.entries
     granted = {
         replayed.answer.result[0]: entries[replayed.index][0]
         for replayed in played.writes

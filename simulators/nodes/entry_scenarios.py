@@ -82,7 +82,8 @@ async def a_transaction_reads_too_much(cluster: Cluster) -> None:
         effects.on_applied(node, applied)
 
     node.applier.on_applied = on_applied
-    half, whole = [int(Op.RANGE), [b"k", b"k20"]], [int(Op.RANGE), _PREFIX]
+    half = [int(Op.RANGE), [b"k", b"k20"]]
+    whole = [int(Op.RANGE), _PREFIX]
     with patch("coord.mvcc.writes.txn.REPLY_BYTES_MAX", _KEYS * 100):
         await _write(cluster, leader, Op.TXN, [[], [[int(Op.PUT), [b"z", b"1"]], half, half], []])
         await _write(cluster, leader, Op.TXN, [[], [[int(Op.PUT), [b"z", b"2"]], half, whole], []])

@@ -128,7 +128,8 @@ class EtcdConnection:
             if is_created and is_cancelled:
                 refusals.append(response[5])
             elif is_created:
-                record.start, record.created_order = record.requested_start or header[2] + 1, tick()
+                record.start = record.requested_start or header[2] + 1
+                record.created_order = tick()
                 record.created_at = trio.current_time()
             elif not record.has_ended or response[7]:
                 record.received += watch_items_of(response)
@@ -140,7 +141,8 @@ class EtcdConnection:
             refusals.append(text)
             self._updated.unpark_all()
 
-        stream.on_message, stream.on_end = on_message, end
+        stream.on_message = on_message
+        stream.on_end = end
         stream.send(protobuf.write("WatchRequest", [create]))
         await self._updated.park()
         if not record.start:

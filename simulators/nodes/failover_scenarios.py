@@ -128,7 +128,8 @@ class _Crowd:
 
     async def read(self) -> None:
         while True:
-            least, began = self.written, trio.current_time()
+            least = self.written
+            began = trio.current_time()
             pair = await self.client.get("k")
             assert (pair.mod_revision if pair else 0) >= least, "a read has missed an acknowledged write"
             self.took_s.append(trio.current_time() - began)
@@ -143,7 +144,8 @@ class _Crowd:
     async def shares(self, seconds: float) -> dict[str, float]:
         """Return the part of the next reads that each member serves."""
         readers = {name: self.cluster.node(name).reader for name in self.cluster.names}
-        before, self.took_s = {name: reader.ranges_served for name, reader in readers.items()}, []
+        before = {name: reader.ranges_served for name, reader in readers.items()}
+        self.took_s = []
         await trio.sleep(seconds)
         assert self.took_s, "no read is answered"
         return {name: (reader.ranges_served - before[name]) / len(self.took_s) for name, reader in readers.items()}

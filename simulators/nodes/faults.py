@@ -180,7 +180,8 @@ async def _slow_disk(nemesis: Nemesis) -> None:
     name = nemesis.victim()
     if name is None:
         return
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
 
     async def body() -> None:
         cluster.slow_disk(name, randomness.choice((0.02, 0.1, 0.6)), log_only=randomness.random() < 0.5)
@@ -214,7 +215,8 @@ async def _roll_back(nemesis: Nemesis) -> None:
     The guarantee needs a member that has every write and answers. So no other fault is injected until all have caught
     up.
     """
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
     if len(cluster.names) < _ROLLBACK_SIZE_MIN:
         return
     copies = {}
@@ -242,7 +244,8 @@ async def _roll_back(nemesis: Nemesis) -> None:
 
 def _has_everything(cluster: Cluster, name: str) -> bool:
     """Return whether a member is a voter whose log holds all that was committed."""
-    raft, index = cluster.node(name).raft, max(cluster.ledger.entries, default=0)
+    raft = cluster.node(name).raft
+    index = max(cluster.ledger.entries, default=0)
     is_held = index <= raft.log.committed or raft.log.holds(index, cluster.ledger.entries[index][0])
     return is_held and raft.member_id in raft.configuration.voters - raft.configuration.blank
 
@@ -266,7 +269,8 @@ async def _clone(nemesis: Nemesis) -> None:
     name = nemesis.victim()
     if name is None:
         return
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
 
     async def body() -> None:
         copy = clone_machine(cluster, name)
@@ -344,7 +348,8 @@ async def _starve(nemesis: Nemesis) -> None:
     name = nemesis.victim()
     if name is None:
         return
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
 
     async def body() -> None:
         ends_at = min(trio.current_time() + randomness.uniform(1.0, 6.0), nemesis.ends_at)

@@ -67,7 +67,8 @@ class Stream:
             end = _PREFIX.size + _PREFIX.unpack_from(self._unread)[1]
             if len(self._unread) < end:
                 break
-            message, self._unread = self._unread[_PREFIX.size : end], self._unread[end:]
+            message = self._unread[_PREFIX.size : end]
+            self._unread = self._unread[end:]
             (self.on_message or self._messages.append)(message)
         self._changed.unpark_all()
 
@@ -125,7 +126,8 @@ class Channel:
     def read_slowly(self, is_slow: bool) -> None:
         """Withhold the window updates of the streams, or send them again."""
         if not is_slow:
-            owed, self._owed = self._owed or [], None
+            owed = self._owed or []
+            self._owed = None
             for update in owed:
                 self.send(update)
         elif self._owed is None:

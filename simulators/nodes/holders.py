@@ -18,7 +18,8 @@ from simulators.nodes.contenders import contend_by_recipe
 
 async def list_and_break(caller: Caller, cluster: Cluster) -> None:
     """List the locks again and again, and note what is wrong in `world.wrong_lists`."""
-    world, holders = caller.world, dict[int, object]()
+    world = caller.world
+    holders = dict[int, object]()
     while not world.is_over:
         try:
             async with cluster.client(caller.name, timeout=2.0, user=ROOT, password=ROOT_PASSWORD) as client:
@@ -31,7 +32,8 @@ async def list_and_break(caller: Caller, cluster: Cluster) -> None:
 
 
 async def _list(caller: Caller, client: Client, holders: dict[int, object]) -> None:
-    world, called_at = caller.world, trio.current_time()
+    world = caller.world
+    called_at = trio.current_time()
     locks = list((await client.locks()).locks)
     for lock in locks:
         world.wrong_lists += _errors(world, lock, called_at)

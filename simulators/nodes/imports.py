@@ -60,7 +60,8 @@ async def import_often(caller: Caller, attempts: list[ImportAttempt]) -> None:
 async def _import(caller: Caller, attempt: ImportAttempt) -> None:
     """Store the parts in any order, and commit them. Some clients die before that."""
     randomness = caller.randomness
-    lease, count = randomness.randrange(1, 2**63), len(attempt.keys)
+    lease = randomness.randrange(1, 2**63)
+    count = len(attempt.keys)
     if not (await caller.write(Op.LEASE_GRANT, [_TTL_S, lease], exactly_once=True)).is_done:
         return
     for number in randomness.sample(range(count), count):

@@ -45,7 +45,8 @@ _AWAY_S_MAX: Final = 10.0
 
 async def require_keys(cluster: Cluster, randomness: random.Random, found: list[str]) -> Hosts:
     """Give each member a key and the CA, and let only these keys count. Errors will go to `found`."""
-    cas, operator = Cas(fork(randomness), found=found), Operator(cluster, fork(randomness), lambda: False)
+    cas = Cas(fork(randomness), found=found)
+    operator = Operator(cluster, fork(randomness), lambda: False)
     state = first_state(randomness.choice(("first", "of-0.4")))
     for name in cluster.names:
         await cluster.kill(name, power=False)
@@ -103,7 +104,8 @@ class Hosts:
 
     async def _join(self, nemesis: Nemesis) -> None:
         """As by a token: a member adds the learner with its key, and gives it the CA and the members' keys."""
-        cluster, operator = self.cluster, evolve(self.operator, randomness=fork(nemesis.randomness))
+        cluster = self.cluster
+        operator = evolve(self.operator, randomness=fork(nemesis.randomness))
         if len(cluster.names) > VOTERS_MIN + 1:
             return
         name = cluster.new_name()
@@ -133,10 +135,12 @@ class Hosts:
         await nemesis.while_busy(name, body)
 
     async def _remove(self, nemesis: Nemesis) -> None:
-        cluster, name = self.cluster, nemesis.victim()
+        cluster = self.cluster
+        name = nemesis.victim()
         if name is None or len(cluster.names) <= VOTERS_MIN:
             return
-        node, copy = cluster.node(name), clone_machine(cluster, name)
+        node = cluster.node(name)
+        copy = clone_machine(cluster, name)
         files = self.cas.files.pop(name)  # from its removal on, a rotation need not wait for it
         copy.settings = evolve(copy.settings, location=name, on_node=lambda name, node: None, beside=files.run)
         host = RemovedHost(name, node.cluster_id, node.member_id, copy)
@@ -147,7 +151,8 @@ class Hosts:
                 if nemesis.randomness.random() < 0.6:
                     nursery.start_soon(self._crash_leader, nemesis, host)
                 await operator_of(nemesis).remove(name, must=True)
-                host.is_gone, host.cas_before = True, min(host.cas_before, len(self.cas.made))
+                host.is_gone = True
+                host.cas_before = min(host.cas_before, len(self.cas.made))
             self.happened[REMOVALS] += 1
 
         await nemesis.while_busy(name, body)
@@ -171,7 +176,9 @@ class Hosts:
 
     async def _miss(self, nemesis: Nemesis) -> None:
         """A member is down while a host joins and takes the lead, and another is removed."""
-        cluster, name, is_done = self.cluster, nemesis.victim(), trio.Event()
+        cluster = self.cluster
+        name = nemesis.victim()
+        is_done = trio.Event()
         if name is None:
             return
 
@@ -194,7 +201,8 @@ class Hosts:
 
     async def _renumber(self, nemesis: Nemesis) -> None:
         """A host gets a new address, and then its old one, by which other faults know it."""
-        cluster, name = self.cluster, nemesis.victim()
+        cluster = self.cluster
+        name = nemesis.victim()
         if name is None:
             return
         member = cluster.node(name).member_id
@@ -229,20 +237,24 @@ class Hosts:
         if host.name in nemesis.busy:
             return
         copy = host.copy.image()
-        copy.member_keys, copy.log = host.copy.member_keys, host.copy.log
+        copy.member_keys = host.copy.member_keys
+        copy.log = host.copy.log
         self.happened[RETURNS] += 1
         await nemesis.while_busy(host.name, partial(self._run, nemesis, copy))
 
     async def _pose(self, nemesis: Nemesis, host: RemovedHost) -> None:
         """It runs at the address of a member that is down. It even has that member's disk, and lacks only the key."""
-        cluster, name = self.cluster, nemesis.victim()
+        cluster = self.cluster
+        name = nemesis.victim()
         if name is None:
             return
 
         async def body() -> None:
             await cluster.kill(name)
-            copy, key = clone_machine(cluster, name), key_of(host.name)
-            place, options = f"{host.name}-as-{name}", {**copy.settings.options, "key": key}
+            copy = clone_machine(cluster, name)
+            key = key_of(host.name)
+            place = f"{host.name}-as-{name}"
+            options = {**copy.settings.options, "key": key}
             copy.settings = evolve(copy.settings, location=place, moved_to=peer_url(name), options=options)
             cluster.network.keys[place] = key
             self.removed.posers.add(place)

@@ -159,7 +159,8 @@ async def _long_round_trips(run: Degradation) -> None:
 
 async def _dropped_flows(run: Degradation) -> None:
     """A NAT forgets its connections now and then: those of all clients, or those between two members."""
-    cluster, is_on = run.cluster, True
+    cluster = run.cluster
+    is_on = True
     while is_on:
         between_members = [tuple(run.randomness.sample(cluster.names, 2))]
         for pair in product(run.probes.names, cluster.names) if run.randomness.random() < 0.7 else between_members:
@@ -239,7 +240,8 @@ async def _all_disks_slow(run: Degradation) -> None:
 
 async def _all_disks_stall(run: Degradation) -> None:
     """Shared storage fails over now and then. Its stall reaches the members one after the other."""
-    cluster, is_on = run.cluster, True
+    cluster = run.cluster
+    is_on = True
     while is_on:
         for name in run.randomness.sample(cluster.names, len(cluster.names)):
             cluster.hang_disk(name)
@@ -267,7 +269,8 @@ async def _all_starve(run: Degradation) -> None:
 
 async def _all_links_slow(run: Degradation) -> None:
     """The timers are not made for this network, whose delay also changes."""
-    delay_s, is_on = run.randomness.choice((0.1, 0.2, 0.3)), True
+    delay_s = run.randomness.choice((0.1, 0.2, 0.3))
+    is_on = True
     while is_on:
         for pair in permutations(run.cluster.names, 2):
             run.cluster.network.slow(*pair, run.randomness.uniform(delay_s / 2, delay_s))

@@ -17,7 +17,8 @@ from simulators.nodes.clients import Caller
 
 async def change_limits(caller: Caller) -> None:
     """Set, keep and remove limits that the clients of a run can reach."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.1, 0.8))
         limits = [randomness.choice((0, KEEP, *some)) for some in ((8, 20), (100, 1000), (2, 5), (2, 9), (4, 9))]
@@ -43,7 +44,9 @@ async def write_in_bursts(caller: Caller, cluster: Cluster) -> None:
 
 
 async def _put_once(caller: Caller, client: Client) -> None:
-    key, world, is_refused = b"o/" + caller.tag(), caller.world, False
+    key = b"o/" + caller.tag()
+    world = caller.world
+    is_refused = False
     with suppress(CoordError):
         try:
             await client.put(key, b"")
@@ -56,7 +59,8 @@ async def _put_once(caller: Caller, client: Client) -> None:
 
 async def take_sessions(caller: Caller, cluster: Cluster) -> None:
     """Try to end the sessions of `write_in_bursts`, or to attach a key. The model knows when that is allowed."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.1, 0.6))
         if (leader := cluster.leader_now()) is None:

@@ -28,7 +28,8 @@ async def _lose_disk(nemesis: Nemesis) -> None:
 
     On its way back it may crash at any step, lose the next disk too, or get the first one back for a while.
     """
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
     name = nemesis.victim()
     if name is None or len(cluster.names) < VOTERS_MIN or not have_all_joined(nemesis) or not nemesis.begin_change():
         return

@@ -23,7 +23,8 @@ def main() -> None:
             vars(sys.modules[name]).update(constants)
     backend = MemoryBackend()
     machine = StateMachine(backend)
-    answers, rows = {}, {}
+    answers = {}
+    rows = {}
     for index, term, data in entries:
         answers[index] = machine.apply(index, term, data).answers
         if index in wanted:

@@ -24,7 +24,8 @@ VOTERS_MIN: Final = 3
 
 async def _grow(nemesis: Nemesis) -> None:
     """Add a voter, or a learner that is promoted or removed later."""
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
     if len(cluster.names) >= nemesis.size + GROWN_MAX or not nemesis.begin_change():
         return
     operator = operator_of(nemesis)
@@ -59,7 +60,8 @@ async def _shrink(nemesis: Nemesis) -> None:
 
 async def _replace(nemesis: Nemesis) -> None:
     """A member loses its disk. It is removed and added again, and sometimes started with an empty disk before."""
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
     name = nemesis.victim()
     if name is None or not have_all_joined(nemesis) or not nemesis.begin_change():
         return
@@ -90,7 +92,8 @@ async def _start_empty(nemesis: Nemesis, name: str) -> None:
 
 
 async def _move(nemesis: Nemesis) -> None:
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
     await operator_of(nemesis).move(randomness.choice((None, *cluster.names)))
 
 
@@ -123,7 +126,8 @@ async def _roll(nemesis: Nemesis) -> None:
 
 async def _silence(nemesis: Nemesis) -> None:
     """Cut the links between clients and some members. The members still hear each other."""
-    cluster, randomness = nemesis.cluster, nemesis.randomness
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
     names = randomness.sample(cluster.names, randomness.randint(1, max(len(cluster.names) - 1, 1)))
     for name in names:
         cluster.silence(name)

@@ -36,7 +36,8 @@ async def revert_often(caller: Caller, reads: list[PastRead]) -> None:
     """Write a few keys, and revert them now and then. Another client does the same in between."""
     randomness = caller.randomness
     while not caller.world.is_over:
-        target, key = caller.seen, randomness.choice(_KEYS)
+        target = caller.seen
+        key = randomness.choice(_KEYS)
         for one in randomness.sample(_KEYS, randomness.randint(1, 2)):
             op, arguments = (Op.PUT, [one, caller.tag()]) if randomness.random() < 0.5 else (Op.DELETE_RANGE, [one])
             await caller.write(op, arguments, exactly_once=True)
@@ -68,7 +69,8 @@ def check_past_reads(reads: Sequence[PastRead], models: Sequence[Model]) -> Iter
             found = [pair for pair, _ in read.result[0]]
             expected = _versions(model, read.arguments[0], read.revision, read.result[2])
         else:
-            before, after = model.past[read.arguments[2]], model.past[read.result[1]]
+            before = model.past[read.arguments[2]]
+            after = model.past[read.result[1]]
             pairs = [[before.get(key), after.get(key)] for key in _KEYS if not read.result[2] or key < read.result[2]]
             found = read.result[0]
             expected = [[then, now] for then, now in pairs if (then and then[4:]) != (now and now[4:])]
@@ -85,10 +87,12 @@ def _versions(model: Model, key: bytes, revision: int, compacted: int) -> list[A
 def check_times(machine: StateMachine, ledger: Ledger, played: Replay) -> Iterator[str]:
     """Check that each revision has the time of its entry, or none if that was behind or is no longer kept."""
     lowered = max((index for index, version in played.versions.items() if not REVISION_TIMES.is_on(version)), default=0)
-    is_on, latest_ms = REVISION_TIMES.is_on(machine.version), 0
+    is_on = REVISION_TIMES.is_on(machine.version)
+    latest_ms = 0
     for revision, index in played.made_by.items():
         kind, header, _ = read_entry(index, ledger.entries[index][1])
-        proposed_ms, time_ms = proposed_at_ms(kind, header) or 0, machine.times.time_ms(revision)
+        proposed_ms = proposed_at_ms(kind, header) or 0
+        time_ms = machine.times.time_ms(revision)
         latest_ms = max(latest_ms, proposed_ms)
         if not is_on or index <= lowered or revision < machine.compact_revision:
             is_right = not time_ms

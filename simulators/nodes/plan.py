@@ -93,14 +93,13 @@ class Plan:
     @staticmethod
     def of(seed: int) -> Plan:
         """Draw a whole plan. Every fourth seed has all features at once, and the others have about half of them."""
-        plan, randomness = Plan.plain(seed), random.Random(f"features {seed}")
+        plan = Plan.plain(seed)
+        randomness = random.Random(f"features {seed}")
         plan.features = tuple(name for name in FEATURES[:-4] if randomness.random() < 0.5 or seed % 4 == 0)
         partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
-        plan.restore_method, plan.version = (
-            randomness.choice(tuple(RestoreMethod)),
-            randomness.randint(USERS.since, NEWEST),
-        )
+        plan.restore_method = randomness.choice(tuple(RestoreMethod))
+        plan.version = randomness.randint(USERS.since, NEWEST)
         if plan.size > 1 and randomness.random() < 0.6:
             plan.faults += tuple(LOSSES)
         # The features bring clients of their own.
@@ -116,21 +115,33 @@ class Plan:
     @staticmethod
     def keyed(seed: int) -> Plan:
         """Draw a plan for hosts with keys. It has few clients and other faults, so that members change often."""
-        plan, randomness = Plan.plain(seed), random.Random(f"keys {seed}")
-        plan.has_keys, plan.features = True, ("users", "restore")[: 1 + seed % 2]
+        plan = Plan.plain(seed)
+        randomness = random.Random(f"keys {seed}")
+        plan.has_keys = True
+        plan.features = ("users", "restore")[: 1 + seed % 2]
         plan.restore_method = (RestoreMethod.RECOVER, RestoreMethod.BACKUP)[seed // 2 % 2]
-        plan.size, plan.seconds, plan.tracks = randomness.choice((3, 4, 4)), 14.0, 2
-        plan.workers, plan.watchers, plan.holders, plan.leavers = 1, 1, 0, 0
+        plan.size = randomness.choice((3, 4, 4))
+        plan.seconds = 14.0
+        plan.tracks = 2
+        plan.workers = 1
+        plan.watchers = 1
+        plan.holders = 0
+        plan.leavers = 0
         plan.faults = tuple(randomness.sample([*FAULTS, *PARTIAL_FAULTS, *LOSSES, "move", "stop"], 4))
         return plan
 
     @staticmethod
     def degraded(seed: int, fault: str = "") -> Plan:
         """Draw a short plan that ends with a lasting fault. Unless one is named, the seeds take them in turn."""
-        plan, randomness = Plan.of(seed), random.Random(f"degraded {seed}")
+        plan = Plan.of(seed)
+        randomness = random.Random(f"degraded {seed}")
         plan.lasting_fault = fault or tuple(LASTING_FAULTS)[seed % len(LASTING_FAULTS)]
-        plan.size, plan.seconds, plan.workers, plan.watchers = randomness.choice((3, 3, 3, 5)), 3.0, 2, 1
-        plan.slice_s, plan.lock_names = randomness.choice((0.001, 0.005)), (b"n/1", b"n/1/a")
+        plan.size = randomness.choice((3, 3, 3, 5))
+        plan.seconds = 3.0
+        plan.workers = 2
+        plan.watchers = 1
+        plan.slice_s = randomness.choice((0.001, 0.005))
+        plan.lock_names = (b"n/1", b"n/1/a")
         # A refusal by a quota or a limit, or a wait for a copy, would look like a lack of progress.
         plan.features = tuple(name for name in plan.features if name not in ("quotas", "limits", "copies"))
         # All members stay voters, so that any majority of them is a quorum.
@@ -139,7 +150,8 @@ class Plan:
         if plan.lasting_fault == LONG_ROUND_TRIPS:
             trip_s = randomness.choice((0.3, 0.6, 1.0))
             plan.options |= {"heartbeat_s": trip_s, "election_s": 10 * trip_s}
-            plan.size, plan.faults = 3, ()  # the other faults are made for the usual timers
+            plan.size = 3
+            plan.faults = ()  # the other faults are made for the usual timers
         if plan.lasting_fault == ALL_STARVE and plan.size == 5:
             # A slice takes one message, and a starved leader runs a sixth of the time. With slices of 5 ms it would
             # take 32 messages a second, while four followers answer 40 heartbeats.

@@ -80,7 +80,8 @@ class Probes:
 
     async def _watch(self, endpoints: Sequence[str], task_status: trio.TaskStatus[None]) -> None:
         async with self.client("watcher", endpoints) as client:
-            who, started = f"{self.names[-1]} at {', '.join(endpoints)}", task_status.started
+            who = f"{self.names[-1]} at {', '.join(endpoints)}"
+            started = task_status.started
             may_rest = len(endpoints) == 1 and endpoints[0] not in self.healthy
             while True:
                 # A watch that ends with an error is not silent. Its history or its user may be gone.

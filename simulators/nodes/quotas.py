@@ -41,7 +41,8 @@ def small_quotas(randomness: random.Random) -> AbstractContextManager[object]:
 
 async def change_quotas(caller: Caller, cluster: Cluster) -> None:
     """Set and remove quotas that the clients of a run can reach. Finish an upgrade now and then, if they need one."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     operator = Operator(cluster, randomness, lambda: world.is_over)
     while not world.is_over:
         await trio.sleep(randomness.uniform(0.02, 0.5))
@@ -56,7 +57,8 @@ async def change_quotas(caller: Caller, cluster: Cluster) -> None:
 
 async def put_in_runs(caller: Caller, cluster: Cluster) -> None:
     """Put many keys at once with a real client. A member applies such puts together, and counts them by other code."""
-    randomness, world = caller.randomness, caller.world
+    randomness = caller.randomness
+    world = caller.world
     with suppress(CoordError):
         async with cluster.client(caller.name, timeout=2.0, user=ROOT, password=ROOT_PASSWORD) as client:
             while not world.is_over:
@@ -82,7 +84,8 @@ async def recount(caller: Caller, cluster: Cluster) -> None:
             if node is None or node.applier.is_held or node.machine.is_applying:
                 continue
             for prefix, quota in node.machine.quotas.by_prefix.items():
-                counted, found = [quota.size.used, quota.keys.used], _use_of(node.machine, prefix, quota.cursor)
+                counted = [quota.size.used, quota.keys.used]
+                found = _use_of(node.machine, prefix, quota.cursor)
                 kinds = True, quota.cursor is not None, quota.size.borrowed + quota.keys.borrowed > 0
                 world.happened.update(dict(zip(RECOUNTS, map(int, kinds), strict=True)))
                 if counted != found:

@@ -37,7 +37,8 @@ async def all_members_are_starved(cluster: Cluster) -> None:
     """S22: a lease of 3 s that nobody renews gains no more than the longest stall and one TTL."""
     leader = await cluster.leader()
     await _grant(cluster, leader, _ENDING, 3)
-    began, machine = trio.current_time(), cluster.node(leader).machine
+    began = trio.current_time()
+    machine = cluster.node(leader).machine
     while machine.lease_ttl(_ENDING):
         assert trio.current_time() - began < 9.0, "a lease that nobody renews does not end on a starved host"
         for name in cluster.names:
@@ -87,7 +88,8 @@ async def a_member_receives_but_cannot_send(cluster: Cluster) -> None:
     """S41: it hears heartbeats and so knows a leader. Still it is not ready, and ends its watches."""
     leader = await cluster.leader()
     name = next(name for name in cluster.names if name != leader)
-    node, watch = cluster.node(name), WatchRecord("watcher", b"k", b"", 0, 0)
+    node = cluster.node(name)
+    watch = WatchRecord("watcher", b"k", b"", 0, 0)
     await cluster.advance(1.0)
     await cluster.connection(name).watch(watch, int)
     for _ in range(50):
@@ -111,7 +113,8 @@ async def a_member_receives_but_cannot_send(cluster: Cluster) -> None:
 
 async def a_member_joins_over_narrow_links(cluster: Cluster) -> None:
     """S44, S45: it needs many seconds to catch up. Even a serializable read there shows no earlier state."""
-    writer, name = cluster.connection(await cluster.leader()), cluster.new_name()
+    writer = cluster.connection(await cluster.leader())
+    name = cluster.new_name()
     for _ in range(30):
         await writer.put(b"k", bytes(1000))
     newest = await writer.put(b"k", b"new")

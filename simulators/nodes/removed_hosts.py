@@ -85,7 +85,8 @@ class RemovedHosts:
                 self._report(f"{host.name} has seen the key of a CA that was made after its removal")
 
     def _check(self, node: Node, host: RemovedHost) -> None:
-        key, machine = key_of(host.name), node.machine
+        key = key_of(host.name)
+        machine = node.machine
         host.cas_before = min(host.cas_before, len(self.ca_keys))
         if node.name == host.name:
             return

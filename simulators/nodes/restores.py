@@ -71,7 +71,8 @@ async def back_up(caller: Caller, cluster: Cluster, backups: list[Backup]) -> No
     """Fetch backups from any member."""
     while not caller.world.is_over:
         await trio.sleep(caller.randomness.uniform(0.2, 1.5))
-        connection, committed = caller.connect(fresh=True), max(cluster.ledger.entries, default=0)
+        connection = caller.connect(fresh=True)
+        committed = max(cluster.ledger.entries, default=0)
         try:
             with trio.move_on_after(3):
                 _, (backup_id, size, data) = await connection.request(Method.SNAPSHOT, [], 2.0)
@@ -108,7 +109,8 @@ class Disaster:
 
     async def strike(self) -> None:
         """Kill all members, and return when the new cluster has all its voters. No other fault may be active."""
-        cluster, randomness = self.cluster, self.randomness
+        cluster = self.cluster
+        randomness = self.randomness
         with trio.fail_after(RECOVERY_TIMEOUT_S):
             while not self.backups:  # noqa: ASYNC110  # virtual time
                 await trio.sleep(0.1)
@@ -122,7 +124,9 @@ class Disaster:
                 nursery.start_soon(cluster.kill, name)
         cluster.heal()
         await trio.sleep(randomness.uniform(0.1, 0.8))
-        self.lost, self.played, self.at = cluster.ledger, replay(cluster.ledger), trio.current_time()
+        self.lost = cluster.ledger
+        self.played = replay(cluster.ledger)
+        self.at = trio.current_time()
         with temp_directory() as work:
             kept = self._recover(first, work / "old") if self.restore_method is RestoreMethod.RECOVER else None
             kept = kept or self._restore(first, work)
@@ -134,7 +138,8 @@ class Disaster:
 
     def check_time(self) -> list[str]:
         """S50: the cluster must know that it was restored, by a time from after the loss of the old one."""
-        cluster, found = self.cluster, []
+        cluster = self.cluster
+        found = []
         times_ms = {name: cluster.node(name).restore_time.time_ms() for name in cluster.names}
         for name, time_ms in times_ms.items():
             least_s = cluster.members[name].host.settings.epoch_s + self.at - _DELAY_S_MAX
@@ -148,7 +153,8 @@ class Disaster:
 
     def _recover(self, name: str, path: Path) -> dict[int, tuple[int, bytes]] | None:
         """Do what `coord recover` does. Return the entries that count, or None if this member is not fit for it."""
-        cluster, host = self.cluster, self.cluster.members[name].host
+        cluster = self.cluster
+        host = self.cluster.members[name].host
         export_data_dir(host, path)
         with ExitStack() as stack:
             try:
@@ -188,7 +194,8 @@ class Disaster:
         (own,) = (evolve(one, client_urls=flags.client_urls) for one in flags.members if one.id == flags.member_id)
         own = evolve(own, key=host.settings.options.get("key", b""))
         founders = NewCluster(flags.token, own, [one for one in flags.members if one.id != own.id], _POLICY)
-        read, clock = BytesIO(data).read, trio.current_time
+        read = BytesIO(data).read
+        clock = trio.current_time
         restored = restore(RealDisk(), read, "backup", work / "new", founders, self._random64, wall_clock=clock)
         import_data_dir(work / "new", host)
         return self._entries_to(restored.head.index)
@@ -219,7 +226,8 @@ class Disaster:
 
     def _restore_point(self, revision: int) -> archives.RestorePoint:
         """Draw a moment from a revision on. Half of them are just before a part of an import, if there is one."""
-        made_by, randomness = self.played.made_by, self.randomness
+        made_by = self.played.made_by
+        randomness = self.randomness
         # The archives are written once a second.
         later = [
             one for one, index in made_by.items() if one > revision and self.lost.committed_at[index] < self.at - 2
@@ -243,7 +251,9 @@ class Disaster:
         others = [member for member in cluster.members.values() if member.name != first and not member.is_wiped]
         old = [member.host.image() for member in others if member.host.store.applied_index]
         for member in cluster.members.values():
-            member.host.release, member.is_wiped, member.disks_before_rollback = OWN, False, []
+            member.host.release = OWN
+            member.is_wiped = False
+            member.disks_before_rollback = []
             if member.name != first:
                 member.host.wipe()
                 # With `--auto-rejoin`, the flags are those of a first start.
@@ -264,7 +274,8 @@ class Disaster:
 
     async def _return(self, host: SimHost, first: str) -> None:
         """S49: an old member boots on its old disk. If it knows the restored member's address, it must not serve."""
-        cluster, name = self.cluster, host.settings.name
+        cluster = self.cluster
+        name = host.settings.name
         host.settings = evolve(host.settings, on_node=lambda name, node: None, beside=None)
         host.member_keys = cluster.members[name].host.member_keys
         process.set(name)

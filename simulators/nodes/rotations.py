@@ -77,7 +77,8 @@ class SimCaFiles:
     async def new_successor(self, state: CaState) -> tuple[str, str, str]:
         """Return the arguments of `CaState.begun`."""
         await trio.sleep(self.cas.randomness.uniform(0, 0.2))
-        (old,), new = _names(state.signing_key), f"ca{len(self.cas.made)}"
+        (old,) = _names(state.signing_key)
+        new = f"ca{len(self.cas.made)}"
         self.cas.made.append(key := _pem("PRIVATE KEY", new))
         cross = "" if "0.4" in old else _pem("CERTIFICATE", f"{new} {old}")
         return _pem("CERTIFICATE", new), key, cross
@@ -101,10 +102,12 @@ class Cas:
 
     def equip(self, host: SimHost, state: CaState) -> None:
         """Give a host a CA and a key of its own, before it starts."""
-        settings, key = host.settings, key_of(host.settings.name)
+        settings = host.settings
+        key = key_of(host.settings.name)
         assert settings.network is not None
         files = self.files[settings.name] = SimCaFiles(self, state, state)
-        settings.options, settings.beside = {**settings.options, "key": key}, files.run
+        settings.options = {**settings.options, "key": key}
+        settings.beside = files.run
         settings.network.keys[settings.name] = key
         self.check()
 

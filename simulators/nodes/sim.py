@@ -110,7 +110,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
             scaled.enter_context(small_thresholds(random.Random(seed)))
             scaled.enter_context(timed_slices(plan.slice_s))
         trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX * plan.election_s, show)
-    report.digest, report.lines = trace.digest, trace.lines
+    report.digest = trace.digest
+    report.lines = trace.lines
     return report
 
 
@@ -148,7 +149,10 @@ def _plan_for(fault: str, seed: int) -> Plan:
     # There are few other faults and few clients, so that this one happens often.
     others = [name for name in plan.faults if name != fault]
     plan.faults = (fault, *others[: seed % 3])
-    plan.size, plan.workers, plan.watchers, plan.tracks = (3, 5)[seed % 2], 3, 1, 2
+    plan.size = (3, 5)[seed % 2]
+    plan.workers = 3
+    plan.watchers = 1
+    plan.tracks = 2
     return plan
 
 
@@ -207,7 +211,9 @@ async def inject_faults(
     report: Report, workload: Workload, randomness: random.Random, hosts: Hosts | None = None
 ) -> Disaster | None:
     """Run the faults until the end of the run. A restore comes between two series of them."""
-    plan, cluster, world = report.plan, workload.cluster, workload.world
+    plan = report.plan
+    cluster = workload.cluster
+    world = workload.world
     faults = {kind: EVERYTHING[kind] for kind in plan.faults}
     if "releases" in plan.features:
         faults |= release_faults(plan.version)
@@ -230,7 +236,8 @@ async def inject_faults(
 
 async def _degrade(report: Report, workload: Workload, randomness: random.Random) -> None:
     """Play the lasting fault. The usual clients cost much CPU time, so they run only as it begins and as it ends."""
-    plan, world = report.plan, workload.world
+    plan = report.plan
+    world = workload.world
     checker = ProgressChecker(plan.election_s, trio.current_time, report.found, world.happened)
     report.faults[plan.lasting_fault] += 1
     async with trio.open_nursery() as nursery:
@@ -254,9 +261,12 @@ def _lifetimes(cluster: Cluster, history: History, disaster: Disaster | None) ->
 
 
 def _check_run(report: Report, workload: Workload, disaster: Disaster | None, old: OldRelease) -> None:
-    cluster, world, history = workload.cluster, workload.world, workload.world.history
+    cluster = workload.cluster
+    world = workload.world
+    history = workload.world.history
     lifetimes = _lifetimes(cluster, history, disaster)
-    first, last = lifetimes[0], lifetimes[-1]
+    first = lifetimes[0]
+    last = lifetimes[-1]
     if disaster is not None:
         report.found += disaster.found + disaster.check_time()
         world.happened[disaster.restore_method.value] += 1
@@ -273,7 +283,8 @@ def _check_run(report: Report, workload: Workload, disaster: Disaster | None, ol
     if old.stored:
         report.found += old.check(first.ledger, first.played)
     counts = Counter(operation.outcome for operation in history.operations)
-    report.done, report.refused = counts[Outcome.DONE], counts[Outcome.REFUSED]
+    report.done = counts[Outcome.DONE]
+    report.refused = counts[Outcome.REFUSED]
     report.unknown = counts[Outcome.UNKNOWN]
     report.entries = sum(len(lifetime.ledger.entries) for lifetime in lifetimes)
     report.events = sum(len(record.received) for record in history.watches)

@@ -112,7 +112,8 @@ class Site:
         for name in names:
             self.trace("start", member=name)
             machine = self.machines[name]
-            machine.scope, machine.ended = trio.CancelScope(), trio.Event()
+            machine.scope = trio.CancelScope()
+            machine.ended = trio.Event()
             self.nursery.start_soon(self._run, name, machine, machine.ended)
 
     async def kill(self, *names: str) -> None:

@@ -34,7 +34,8 @@ async def old_members_return(site: Site) -> None:
     """All hosts lose power. One is recovered or restored, perhaps twice, and then the others boot again."""
     draw = site.randomness
     first, *others = await site.found(draw.choice((3, 5)))
-    old, backup = await site.serving(first), await site.back_up(first)
+    old = await site.serving(first)
+    backup = await site.back_up(first)
     await site.kill(first, *others)
     site.replace(first, backup)
     site.start(first)
@@ -70,7 +71,8 @@ async def recovery_by_mistake(site: Site) -> None:
     """One host is recovered or restored, while the others serve on through elections and restarts."""
     draw = site.randomness
     first, *others = await site.found(draw.choice((3, 5)))
-    old, backup = await site.serving(first), await site.back_up(first)
+    old = await site.serving(first)
+    backup = await site.back_up(first)
     await site.kill(first)
     await site.serving(*others)
     is_cut_off = draw.random() < 0.7
@@ -114,7 +116,8 @@ async def break_behind_a_cut(site: Site) -> None:
     site.start(first)
     new = await site.serving(first)
     # The two verdicts race if the break is about as long as its limit, or begins as the clusters meet.
-    away_s, meets_after_s = draw.choice((BREAK_S, draw.uniform(2.0, BREAK_S))), draw.uniform(0.0, 2 * BREAK_S)
+    away_s = draw.choice((BREAK_S, draw.uniform(2.0, BREAK_S)))
+    meets_after_s = draw.uniform(0.0, 2 * BREAK_S)
     site.cut(others[:1], others[1:])
 
     async def meet() -> None:
@@ -163,7 +166,8 @@ async def drill(site: Site) -> None:
     """A backup, or a copy of a directory, is brought up at other addresses. Production may have had a break."""
     draw = site.randomness
     names = await site.found(3)
-    production, backup = await site.serving(*names), await site.back_up(names[0])
+    production = await site.serving(*names)
+    backup = await site.back_up(names[0])
     site.make("d1", "d2")
     is_copy = draw.random() < 0.5
     if is_copy:
@@ -192,7 +196,8 @@ async def drill(site: Site) -> None:
 
 async def late_hellos(site: Site) -> None:
     """The hellos of a member arrive when it has started again, perhaps several times."""
-    draw, network = site.randomness, site.network
+    draw = site.randomness
+    network = site.network
     held: list[tuple[str, bytes]] = []
 
     def hold(link: MemoryLink, message: bytes) -> None:

@@ -42,7 +42,8 @@ class Lifetime:
 
 def split(history: History, at: float) -> tuple[History, History]:
     """Return what concerns the cluster before a restore, and the one after it. An open call may have reached both."""
-    before, after = History(), History()
+    before = History()
+    after = History()
     for operation in history.operations:
         if operation.returned_at >= at:
             after.operations.append(operation)
@@ -56,7 +57,9 @@ def split(history: History, at: float) -> tuple[History, History]:
 
 def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
     """Yield all that is wrong with the replies of one cluster."""
-    history, played, ledger = lifetime.history, lifetime.played, lifetime.ledger
+    history = lifetime.history
+    played = lifetime.played
+    ledger = lifetime.ledger
     yield from check_history(history, played)
     yield from check_leases(history, played)
     yield from lifetime.lease_durations(world.applying).found

@@ -46,7 +46,8 @@ class Workload:
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start all clients. They stop when the run ends."""
-        plan, cluster = self.plan, self.cluster
+        plan = self.plan
+        cluster = self.cluster
 
         def start(body: Callable[..., Awaitable[None]], user: str, *arguments: object, is_etcd: bool = False) -> None:
             nursery.start_soon(body, self.caller(body.__name__, user, is_etcd=is_etcd), *arguments)

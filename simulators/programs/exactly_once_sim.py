@@ -184,7 +184,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
     report = Report(plan or Plan.of(seed))
     trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
-    report.digest, report.lines = trace.digest, trace.lines
+    report.digest = trace.digest
+    report.lines = trace.lines
     return report
 
 
@@ -256,12 +257,15 @@ async def _try(client: Client, call_log: CallLog, attempt: Attempt) -> None:
         attempt.revision = await _CALLS[attempt.what](client, attempt.key)
         attempt.outcome = Outcome.DONE
     except OutcomeUnknown as error:
-        attempt.outcome, attempt.error = Outcome.UNKNOWN, error.text
+        attempt.outcome = Outcome.UNKNOWN
+        attempt.error = error.text
     except _REFUSALS as error:
-        attempt.outcome, attempt.error = Outcome.REFUSED, str(error)
+        attempt.outcome = Outcome.REFUSED
+        attempt.error = str(error)
     except (ApiError, _WrongAnswer) as error:
         # No other call writes this key, so any refusal by the cluster is an error.
-        attempt.outcome, attempt.error = Outcome.UNKNOWN, str(error)
+        attempt.outcome = Outcome.UNKNOWN
+        attempt.error = str(error)
         call_log.violations.append(f"{attempt.what} of {attempt.key!r} was answered {error!r}")
 
 
@@ -330,7 +334,8 @@ async def _check(report: Report, cluster: Cluster, call_log: CallLog) -> None:
         pairs = await client.range_response("once/", prefix=True)
         counter = await client.get("counter")
     await until_converged(cluster)
-    plan, played = report.plan, replay(cluster.ledger)
+    plan = report.plan
+    played = replay(cluster.ledger)
     report.found += check_end(cluster, played)
     report.found += call_log.violations
     versions = {pair.key: (pair.version, pair.mod_revision) for pair in pairs.kvs if not pair.key.endswith(b"/large")}
@@ -344,10 +349,8 @@ async def _check(report: Report, cluster: Cluster, call_log: CallLog) -> None:
         report.happened["calls of unknown outcome that happened"] += attempt.outcome is Outcome.UNKNOWN and version == 1
     report.found += [f"nobody wrote {key!r}" for key in versions]
     count = int(counter.value) if counter else 0
-    least, doubtful = (
-        call_log.increments[Outcome.DONE],
-        call_log.increments[Outcome.UNKNOWN] + call_log.increments[Outcome.OPEN],
-    )
+    least = call_log.increments[Outcome.DONE]
+    doubtful = call_log.increments[Outcome.UNKNOWN] + call_log.increments[Outcome.OPEN]
     if not least <= count <= least + doubtful:
         report.found.append(f"{least} increments are done and {doubtful} in doubt, and the counter says {count}")
     _tally(report, cluster, call_log, played)

@@ -74,7 +74,8 @@ class Operator:
     def _set_quota(self, quota_bytes: int, allowance_bytes: int) -> None:
         for member in self.cluster.processes:
             if member.node is not None:
-                member.node.quota.quota_bytes, member.node.quota.allowance_bytes_min = quota_bytes, allowance_bytes
+                member.node.quota.quota_bytes = quota_bytes
+                member.node.quota.allowance_bytes_min = allowance_bytes
 
     async def _spared(self, client: Client) -> Catalog:
         return Catalog() if FORCED in self.features else await run(client._driver, catalog.read())

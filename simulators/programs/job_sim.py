@@ -75,7 +75,8 @@ def run(
     features: tuple[str, ...] | None = None,
 ) -> Report:
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
-    report, randomness = Report(plan or Plan.of(seed)), random.Random(f"features {seed}")
+    report = Report(plan or Plan.of(seed))
+    randomness = random.Random(f"features {seed}")
     drawn = tuple(name for name in FEATURES if randomness.random() < 0.5) if features is None else features
     clock = SimpleNamespace(time=unix_time)
     with (
@@ -84,12 +85,14 @@ def run(
         patch("coord.client.recipes.workers.once.steps.PERIODS_KEPT", PERIODS_KEPT),
     ):
         trace = run_traced(seed, lambda trace: _play(report, trace, drawn), DURATION_S_MAX, show)
-    report.digest, report.lines = trace.digest, trace.lines
+    report.digest = trace.digest
+    report.lines = trace.lines
     return report
 
 
 async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None:
-    plan, observer = report.plan, JobObserver(trace, may_rewind=FORCED in features)
+    plan = report.plan
+    observer = JobObserver(trace, may_rewind=FORCED in features)
     randomness = random.Random(plan.seed)
     async with (
         open_cluster(3, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster,
@@ -128,7 +131,8 @@ async def _play(report: Report, trace: Trace, features: tuple[str, ...]) -> None
 
 async def _start_in_full_store(client: Client, operator: Operator) -> None:
     """Leave a backlog in a store that stays full, and start all programs anew."""
-    cluster, observer = operator.cluster, operator.observer
+    cluster = operator.cluster
+    observer = operator.observer
     for name in list(observer.running):
         await cluster.kill(name)
     for number in range(3):

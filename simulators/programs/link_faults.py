@@ -21,8 +21,10 @@ def _program(nemesis: Nemesis) -> str | None:
 
 async def _drop_answers(nemesis: Nemesis) -> None:
     """Deliver requests, but no answers. Then mostly break the link, so that the answers are lost."""
-    cluster, randomness = nemesis.cluster, nemesis.randomness
-    program, member = _program(nemesis), randomness.choice(cluster.names)
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
+    program = _program(nemesis)
+    member = randomness.choice(cluster.names)
     if program is None:
         return
     cluster.cut(member, program)
@@ -45,8 +47,10 @@ async def _drop_all_answers(nemesis: Nemesis) -> None:
 
 
 async def _drop_requests(nemesis: Nemesis) -> None:
-    cluster, randomness = nemesis.cluster, nemesis.randomness
-    program, member = _program(nemesis), randomness.choice(cluster.names)
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
+    program = _program(nemesis)
+    member = randomness.choice(cluster.names)
     if program is None:
         return
     cluster.cut(program, member)
@@ -65,8 +69,10 @@ async def _reset_links(nemesis: Nemesis) -> None:
 
 async def _delay(nemesis: Nemesis) -> None:
     """Delay one link, so that messages on another overtake it."""
-    cluster, randomness = nemesis.cluster, nemesis.randomness
-    program, member = _program(nemesis), randomness.choice(cluster.names)
+    cluster = nemesis.cluster
+    randomness = nemesis.randomness
+    program = _program(nemesis)
+    member = randomness.choice(cluster.names)
     if program is None:
         return
     pair = randomness.choice(((program, member), (member, program)))

@@ -75,7 +75,8 @@ async def a_late_release_frees_no_holder(cluster: Cluster, *, is_older: bool = F
         other.session(TTL_S) as rival,
     ):
         await cluster.advance(1.0)
-        lock, core = session.lock(LOCK, release_in_background=True), client._core
+        lock = session.lock(LOCK, release_in_background=True)
+        core = client._core
         async with lock as first:
             slow = core.active
             assert slow is not None

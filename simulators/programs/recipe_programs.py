@@ -161,7 +161,8 @@ class ProgramRun:
 
     async def _do(self, client: Client, owned: Any, name: str) -> None:
         """Do what only an owner may do, by a put or by either branch of a transaction."""
-        key, value = EFFECT + name, b"%d" % owned.fence
+        key = EFFECT + name
+        value = b"%d" % owned.fence
         if self.randomness.random() < 0.5:
             await client.put(key, value, fence=owned)
         else:
@@ -219,7 +220,8 @@ class ProgramRun:
                         visit.append(trio.current_time())
 
     async def _queue(self, client: Client) -> None:
-        queue, observer = client.queue(QUEUE), self.observer
+        queue = client.queue(QUEUE)
+        observer = self.observer
         while not observer.is_over:
             item = b"%d" % len(observer.put)
             observer.put[item] = False

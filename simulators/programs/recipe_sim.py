@@ -139,7 +139,8 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
     report = Report(plan or Plan.of(seed))
     trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
-    report.digest, report.lines = trace.digest, trace.lines
+    report.digest = trace.digest
+    report.lines = trace.lines
     return report
 
 
@@ -271,7 +272,8 @@ async def check_effects(report: Report, client: Client) -> None:
     async with client.watch(EFFECT, prefix=True, since=1) as batches:
         async for batch in batches:
             for event in batch.events:
-                key, fence = event.kv.key, int(event.kv.value)
+                key = event.kv.key
+                fence = int(event.kv.value)
                 if fence < fences.get(key, 0):
                     report.found.append(f"{key!r}: an effect of fence {fence} after one of {fences[key]}")
                 fences[key] = fence

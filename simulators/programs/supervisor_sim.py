@@ -62,7 +62,8 @@ class _Observer:
         if period in self.recorded:
             self.report.found.append(f"{period} is repeated after its late record")
         self.last_fence[period] = run.fence
-        began_at, is_whole = trio.current_time(), True
+        began_at = trio.current_time()
+        is_whole = True
         with trio.CancelScope(shield=True):
             for _ in range(2):
                 if randomness.random() < 0.4:
@@ -108,7 +109,8 @@ def _period_of(caller: JobCaller) -> tuple[int, str, str]:
 
 def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None = None) -> Report:
     """Run a seed and check it. Raises unexpected errors of nodes and clients."""
-    report, clock = Report(plan or Plan.of(seed)), SimpleNamespace(time=trio.current_time)
+    report = Report(plan or Plan.of(seed))
+    clock = SimpleNamespace(time=trio.current_time)
     observer = _Observer(report)
     with (
         patch("coord.client.recipes.session.aio.time", clock),
@@ -117,13 +119,15 @@ def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None 
         patch("coord.client.program.log.LOG.disabled", True),
     ):
         trace = run_traced(seed, partial(_play, observer), DURATION_S_MAX, show)
-    report.digest, report.lines = trace.digest, trace.lines
+    report.digest = trace.digest
+    report.lines = trace.lines
     return report
 
 
 async def _play(observer: _Observer, trace: Trace) -> None:
     plan = observer.report.plan
-    randomness, over = random.Random(plan.seed), trio.Event()
+    randomness = random.Random(plan.seed)
+    over = trio.Event()
     async with (
         open_cluster(3, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster,
         trio.open_nursery() as nursery,

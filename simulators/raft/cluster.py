@@ -65,9 +65,13 @@ class Cluster:
     def __attrs_post_init__(self) -> None:
         options = self.options
         self.randomness = Random(options.seed ^ 0x5EED)
-        self.delay_us, self.loss, self.late = options.delay_us, options.loss, options.late
-        self.duplication, self.snapshot_loss = options.duplication, options.snapshot_loss
-        self.disk_us, self.apply_us = options.disk_us, options.apply_us
+        self.delay_us = options.delay_us
+        self.loss = options.loss
+        self.late = options.late
+        self.duplication = options.duplication
+        self.snapshot_loss = options.snapshot_loss
+        self.disk_us = options.disk_us
+        self.apply_us = options.apply_us
         self.handlers = {
             "message": self._deliver,
             "tick": self._tick,
@@ -185,7 +189,9 @@ class Cluster:
 
         Return True if `is_done` became true, which is checked every 16 steps.
         """
-        heap, handlers, parked = self._heap, self.handlers, self.parked
+        heap = self._heap
+        handlers = self.handlers
+        parked = self.parked
         add = self.trace.add
         last = self.step + steps
         while heap and self.step < last:

@@ -80,7 +80,8 @@ class MemberDisk:
                 while write.entries and write.entries[-1][0] >= entries[0][0]:
                     write.entries.pop()
                 write.entries.extend(entries)
-            write.state, write.last = state, self._last
+            write.state = state
+            write.last = self._last
             write.messages.extend(messages)
             return False
         queue.append(Write(list(entries), state, list(messages), self._last))
@@ -130,7 +131,8 @@ class MemberDisk:
         if index > self.base_index:
             term = self.term_at(index)
             del self.entries[: index - self.base_index]
-            self.base_index, self.base_term = index, term
+            self.base_index = index
+            self.base_term = term
 
     def _persist(self, write: Write) -> None:
         self.state = write.state
@@ -148,5 +150,6 @@ class MemberDisk:
             del self.entries[: image.index - self.base_index]
         else:
             self.entries.clear()
-        self.base_index, self.base_term = image.index, image.term
+        self.base_index = image.index
+        self.base_term = image.term
         self.received = image

@@ -107,9 +107,12 @@ class Host:
         self.lost_reads.clear()
         self.transfers.clear()
         self.is_stopping = self._is_apply_waiting = False
-        self.seen_term, self.lead_term = disk.state.term, 0
-        self.seen_commit, self.seen_applied = log.committed, image.index
-        self.handed_index, self.handed_commit = log.last_index, image.index
+        self.seen_term = disk.state.term
+        self.lead_term = 0
+        self.seen_commit = log.committed
+        self.seen_applied = image.index
+        self.handed_index = log.last_index
+        self.handed_commit = image.index
         self.world.ledger.member_is_restarted(self, log.committed)
         self.pump()
 
@@ -132,7 +135,8 @@ class Host:
 
     def pump(self) -> None:
         """Do what the core asks for, and check the invariants."""
-        raft, ledger = self.raft, self.world.ledger
+        raft = self.raft
+        ledger = self.world.ledger
         assert raft is not None
         ledger.look(self, raft)
         while (ready := raft.ready()) is not None:
@@ -169,7 +173,8 @@ class Host:
 
     def written(self) -> None:
         """The oldest write is durable: send the messages that waited for it, and tell the core."""
-        raft, disk = self.raft, self.disk
+        raft = self.raft
+        disk = self.disk
         assert raft is not None
         write = disk.finish()
         self.world.ledger.state_is_durable(self)
@@ -192,7 +197,10 @@ class Host:
         if self.installing is not None or not self.to_apply:
             return
         ledger = self.world.ledger
-        image, chain, index, term = self.image, self.image.chain, self.image.index, self.image.term
+        image = self.image
+        chain = self.image.chain
+        index = self.image.index
+        term = self.image.term
         for _ in range(min(count, len(self.to_apply))):
             index, term, data = self.to_apply.popleft()
             chain = next_chain(chain, term, data)
@@ -213,7 +221,9 @@ class Host:
 
         Then release the log, except the last `kept_entries`.
         """
-        raft, disk, image = self.raft, self.disk, self.image
+        raft = self.raft
+        disk = self.disk
+        image = self.image
         assert raft is not None
         if self.installing is not None or disk.received is not None or image.index <= disk.store.index:
             return
@@ -232,7 +242,8 @@ class Host:
         if taken:
             self.to_apply.clear()
             self.installing = image
-            self.handed_index, self.handed_commit = raft.log.last_index, image.index
+            self.handed_index = raft.log.last_index
+            self.handed_commit = image.index
             if self.disk.submit_snapshot(image, raft.state_to_save()):
                 self.world.write_waits(self)
         self.pump()

@@ -57,7 +57,8 @@ def do_quorums_meet(one: Configuration, other: Configuration) -> bool:
     for side in filter(None, (one.voters, one.outgoing)):
         for across in filter(None, (other.voters, other.outgoing)):
             apart = len(side - across), len(across - side), len(side & across)
-            short_one, short_other = len(side) // 2 + 1 - apart[0], len(across) // 2 + 1 - apart[1]
+            short_one = len(side) // 2 + 1 - apart[0]
+            short_other = len(across) // 2 + 1 - apart[1]
             if max(short_one, 0) + max(short_other, 0) > apart[2]:
                 return True
     return False
@@ -116,7 +117,9 @@ class Ledger:
             raise Violation(f"I6: {host.member} has applied {log.applied} <= {log.committed} <= {log.last_index}")
 
     def _leader_is_elected(self, host: Host, raft: Raft) -> None:
-        term, member, log = raft.term, host.member, raft.log
+        term = raft.term
+        member = host.member
+        log = raft.log
         host.lead_term = term
         if self.leaders.setdefault(term, member) != member:
             raise Violation(f"I1: both {self.leaders[term]} and {member} lead term {term}")
@@ -140,7 +143,8 @@ class Ledger:
             self.count("leader elected in a joint configuration")
 
     def _commit_is_moved(self, host: Host, raft: Raft) -> None:
-        log, index = raft.log, raft.log.committed
+        log = raft.log
+        index = raft.log.committed
         if index < host.seen_commit:
             raise Violation(f"I6: commit of {host.member} falls from {host.seen_commit} to {index}")
         host.seen_commit = index
@@ -184,7 +188,8 @@ class Ledger:
 
     def entries_are_handed(self, host: Host, raft: Raft, entries: Sequence[Entry]) -> None:
         """I3 and I6: check the entries that the core gives to the disk."""
-        first, last = entries[0][0], entries[-1][0]
+        first = entries[0][0]
+        last = entries[-1][0]
         if first > host.handed_index + 1 or last - first + 1 != len(entries):
             raise Violation(f"I6: {host.member} hands {first} … {last} to the disk after {host.handed_index}")
         if first <= host.handed_index:
@@ -204,7 +209,8 @@ class Ledger:
 
     def commits_are_handed(self, host: Host, entries: Sequence[Entry]) -> None:
         """I5: committed entries come once each, in order."""
-        first, last = entries[0][0], entries[-1][0]
+        first = entries[0][0]
+        last = entries[-1][0]
         if first != host.handed_commit + 1 or last - first + 1 != len(entries):
             raise Violation(f"I5: {host.member} hands {first} … {last} to be applied after {host.handed_commit}")
         host.handed_commit = last
@@ -227,7 +233,8 @@ class Ledger:
 
     def state_is_durable(self, host: Host) -> None:
         """I2: the term and vote on disk never go back, and there is one vote in a term, despite crashes."""
-        state, member = host.disk.state, host.member
+        state = host.disk.state
+        member = host.member
         if state.vote and self.votes.setdefault((member, state.term), state.vote) != state.vote:
             raise Violation(
                 f"I2: {member} votes for {state.vote} in term {state.term}, and for "
@@ -244,7 +251,8 @@ class Ledger:
         if host.installing is not None:
             # The log begins after a snapshot, whose record comes after all queued writes.
             return
-        index, disk = raft.log.persisted_index, host.disk
+        index = raft.log.persisted_index
+        disk = host.disk
         term = disk.term_at(index)
         if index > raft.log.base_index and term != raft.log.term_at(index):
             raise Violation(f"I7: {host.member} believes {index} durable; the disk has another, of term {term}")
@@ -264,7 +272,8 @@ class Ledger:
             self._candidate_asks(host)
 
     def _append_is_acknowledged(self, host: Host, message: AppendReply) -> None:
-        disk, index = host.disk, message.index
+        disk = host.disk
+        index = message.index
         if index > max(disk.last_index, disk.store.index) or disk.state.term < message.term:
             raise Violation(
                 f"I7: {host.member} acknowledges {index} in term {message.term}; its disk ends at {disk.last_index} "
@@ -362,7 +371,8 @@ class Ledger:
     def _scan_log(self, member: int, base_index: int, base_term: int, entries: Iterable[Entry]) -> None:
         if base_index <= self.committed and self.terms[base_index] != base_term:
             raise Violation(f"I12: the log of {member} begins behind {base_index} of term {base_term}")
-        before, expected = base_term, base_index
+        before = base_term
+        expected = base_index
         for index, term, data in entries:
             expected += 1
             if index != expected or term < before or self.entries.get((index, term)) != (before, data):

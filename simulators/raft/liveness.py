@@ -58,7 +58,9 @@ class Liveness:
         cluster.handlers["work"] = lambda _, __: None
         cluster.handlers["heal"] = lambda _, __: None
         cluster.handlers["stopped"] = lambda _, __: None
-        cluster.delay_us, cluster.disk_us, cluster.apply_us = (100, 2 * MS), (100, 2 * MS), (50, 500)
+        cluster.delay_us = (100, 2 * MS)
+        cluster.disk_us = (100, 2 * MS)
+        cluster.apply_us = (50, 500)
         cluster.loss = cluster.late = cluster.duplication = cluster.snapshot_loss = 0.0
         # Real links end after the data that was sent on them.
         cluster.break_us = (2 * MS, 5 * MS)
@@ -87,7 +89,8 @@ class Liveness:
         log, it refuses, and does not campaign itself. etcd's raft documents this for two members. A joint configuration
         can have it with more. It does not happen if members hand over before they leave.
         """
-        logs, removed = {}, set()
+        logs = {}
+        removed = set()
         for member in self.core:
             raft = self.cluster.hosts[member].raft
             assert raft is not None
@@ -158,8 +161,10 @@ class Liveness:
         return cut
 
     def _converge(self, name: str) -> None:
-        cluster, election = self.cluster, self.cluster.options.election_us
-        started, backlog_us = cluster.now_us, self._backlog_us()
+        cluster = self.cluster
+        election = self.cluster.options.election_us
+        started = cluster.now_us
+        backlog_us = self._backlog_us()
         if not cluster.run(_STEPS_MAX, started + _LEADER_TIMEOUTS * election + backlog_us, self._is_led):
             raise Violation(f"{name}: the core {sorted(self.core)} has no leader: {self._tell()}")
         cluster.ledger.count("led again")
@@ -246,7 +251,8 @@ class Liveness:
         leader = cluster.leader()
         if leader is None or leader.member not in self.core:
             return
-        term, election = leader.seen_term, cluster.options.election_us
+        term = leader.seen_term
+        election = cluster.options.election_us
         for _ in range(3):
             victim = cluster.hosts[self.randomness.choice(self._followers())]
             self.randomness.choice((self._pause_shortly, self._reset_links, self._deafen))(victim)
@@ -255,7 +261,8 @@ class Liveness:
 
     def _pause_shortly(self, victim: Host) -> None:
         """S11: a member that wakes up handles its messages before it counts the time."""
-        cluster, election = self.cluster, self.cluster.options.election_us
+        cluster = self.cluster
+        election = self.cluster.options.election_us
         configuration = cluster.ledger.history[-1][1]
         is_leader = victim is cluster.leader()
         if is_leader or not is_quorum(configuration, self.core - {victim.member}):

@@ -60,7 +60,8 @@ def run_seed(seed: int, *, steps: int = 0, is_printed: bool = False, is_dumped: 
     cluster: Cluster | None = None
     try:
         cluster = Cluster(options, trace)
-        workload, faults = Workload(cluster), Faults(cluster)
+        workload = Workload(cluster)
+        faults = Faults(cluster)
         cluster.run(options.steps)
         Liveness(cluster, workload, faults).check()
     except Exception as error:  # a failed assertion of the core counts like a broken invariant
@@ -70,7 +71,8 @@ def run_seed(seed: int, *, steps: int = 0, is_printed: bool = False, is_dumped: 
             print("\n".join(trace.lines()))
     outcome.seconds = time.process_time() - started
     if cluster is not None:
-        outcome.steps, outcome.commits = cluster.step, cluster.ledger.committed
+        outcome.steps = cluster.step
+        outcome.commits = cluster.ledger.committed
         outcome.counts = cluster.ledger.counts
     return outcome
 

@@ -31,7 +31,8 @@ class Workload:
         self.cluster.push(0, "work", None)
 
     def _work(self, _: None, __: None) -> None:
-        cluster, randomness = self.cluster, self.randomness
+        cluster = self.cluster
+        randomness = self.randomness
         cluster.push(1 + randomness.randrange(2 * cluster.options.work_interval_us), "work", None)
         live = [host for host in cluster.live() if host.member not in cluster.parked]
         if not live:
@@ -61,7 +62,8 @@ class Workload:
 
     def _change(self, leader: Host) -> bool:
         """Change the configuration if it is time. Return True if something was proposed."""
-        cluster, image = self.cluster, leader.image
+        cluster = self.cluster
+        image = leader.image
         old = image.configuration
         has_members = "members" in cluster.options.faults
         if cluster.options.absent and not image.has_cluster:
@@ -87,7 +89,8 @@ class Workload:
 
     def propose_if_viable(self, leader: Host, new: Configuration) -> bool:
         """Propose a configuration that keeps a quorum possible. New members start at the proposal."""
-        cluster, old = self.cluster, leader.image.configuration
+        cluster = self.cluster
+        old = leader.image.configuration
         if not self.is_viable(new):
             return False
         if leader.member not in new.voters | new.outgoing and not is_quorum(old, cluster.able() - {leader.member}):
@@ -113,7 +116,8 @@ class Workload:
 
     def _draw(self, old: Configuration) -> Configuration | None:
         """Return a valid next configuration: one voter more or less, or a joint one with up to two of each."""
-        randomness, hosts = self.randomness, self.cluster.hosts
+        randomness = self.randomness
+        hosts = self.cluster.hosts
         fresh = max(hosts) + 1
         drawn = randomness.random()
         learners = sorted(old.learners)

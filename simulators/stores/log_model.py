@@ -30,11 +30,13 @@ class LogState:
 
     def after(self, entries: Sequence[Entry], hard_state: HardState, snapshot: SnapshotMark | None) -> LogState:
         """Return the state after a batch."""
-        start, held = self.start, self.entries
+        start = self.start
+        held = self.entries
         if snapshot is not None:
             places = [self.start, *((index, term) for index, term, _ in held)]
             if snapshot.index >= start[0] and (snapshot.index, snapshot.term) not in places:
-                start, held = (snapshot.index, snapshot.term), ()
+                start = (snapshot.index, snapshot.term)
+                held = ()
         if entries:
             held = (*(entry for entry in held if entry[0] < entries[0][0]), *entries)
         return LogState(start, held, hard_state, snapshot or self.snapshot)

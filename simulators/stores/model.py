@@ -163,7 +163,8 @@ class StoreModel:
         else:
             self.medium.kill()
         self.store = self.medium.open()
-        self.job, self.is_run = None, False
+        self.job = None
+        self.is_run = False
         del self.log[self.durable :]
         self._check_recovered()
         for index in range(self.store.applied_index + 1, self.index + 1):

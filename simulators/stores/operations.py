@@ -45,7 +45,8 @@ def puts(draw: st.DrawFn) -> Arguments:
     """The arguments of a put."""
     if draw(st.booleans()):
         return [draw(keys), draw(values)]
-    ignore_value, ignore_lease = draw(st.booleans()), draw(st.booleans())
+    ignore_value = draw(st.booleans())
+    ignore_lease = draw(st.booleans())
     value = b"" if ignore_value and draw(st.integers(0, 9)) else draw(values)
     lease = 0 if ignore_lease and draw(st.integers(0, 9)) else draw(leases)
     key = draw(keys) if draw(st.integers(0, 59)) else b""

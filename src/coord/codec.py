@@ -80,7 +80,9 @@ def count_items(data: bytes) -> int:
     `DecodeError` if there are more than `CBOR_ITEMS_MAX`, or if `data` is cut off. It refuses maps, which no message
     has: with keys of equal hashes, decoding one takes minutes.
     """
-    position, items, end = 0, 0, len(data)
+    position = 0
+    items = 0
+    end = len(data)
     while position < end:
         items += 1
         if items > CBOR_ITEMS_MAX:

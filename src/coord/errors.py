@@ -163,7 +163,8 @@ class CoordError(Exception):
     """
 
     def __reduce__(self) -> tuple[Any, ...]:
-        kind, names = type(self), []
+        kind = type(self)
+        names = []
         while not _is_importable(kind):
             names.append(kind.__name__)
             kind = next(base for base in kind.__bases__ if issubclass(base, CoordError))
@@ -237,7 +238,9 @@ class ApiError(CoordError):
     @staticmethod
     def from_wire(wire: list[Any]) -> ApiError:
         """Return the error for `[code, text, details]`, as its most specific class."""
-        code, text, details = wire[0], wire[1], tuple(wire[2])
+        code = wire[0]
+        text = wire[1]
+        details = tuple(wire[2])
         if details and isinstance(details[0], str) and details[0] in _BY_OUTCOME:
             kind = _BY_OUTCOME[details[0]]
             return kind(text, *details[1:], code=Code(code))

@@ -144,7 +144,8 @@ def test_a_missing_system_is_reported_with_how_to_install_it(
 def test_other_systems_are_reported_beside_the_comparison_in_text_and_json(
     module: Callable[[str], ModuleType], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    context, side_by_side = module("context"), module("side_by_side")
+    context = module("context")
+    side_by_side = module("side_by_side")
     row = next(row for row in side_by_side.ROWS if row.name == "lock")
     sample = side_by_side.Sample(100.0, 1000, 1.0, 2.0, 0, 0.5, 0.1, 100.0)
     report = {"ops_per_s": 50.0, "p50_ms": 1.0, "p99_ms": 2.0, "peak_mib": 3.0, "operations": 500}

@@ -105,7 +105,8 @@ def test_only_an_optimised_python_is_chosen(module: Callable[[str], ModuleType],
         (tmp_path / name).mkdir()
         (tmp_path / name / "python3.13").write_text(f"#!/bin/sh\necho Python 3.13.1 {how} PGO\n")
         (tmp_path / name / "python3.13").chmod(0o755)
-    interpreter, places = module("interpreter"), [tmp_path / name for name in ("none", "plain", "optimised")]
+    interpreter = module("interpreter")
+    places = [tmp_path / name for name in ("none", "plain", "optimised")]
     assert interpreter.find_optimised(places) == places[2] / "python3.13"
     assert interpreter.find_optimised(places[:2]) is None
     assert interpreter.describe(sys.executable).startswith(f"Python {sys.version.split()[0]} with")

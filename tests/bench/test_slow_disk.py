@@ -53,6 +53,7 @@ def test_the_sync_time_is_the_mean_since_the_load_began(
 def test_the_sync_time_of_each_side_is_printed_and_kept(module: Callable[[str], ModuleType]) -> None:
     side_by_side = module("side_by_side")
     row = result(side_by_side, "put-slow-disk", [200.0], [100.0])
-    row.theirs[0].sync_ms, row.ours[0].sync_ms = 2.25, 2.5
+    row.theirs[0].sync_ms = 2.25
+    row.ours[0].sync_ms = 2.5
     assert [line.split()[-1] for line in side_by_side.cost_lines(row)] == ["2.25", "2.50"]
     assert [row.summary()[name]["sync_ms"]["median"] for name in ("etcd", "coord")] == [2.25, 2.5]

@@ -448,7 +448,9 @@ assert not [name for name in linecache.cache if "coord.node" in name]
 
 
 def test_a_command_that_runs_on_collects_garbage_as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
-    at_exit, usual, callbacks = [], gc.get_threshold(), list(gc.callbacks)
+    at_exit = []
+    usual = gc.get_threshold()
+    callbacks = list(gc.callbacks)
     monkeypatch.setattr(atexit, "register", at_exit.append)
     _skip_collections_at_start_and_exit()
     assert gc.get_threshold()[0] > 10 * usual[0]

@@ -73,7 +73,8 @@ def places(tmp_path_factory):
     ids=["TLS required", "no TLS", "unknown CA", "no certificate", "peer port", "wrong password"],
 )
 def test_a_command_ends_with_advice(places, command, endpoint, flags, advice):
-    endpoint, flags = endpoint.format(**places), flags.format(**places, user=command.split()[0])
+    endpoint = endpoint.format(**places)
+    flags = flags.format(**places, user=command.split()[0])
     if command.startswith("mirror"):
         flags += " " + flags.replace("--", "--dest-")
     line = command.format(**places, endpoint=endpoint, flags=flags)

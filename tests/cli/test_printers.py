@@ -182,13 +182,16 @@ def test_member_add_prints_the_settings_of_the_new_member() -> None:
 
 def test_changes_of_members_in_every_format() -> None:
     rest = MEMBERS.members
-    simple, json_, lines = SimplePrinter(), JsonPrinter(), JsonLinesPrinter()
+    simple = SimplePrinter()
+    json_ = JsonPrinter()
+    lines = JsonLinesPrinter()
     removed = r.MemberRemoveResponse(HEADER, rest)
     assert simple.member_remove([1, 2], removed).splitlines()[1] == (
         b"Member                2 removed from cluster  48276a8f75b6a87"
     )
     assert objects(lines.member_remove([1, 2], removed)) == [{"id": "1", "removed": True}, {"id": "2", "removed": True}]
-    updated, promoted = r.MemberUpdateResponse(HEADER, rest), r.MemberPromoteResponse(HEADER, rest)
+    updated = r.MemberUpdateResponse(HEADER, rest)
+    promoted = r.MemberPromoteResponse(HEADER, rest)
     assert simple.member_update(MEMBER, updated) == b"Member 2e1259d415f2a040 updated in cluster  48276a8f75b6a87\n"
     assert simple.member_promote(MEMBER, promoted) == b"Member 2e1259d415f2a040 promoted in cluster  48276a8f75b6a87\n"
     for shown in (lines.member_update(MEMBER, updated), lines.member_promote(MEMBER, promoted)):

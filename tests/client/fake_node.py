@@ -117,7 +117,8 @@ class FakeNode:
 
     def register(self) -> int:
         client = 5000 + len(self.records)
-        self.records[client], self.lows[client] = {}, 1
+        self.records[client] = {}
+        self.lows[client] = 1
         return client
 
     def compact(self, revision: int, _physical: bool = False) -> None:
@@ -228,7 +229,8 @@ class Session:
             if any(write[1] != Op.REGISTER for write in writes):
                 self.node.frames.append(("writes", len(writes)))
             ids = [one for one, _ in write_ids(message[3]) or ()]
-            client, low = message[1], message[2]
+            client = message[1]
+            low = message[2]
             if client in self.node.records:
                 self.node.lows[client] = max(low, self.node.lows.get(client, 1))
             self.answer([self.write(number, client, write) for number, write in zip(ids, writes, strict=True)])

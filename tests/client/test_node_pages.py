@@ -43,7 +43,8 @@ def with_keys(scenario: Callable[[Client], Awaitable[None]]) -> None:
 
 async def pages_under_writes(client: Client, **options: Any) -> list[RangeResponse]:
     """Read all pages. A key is created after each, so the index does not have the next count."""
-    cursor, pages = Cursor.of("k", {"prefix": True, **options}), []  # type: ignore[typeddict-item]
+    cursor = Cursor.of("k", {"prefix": True, **options})
+    pages = []
     while not cursor.is_last:
         pages.append(await read_async(cursor.next_page(), lambda first, some: client._page(first, some, None)))
         await client.put(b"k99-%d" % len(pages), b"later")

@@ -89,7 +89,8 @@ def test_values_as_large_as_an_answer_come_one_by_one() -> None:
 
 
 def test_a_command_asks_for_less_after_a_timeout_and_a_program_gets_the_error() -> None:
-    store, late = Store([pair(number) for number in range(300)]), []
+    store = Store([pair(number) for number in range(300)])
+    late = []
 
     def fetch(start: bytes, options: RangeOptions, most: int = 20) -> RangeResponse:
         if options["limit"] > most:

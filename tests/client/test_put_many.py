@@ -101,7 +101,8 @@ def test_failed_puts_do_not_affect_the_others() -> None:
 
 def test_the_fence_applies_to_each_put() -> None:
     class Lock:
-        key, fence = b"lock/1", 7
+        key = b"lock/1"
+        fence = 7
 
         def check(self) -> None:
             """Passes: the client still believes that it holds the lock."""

@@ -89,7 +89,8 @@ def test_an_idle_watch_outlives_a_compaction_and_a_restart(tmp_path: Path) -> No
 
 @pytest.mark.slow
 def test_members_are_added_and_removed(node: Server) -> None:
-    url, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
+    url = "http://127.0.0.1:1"
+    other = "http://127.0.0.1:2"
 
     async def main() -> None:
         with coord.connect_sync(node.endpoint) as blocking:

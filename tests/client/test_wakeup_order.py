@@ -151,7 +151,8 @@ def test_messages_behind_held_events_keep_their_order() -> None:
 def test_messages_that_arrive_while_events_are_held_keep_their_order() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with a_scenario(nursery) as scenario:
-            driver, messages = scenario.client._driver, list[bytes]()
+            driver = scenario.client._driver
+            messages = list[bytes]()
             channel = next(channel for channel in driver._channels.values() if channel.connection.subscriptions)
             scenario.session.send = messages.append
             scenario.answer()
@@ -195,7 +196,8 @@ def test_malformed_events_end_the_connection(monkeypatch: pytest.MonkeyPatch) ->
                 failed(self, endpoint, why, is_standby=is_standby)
 
             monkeypatch.setattr(Rotation, "failed", note)
-            node, kind = scenario.node, int(ServerMessage.NOTIFICATIONS)
+            node = scenario.node
+            kind = int(ServerMessage.NOTIFICATIONS)
             session = scenario.session
             scenario.answer()
             session.send(encode([kind, node.cluster_id, node.member_id, 3, 0, [[0, 7, LARGE_VALUE]]]))

@@ -35,7 +35,9 @@ class Tools:
     """The programs of one release of etcd. `restore` is the one that makes data directories from files."""
 
     def __init__(self, etcdctl: str, restore: str, etcd: str) -> None:
-        self.etcdctl, self.restore, self.etcd = etcdctl, restore, etcd
+        self.etcdctl = etcdctl
+        self.restore = restore
+        self.etcd = etcd
 
     def ask(self, node: NodeProcess, words: str, *more: str) -> str:
         """Run `etcdctl`, and return its output."""
@@ -69,7 +71,8 @@ def move(tools: Tools, cluster: ProcessCluster) -> None:
             coord = NodeProcess(place(directory, "coord"))
             print(on_coord("snapshot", "restore", str(file), *founded(coord)), flush=True)
             compare("coord", expected, state(tools, started(coord, nodes)))
-            saved, exported = Path(directory) / "saved.snapshot", Path(directory) / "exported.snapshot"
+            saved = Path(directory) / "saved.snapshot"
+            exported = Path(directory) / "exported.snapshot"
             tools.ask(coord, f"snapshot save {saved}", ROOT)
             print(on_coord("export", f"--etcd={exported}", f"--endpoints={coord.endpoint}", ROOT), flush=True)
             for way in (saved, exported):

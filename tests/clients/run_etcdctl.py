@@ -40,7 +40,8 @@ def differences(on_etcd: list[Entry], on_coord: list[Entry]) -> list[str]:
         one, other = map(output, pair)
         if one == other:
             continue
-        command, why = pair[0].command, pair[0].why_other
+        command = pair[0].command
+        why = pair[0].why_other
         if why:
             print(f"etcdctl {command}: other than on etcd, as {why}", flush=True)
         else:

@@ -17,7 +17,8 @@ from .control_plane import ControlPlane, control_plane
 from .tools import TIMEOUT_S, Fault
 
 MAPS = "/api/v1/namespaces/default/configmaps"
-MAP_COUNT, MAP_BYTES = 600, 334_000
+MAP_COUNT = 600
+MAP_BYTES = 334_000
 WRITERS = 4
 LOSSES = "lock_lost", "service_lost", "large_delete", "keys_deleted"
 

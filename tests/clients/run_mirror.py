@@ -74,7 +74,8 @@ def follow(etcd: Side, ours: Side) -> None:
 def outlast(program: str, ours: Side, directory: Path) -> None:
     """Import from a secured etcd by root's certificate. Then mirror to it, by a password and without its gateway."""
     directory.mkdir()
-    files, url = Files(directory), f"https://127.0.0.1:{free_port()}"
+    files = Files(directory)
+    url = f"https://127.0.0.1:{free_port()}"
     (directory / "secret").write_text("s" * 32)
     certificate, key = files.issue("etcd", "127.0.0.1")
     root = files.issue("root", "root.example", common_name="root")

@@ -38,7 +38,8 @@ class PatroniNode:
     def configure(self, cluster: ProcessCluster) -> None:
         """Write Patroni's configuration, as a user would."""
         login = {"username": "postgres", "password": "postgres"}
-        rest, address = f"127.0.0.1:{self.rest_port}", f"127.0.0.1:{self.port}"
+        rest = f"127.0.0.1:{self.rest_port}"
+        address = f"127.0.0.1:{self.port}"
         settings = {
             "scope": "clients",
             "name": self.name,

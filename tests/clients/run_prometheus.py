@@ -67,7 +67,8 @@ def check_answers(address: str, hosts: list[Host]) -> None:
 
 
 def check(cluster: ProcessCluster) -> None:
-    directory, address = cluster.directory, f"127.0.0.1:{free_port()}"
+    directory = cluster.directory
+    address = f"127.0.0.1:{free_port()}"
     with ExitStack() as stack:
         hosts = [stack.enter_context(closing(Host(directory / f"h{number}"))) for number in (1, 2, 3)]
         form(*hosts)

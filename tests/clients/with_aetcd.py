@@ -77,7 +77,8 @@ async def leases(client: aetcd.Client) -> None:
 
 
 async def locks(client: aetcd.Client) -> None:
-    first, second = client.lock(b"/lock", ttl=60), client.lock(b"/lock", ttl=60)
+    first = client.lock(b"/lock", ttl=60)
+    second = client.lock(b"/lock", ttl=60)
     assert await first.acquire()
     assert not await second.acquire(timeout=1)
     waiting = asyncio.create_task(second.acquire(timeout=TIMEOUT_S))

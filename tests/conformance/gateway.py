@@ -186,7 +186,8 @@ def decode(request: Request, wire: Json) -> Any:
     """Convert the JSON of an answer to a reply."""
     if isinstance(request, KeepAlive):
         wire = wire["result"]
-    at, lease = int(wire.get("header", {}).get("revision", 0)), int(wire.get("ID", 0))
+    at = int(wire.get("header", {}).get("revision", 0))
+    lease = int(wire.get("ID", 0))
     match request:
         case Compact() | Revoke():
             return Done(at)

@@ -68,7 +68,8 @@ class Lockstep:
         assert _pairless(remembered) == _pairless(received)
         if not remembered:
             return
-        key, end = scope.bind(Name("")), scope.bind(PrefixEnd(""))
+        key = scope.bind(Name(""))
+        end = scope.bind(PrefixEnd(""))
         try:
             assert self.other.call(Watch("w", key, end, start=first, id=1, prev_kv=True)) == Created(1)
             events = self.other.call(NextEvents("w", 1, len(remembered))).events

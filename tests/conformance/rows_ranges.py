@@ -25,7 +25,10 @@ from .vocabulary import At, Compact, Grant, KeyValue, Lease, Name, Put, Range
 
 DATA = (put("b", "2"), put("a", "3"), put("d", "1"), put("c", "4"), put("a", "0"))
 """Keys that sort differently by key, version, create revision, mod revision and value."""
-A, B, C, D = kv("a", "0", 2, 5, 2), kv("b", "2", 1, 1), kv("c", "4", 4, 4), kv("d", "1", 3, 3)
+A = kv("a", "0", 2, 5, 2)
+B = kv("b", "2", 1, 1)
+C = kv("c", "4", 4, 4)
+D = kv("d", "1", 3, 3)
 
 
 def bare(pair: KeyValue) -> KeyValue:

@@ -29,11 +29,16 @@ ROLE_NOT_FOUND = "FAILED_PRECONDITION etcdserver: role name not found"
 MEMBER_NOT_FOUND = "NOT_FOUND etcdserver: member not found"
 LEASE_NOT_FOUND = "NOT_FOUND etcdserver: requested lease not found"
 BAD_MANAGEMENT = "INVALID_ARGUMENT etcdserver: invalid auth management"
-LEASE, NO_LEASE = 7, 8
+LEASE = 7
+NO_LEASE = 8
 """The first has a key that only root may touch."""
 
 ALL = ("nobody", "forger", "stranger's certificate", "user", "user's certificate", "root", "root's certificate")
-ANYBODY, VALID, NAMED, USERS, ROOT = ALL, ("nobody", *ALL[2:]), ALL[2:], ALL[3:], ALL[5:]
+ANYBODY = ALL
+VALID = ("nobody", *ALL[2:])
+NAMED = ALL[2:]
+USERS = ALL[3:]
+ROOT = ALL[5:]
 
 
 class Call(NamedTuple):
@@ -141,7 +146,8 @@ class Server:
 
     def ask(self, method: str, fields: list[Any], caller: str = "nobody") -> list[Any]:
         """Return the first response of a call."""
-        (path, known), (channel, token) = METHODS[method], self.callers[caller]
+        (path, known) = METHODS[method]
+        (channel, token) = self.callers[caller]
         request = write(known.request_type, fields)
         responses = channel.stream_stream(path)(iter([request]), 30, [("token", token)] if token else [])
         try:
@@ -159,7 +165,9 @@ class Server:
 
 @contextmanager
 def started(kind: str, directory: Path) -> Iterator[Server]:
-    files, port, tls_port = Files(directory), free_port(), free_port()
+    files = Files(directory)
+    port = free_port()
+    tls_port = free_port()
     certificate, key = files.issue("server", "127.0.0.1")
     flags = [f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={files.ca}", "--client-cert-auth"]
     flags.append(f"--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{tls_port}")

@@ -86,7 +86,9 @@ class Host:
         self.name = f"n{number}"
         self.root = place / self.name
         self.home = self.root / "home"
-        self._number, self._ports, self._place = number, ports, place
+        self._number = number
+        self._ports = ports
+        self._place = place
         for name in ("home", "users", "owners", "etc/systemd/system", "var/lib"):
             (self.root / name).mkdir(parents=True)
 

@@ -14,8 +14,12 @@ from attrs import define
 SESSION_MS = 10_000
 SEQUENCE = 2
 """The flag of a new node whose name gets a number."""
-NO_NODE, NODE_EXISTS, UNKNOWN = -101, -110, -6
-OF_WATCHES, CHANGED, CONNECTED = -1, 3, 3
+NO_NODE = -101
+NODE_EXISTS = -110
+UNKNOWN = -6
+OF_WATCHES = -1
+CHANGED = 3
+CONNECTED = 3
 
 
 class Refused(Exception):
@@ -64,7 +68,8 @@ class SmallZooKeeper(TCPServer):
         return self.nodes[path]
 
     def create(self, request: BytesIO) -> bytes:
-        path, value = text(request), text(request)
+        path = text(request)
+        value = text(request)
         flags = int.from_bytes(request.read()[-4:])  # after a list of permissions
         self.find(path.rpartition(b"/")[0] or b"/")
         self.changes += 1
@@ -95,7 +100,9 @@ class SmallZooKeeper(TCPServer):
         path = text(request)
         node = self.find(path)
         self.changes += 1
-        node.value, node.changed, node.version = text(request), self.changes, node.version + 1
+        node.value = text(request)
+        node.changed = self.changes
+        node.version = node.version + 1
         if path in self.watched:
             self.watched.remove(path)  # a watch reports one change
             self.events.append(struct.pack("!ii", CHANGED, CONNECTED) + packed(path))
@@ -110,7 +117,8 @@ class SmallZooKeeper(TCPServer):
         return b""
 
 
-PING, CLOSE = 11, -11
+PING = 11
+CLOSE = -11
 METHODS = {
     1: SmallZooKeeper.create,
     2: SmallZooKeeper.delete,
@@ -131,11 +139,14 @@ class Handler(StreamRequestHandler):
         self.wfile.write(packed(struct.pack("!iiq", 0, SESSION_MS, 1) + packed(bytes(16)) + b"\0"))
         kind = 0
         while kind != CLOSE and (request := self.receive()).getbuffer():
-            request_id, kind = number(request), number(request)
+            request_id = number(request)
+            kind = number(request)
             try:
-                answer, error = METHODS.get(kind, refuse)(self.server, request), 0
+                answer = METHODS.get(kind, refuse)(self.server, request)
+                error = 0
             except Refused as refused:
-                answer, error = b"", refused.args[0]
+                answer = b""
+                error = refused.args[0]
             while self.server.events:
                 self.send(OF_WATCHES, 0, self.server.events.pop(0))
             self.send(request_id, error, answer)

@@ -25,7 +25,8 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
     written(tmp_path / "made.snapshot", real("3.6"))
     for name, script in (("etcdctl", ETCDCTL), ("etcdutl", ETCDUTL)):
         written(tmp_path / "bin" / name, script.encode()).chmod(0o755)
-    client, peer = "http://127.0.0.1:7379", "http://127.0.0.1:7380"
+    client = "http://127.0.0.1:7379"
+    peer = "http://127.0.0.1:7380"
     shell.run(f"export COORD_LISTEN_CLIENT_URLS={client} COORD_ADVERTISE_CLIENT_URLS={client}")
     shell.run(f"export COORD_LISTEN_PEER_URLS={peer} COORD_INITIAL_ADVERTISE_PEER_URLS={peer}")
     shell.run("export COORD_ENDPOINTS=127.0.0.1:7379")

@@ -188,7 +188,8 @@ def test_a_command_line_runs_unchanged(command: str, access: Access) -> None:
 def assert_watches(words: list[str], access: Access) -> None:
     environ = {**os.environ, **access}
     put = [sys.executable, "-m", "coord", "put", "greeting", "hello"]
-    expected, printed = b"PUT\ngreeting\nhello\n", b""
+    expected = b"PUT\ngreeting\nhello\n"
+    printed = b""
     with subprocess.Popen(words, stdout=subprocess.PIPE, env=environ) as watch:
         assert watch.stdout is not None
         # The command does not say when its watch has started, so repeat the put until the watch prints it.

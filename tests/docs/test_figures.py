@@ -62,7 +62,8 @@ def block(name: str, results: dict[str, Any]) -> list[str]:
     """Return the lines that replace an old block, and check that the text around it stays."""
     figures._RESULTS.write_text(json.dumps(results))
     page = figures._RESULTS.with_name("page.md")
-    before, after = f"Before.\n<!-- figures: {name} -->\n", "<!-- end of figures -->\nAfter.\n"
+    before = f"Before.\n<!-- figures: {name} -->\n"
+    after = "<!-- end of figures -->\nAfter.\n"
     page.write_text(f"{before}old\n{after}")
     made = figures.page(page)
     assert made.startswith(before)

@@ -133,7 +133,8 @@ def test_the_sample_configuration_shows_real_options_and_their_defaults() -> Non
         for name, value in document.items()
         if name not in {"initial-cluster", "initial-advertise-peer-urls"}
     }
-    config, default = load(examples, {}, no_file), ServeConfig()
+    config = load(examples, {}, no_file)
+    default = ServeConfig()
     for option in OPTIONS:
         if option.name in SHOWN_AS_DEFAULT:
             assert getattr(config, option.attribute) == getattr(default, option.attribute), option.name

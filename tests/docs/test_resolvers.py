@@ -64,7 +64,8 @@ class Scene:
     """A node, `coord dns`, and the programs that a test starts."""
 
     def __init__(self, directory, stack):
-        self.directory, self.stack = directory, stack
+        self.directory = directory
+        self.stack = stack
         self.ports = {"8600": free_port(), "8080": free_port()}
         self.node = stack.enter_context(runners.node(directory / "node"))
         self.client = stack.enter_context(coord.connect_sync(self.node.endpoint, timeout=WAIT_S))

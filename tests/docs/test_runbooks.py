@@ -117,7 +117,8 @@ def back_up(by_hand: Page, page: Page, hosts: list[Host]) -> None:
         host.run(*by_hand["Let nodes make backups"])
     first.run("coord del greeting")
     # The second block is for hosts from `coord init`: see tests/systemd.
-    (stop, _), (restore, recover, join) = page["Restore a backup"], by_hand["Restore or recover"]
+    (stop, _) = page["Restore a backup"]
+    (restore, recover, join) = by_hand["Restore or recover"]
 
     def empty(host: Host) -> None:
         host.run(stop.replace("/var/lib/coord/", "/srv/coord/") if host is hosts[-1] else stop)

@@ -67,7 +67,8 @@ def test_nginx_and_dig_follow_the_service_of_a_team(team, shell, tmp_path):
 @pytest.mark.slow
 def test_nginx_and_dig_follow_a_service_through_an_outage(tmp_path):
     ports, register, once, nginx, follow, serve_dns, dig = blocks_in(tmp_path)
-    node, log = runners.node(tmp_path / "node"), tmp_path / "log"
+    node = runners.node(tmp_path / "node")
+    log = tmp_path / "log"
     options = {"cwd": tmp_path, "env": runners.clean_environ(PATH=PATH, COORD_ENDPOINTS=node.endpoint)}
 
     def run(line):

@@ -124,7 +124,8 @@ def test_limits(run):
 
 def test_grpc_and_the_json_gateway_meet_both(host, run):
     run("user add go:secret --prefix=go/ --quota=10\nuser limit go --leases=1")
-    url, ca = f"https://127.0.0.1:{host.port}", host.dir / "ca.crt"
+    url = f"https://127.0.0.1:{host.port}"
+    ca = host.dir / "ca.crt"
     trust = read_profile(host.profile).tls().context()
 
     def post(path, token="", **body):

@@ -58,11 +58,13 @@ class Terminal:
         environ["COORD_ENDPOINTS"] = endpoints
         self._bash = subprocess.Popen([sys.executable, "-c", LOGIN], stdin=slave, cwd=directory, env=environ)
         os.close(slave)
-        self._unread, self._is_idle = "", False
+        self._unread = ""
+        self._is_idle = False
 
     def type(self, command: str) -> None:
         self._wait_for_prompt()
-        self._unread, self._is_idle = self._unread.replace(PROMPT, "\n"), False
+        self._unread = self._unread.replace(PROMPT, "\n")
+        self._is_idle = False
         os.write(self._master, command.encode())
 
     def press(self, key: str) -> None:
@@ -116,7 +118,8 @@ def test_each_step_prints_what_the_page_shows(tmp_path: Path) -> None:
         terminals = {
             f"terminal {name}": stack.enter_context(closing(Terminal(tmp_path, cluster.endpoints))) for name in "AB"
         }
-        terminal, program = terminals["terminal A"], ""
+        terminal = terminals["terminal A"]
+        program = ""
         for kind, code in STEPS:
             if kind in terminals:
                 terminal = terminals[kind]

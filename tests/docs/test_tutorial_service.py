@@ -46,7 +46,8 @@ class Reader:
 
     def follow(self, commands: str, shown: str) -> None:
         shells = self.shells if commands.startswith("# on each host\n") else self.shells[:1]
-        expected, deadline = ORDER_ID.sub("id", self.local(shown)), time.monotonic() + WAIT_S
+        expected = ORDER_ID.sub("id", self.local(shown))
+        deadline = time.monotonic() + WAIT_S
         for number, shell in enumerate(shells, 1):
             script = self.local(commands.replace("ADDRESS=10.0.0.1", f"ADDRESS=10.0.0.{number}"))
             while not is_as_shown(ORDER_ID.sub("id", printed := shell.run(f"{script}echo")), expected):

@@ -62,7 +62,8 @@ class Socket:
     def count_waiting(self, size_bytes: int) -> None: ...
 
     def read(self) -> bytes:
-        data, self._out = bytes(self._out), bytearray()
+        data = bytes(self._out)
+        self._out = bytearray()
         self._changed.unpark_all()
         return data
 
@@ -74,11 +75,13 @@ class Socket:
             try:
                 self._handle(chunks)
             except Exception as error:
-                self._handle, self._raised = None, error
+                self._handle = None
+                self._raised = error
                 self._changed.unpark_all()
 
     async def deliver(self, handle: Callable[[list[bytes]], None], pause_bytes: int) -> LinkClosed:
-        self._handle, self._raised = handle, None
+        self._handle = handle
+        self._raised = None
         self.take([])
         while self.closed is None:
             if self._raised is not None:
@@ -152,7 +155,9 @@ class GrpcClient(Client):
 
     def messages(self, stream: int, name: str = "WatchResponse") -> list[Any]:
         """Return the messages that have arrived whole."""
-        data, place, found = self.answers[stream].data, 0, []
+        data = self.answers[stream].data
+        place = 0
+        found = []
         while (end := place + 5 + int.from_bytes(data[place + 1 : place + 5], "big")) <= len(data):
             found.append(read(name, data[place + 5 : end]))
             place = end

@@ -23,7 +23,8 @@ from tests.transport.http2.helpers import prefixed
 from .in_memory import GrpcClient, JsonClient
 
 METHODS: dict[str, Any] = {**UNARY_CALLS, **HANDLERS}
-OK, NO_LEADER = ("0", ""), ("14", "etcdserver: no leader")
+OK = ("0", "")
+NO_LEADER = ("14", "etcdserver: no leader")
 BAD_TOKEN = ("16", "etcdserver: invalid auth token")
 
 
@@ -53,9 +54,11 @@ async def ask(client: GrpcClient, method: str, *fields: Any, **metadata: str) ->
 def test_a_caller_that_needs_a_leader_is_told_that_there_is_none() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         name, other = cluster.followers()
-        node, client = cluster.nodes[name], GrpcClient(cluster.nodes[name])
+        node = cluster.nodes[name]
+        client = GrpcClient(cluster.nodes[name])
         renewals, patient = (begin(client, "Lease/LeaseKeepAlive", 1, hasleader=one) for one in ("true", "false"))
-        idle, watch = begin(client, "Watch/Watch", hasleader="true"), begin(client, "Watch/Watch", [b"k"])
+        idle = begin(client, "Watch/Watch", hasleader="true")
+        watch = begin(client, "Watch/Watch", [b"k"])
         assert await status(client, "KV/Put", b"k", hasleader="true") == OK
         assert await status(client, "Maintenance/MoveLeader", node.member_id) == ("9", "etcdserver: not leader")
         await cluster.kill(await cluster.leader())
@@ -109,14 +112,16 @@ def test_the_requests_of_a_watch_stream_take_effect_in_order() -> None:
     async def scenario(cluster: ClusterRig) -> None:
         client = GrpcClient(cluster.nodes[cluster.followers()[0]])
         stream = begin(client, "Watch/Watch", [b"now"])
-        refused, named = [b"k", b"", 0, False, [9]], [b"k", b"", 0, False, [], False, 7]
+        refused = [b"k", b"", 0, False, [9]]
+        named = [b"k", b"", 0, False, [], False, 7]
         for request in ([refused], [[b"past", b"", 1]], [named], [None, [7]], [named], [None, None, []]):
             client.ask(stream, *request)
         await client.run()
         await ask(client, "KV/Put", b"past")
         await client.run(0.1)
         seen = [(one[1], one[2], one[3], len(one[7])) for one in client.messages(stream)]
-        created, canceled = (True, False, 0), (False, True, 0)
+        created = (True, False, 0)
+        canceled = (False, True, 0)
         assert seen[:6] == [
             (0, *created),
             (-1, True, True, 0),
@@ -234,7 +239,8 @@ def nested(levels: int, operation: list[Any]) -> bytes:
 @pytest.mark.parametrize("value_bytes", [1, 100 * KIB], ids=["whole", "in chunks"])
 def test_transactions_nest_as_deep_as_by_coords_own_protocol(value_bytes: int) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, web = GrpcClient(node), JsonClient(node)
+        client = GrpcClient(node)
+        web = JsonClient(node)
         await SimClient(node).write(Op.PUT, [b"k", bytes(value_bytes)])
         served, refused = (
             client.call(nested(levels, [[b"k"]]), **{":path": "/etcdserverpb.KV/Txn"})
@@ -262,7 +268,9 @@ def test_large_writes_that_arrive_together_get_entries_of_their_own(monkeypatch:
     monkeypatch.setattr("coord.etcd.requester.FRAME_BYTES_MAX", 2_500)
 
     async def scenario(host: SimHost, node: Node) -> None:
-        client, sizes, writes = GrpcClient(node), [], node.consensus.writes
+        client = GrpcClient(node)
+        sizes = []
+        writes = node.consensus.writes
 
         def measure(self: Any, *frame: Any) -> None:
             sizes.append(len(frame[4]) // 1_000)
@@ -279,7 +287,8 @@ def test_large_writes_that_arrive_together_get_entries_of_their_own(monkeypatch:
 
 def test_the_space_of_a_compaction_is_free_when_defragment_returns() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, own = GrpcClient(node), SimClient(node)
+        client = GrpcClient(node)
+        own = SimClient(node)
         for _ in range(20):
             await own.write(Op.PUT, [b"k", bytes(10 * KIB)])
         await trio.sleep(2)

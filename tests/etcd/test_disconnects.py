@@ -49,7 +49,8 @@ def test_each_part_that_can_forget_a_client_learns_of_disconnects() -> None:
 
 def test_a_disconnect_frees_the_slots_of_its_backups_at_once() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        gone, other = SimClient(node), SimClient(node)
+        gone = SimClient(node)
+        other = SimClient(node)
         for _ in range(BACKUPS_MAX):
             await begin_backup(gone)
         with pytest.raises(ResourceExhausted):
@@ -65,8 +66,10 @@ def test_a_disconnect_frees_the_slots_of_its_backups_at_once() -> None:
 
 def test_a_backup_is_kept_only_for_a_client_that_reconnects() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        gone, again = SimClient(node), SimClient(node)
-        resumed, left = await begin_backup(gone), await begin_backup(gone)
+        gone = SimClient(node)
+        again = SimClient(node)
+        resumed = await begin_backup(gone)
+        left = await begin_backup(gone)
         node.service.forget(gone)
         await trio.sleep(1)
         await again.request(Method.SNAPSHOT, [resumed])
@@ -113,7 +116,8 @@ def test_a_disconnect_ends_etcd_snapshots(leave: Leave) -> None:
 @on_reset_and_hang_up
 def test_a_disconnect_ends_watches_and_waiting_calls(leave: Leave) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         holder, waiter = [(await writer.write(Op.LEASE_GRANT, [600]))[0] for _ in range(2)]
         await writer.put(b"lock/%x" % holder, b"", holder)
         streams = [
@@ -134,7 +138,8 @@ def test_a_disconnect_ends_watches_and_waiting_calls(leave: Leave) -> None:
 
 @on_reset_and_hang_up
 def test_a_disconnect_ends_a_long_read(leave: Leave, monkeypatch: pytest.MonkeyPatch) -> None:
-    steps, has_begun = 0, trio.Event()
+    steps = 0
+    has_begun = trio.Event()
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = GrpcClient(node)

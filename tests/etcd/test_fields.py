@@ -28,7 +28,8 @@ from coord.protocol.requests import SHAPES
 from .rig import Rig
 
 Request = dict[str, Any]
-A, B = b64encode(b"a").decode(), b64encode(b"b").decode()
+A = b64encode(b"a").decode()
+B = b64encode(b"b").decode()
 HASH = "$2a$04$" + "x" * 53
 HASHED = b64encode(HASH.encode()).decode()
 LEADER = {"name": A, "key": b64encode(b"a/7").decode(), "rev": 3, "lease": 7}
@@ -237,7 +238,8 @@ def test_a_call_of_etcd_that_is_not_served_is_refused() -> None:
 
 
 def test_concatenated_messages_and_oneofs_follow_protobufs_merge_rules() -> None:
-    put, get = write("RequestOp", [None, [b"a"]]), write("RequestOp", [[b"b"]])
+    put = write("RequestOp", [None, [b"a"]])
+    get = write("RequestOp", [[b"b"]])
     assert read("RequestOp", get + put) == read("RequestOp", put)
     assert read("RequestOp", put + write("RequestOp", [None, [b"", b"v"]]))[1][:2] == [b"a", b"v"]
 

@@ -28,7 +28,8 @@ def send(client: GrpcClient, data: bytes, path: str = "/etcdserverpb.KV/Put") ->
 @pytest.mark.parametrize("size", [10, 20_000, 300_000])
 def test_a_compressed_put_is_written(size: int) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, value = GrpcClient(node), random.Random(1).randbytes(size // 10) * 10
+        client = GrpcClient(node)
+        value = random.Random(1).randbytes(size // 10) * 10
         put = send(client, gzip.compress(write("PutRequest", [b"k", value])))
         await client.run(0.2)
         get = client.call(write("RangeRequest", [b"k"]), grpc_encoding="gzip", **{":path": "/etcdserverpb.KV/Range"})
@@ -62,8 +63,10 @@ WRONG = {
 @pytest.mark.parametrize(("data", "status", "text"), WRONG.values(), ids=WRONG)
 def test_wrong_gzip_ends_its_call_alone(data: bytes, status: str, text: str) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, revision = GrpcClient(node), node.revision
-        wrong, right = send(client, data), send(client, PUT)
+        client = GrpcClient(node)
+        revision = node.revision
+        wrong = send(client, data)
+        right = send(client, PUT)
         await client.run(0.2)
         assert (client.answers[wrong].status[0], client.answers[right].status[0]) == (status, "0")
         assert text in client.answers[wrong].status[1]

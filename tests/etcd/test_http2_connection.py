@@ -21,8 +21,10 @@ CREATE = b'{"create_request": {"key": "aw=="}}'
 def test_pages_json_and_grpc_share_a_connection() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = GrpcClient(node)
-        in_json, in_grpc = client.request("POST", "/v3/watch", CREATE, end=False), client.watch(b"k")
-        page, head = client.request("GET", "/health?serializable=true"), client.request("HEAD", "/v3/kv/range")
+        in_json = client.request("POST", "/v3/watch", CREATE, end=False)
+        in_grpc = client.watch(b"k")
+        page = client.request("GET", "/health?serializable=true")
+        head = client.request("HEAD", "/v3/kv/range")
         await client.run(0.1)
         put = client.request("POST", "/v3/kv/put", b'{"key": "aw==", "value": "dg=="}')
         await client.run(0.1)
@@ -43,7 +45,8 @@ def test_pages_json_and_grpc_share_a_connection() -> None:
 @pytest.mark.slow
 def test_a_large_answer_in_json_waits_for_the_windows_of_its_client() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, writer = GrpcClient(node), SimClient(node)
+        client = GrpcClient(node)
+        writer = SimClient(node)
         for number in range(4):
             await writer.put(b"k%d" % number, bytes([number]) * 400_000)
         stream = client.request("POST", "/v3/kv/range", b'{"key": "aw==", "range_end": "bA=="}')
@@ -61,7 +64,8 @@ def test_a_large_answer_in_json_waits_for_the_windows_of_its_client() -> None:
 
 def test_an_answer_that_is_cut_resets_its_stream() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, writer = GrpcClient(node), SimClient(node)
+        client = GrpcClient(node)
+        writer = SimClient(node)
         for number in range(6):
             await writer.put(b"k%d" % number, bytes(400_000))
         stream = client.request("POST", "/v3/kv/range", b'{"key": "aw==", "range_end": "bA=="}', grpc_timeout="200m")

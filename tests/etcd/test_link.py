@@ -40,8 +40,10 @@ def test_the_timer_visits_an_idle_link_only_when_something_is_due(cause):
     async def main():
         near, far = socket.socketpair()
         near.setblocking(False)
-        link, visits = ByteLink(near), []
-        link.budget, link.each_tick = BufferBudget(print), lambda: visits.append(trio.current_time())
+        link = ByteLink(near)
+        visits = []
+        link.budget = BufferBudget(print)
+        link.each_tick = lambda: visits.append(trio.current_time())
         with far:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(link.deliver, lambda messages: None)

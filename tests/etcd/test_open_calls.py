@@ -27,7 +27,8 @@ def sleepers(client: GrpcClient) -> int:
 
 def test_a_lock_that_waits_beyond_its_timeout_leaves_the_queue() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, other = GrpcClient(node), SimClient(node)
+        client = GrpcClient(node)
+        other = SimClient(node)
         leases = [(await other.write(Op.LEASE_GRANT, [60]))[0] for _ in range(2)]
         client.open(LOCK, "LockRequest", b"l", leases[0], end=True)
         await client.run(0.2)
@@ -77,7 +78,8 @@ def test_the_timer_goes_with_its_connection() -> None:
 
 def test_a_write_whose_time_is_up_when_it_arrives_is_not_done() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, revision = GrpcClient(node), node.revision
+        client = GrpcClient(node)
+        revision = node.revision
         stream = client.call(write("PutRequest", [b"k", b"v"]), grpc_timeout="0n")
         await client.run(0.1)
         assert (client.answers[stream].status, node.revision) == (EXPIRED, revision)
@@ -111,7 +113,8 @@ def test_a_call_that_ends_without_a_request_does_not_wait(path: str) -> None:
 def test_calls_are_counted_by_method_and_status() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = GrpcClient(node)
-        reset, _ = client.watch(b"k"), client.watch(b"other")
+        reset = client.watch(b"k")
+        _ = client.watch(b"other")
         client.open("/etcdserverpb.KV/Made-up", "PutRequest", end=True)
         await client.run(0.1)
         for key in (b"k", b"k", b""):

@@ -53,7 +53,8 @@ def events(messages: list[Any], watch_id: int = 0) -> list[tuple[bytes, bytes | 
 @pytest.mark.parametrize("fragment", [False, True], ids=["one message", "fragments"])
 def test_watches_of_one_stream_get_a_large_delete(fragment: bool) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         await fill(writer, KEYS)
         stream = client.watch(b"k", b"l", fragment=fragment)
         client.watch(b"k", b"l", on=stream, fragment=fragment)
@@ -78,7 +79,8 @@ def test_watches_of_one_stream_get_a_large_delete(fragment: bool) -> None:
 @pytest.mark.parametrize("fragment", [False, True], ids=["one message", "fragments"])
 def test_a_watch_by_json_gets_a_large_delete(fragment: bool) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), JsonClient(node)
+        writer = SimClient(node)
+        client = JsonClient(node)
         await fill(writer, KEYS)
         create = {"key": "aw==", "range_end": "bA==", "prev_kv": True, "fragment": fragment}
         await client.post("/v3/watch", {"create_request": create})
@@ -97,7 +99,8 @@ def test_a_watch_by_json_gets_a_large_delete(fragment: bool) -> None:
 
 def test_a_cancel_waits_for_the_end_of_a_message() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         await fill(writer, KEYS)
         stream = client.watch(b"k", b"l")
         await client.run()
@@ -116,7 +119,9 @@ def test_a_message_that_cannot_be_finished_ends_its_stream() -> None:
     """The client then resumes, and learns of the compaction."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client, by_json = SimClient(node), GrpcClient(node), JsonClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
+        by_json = JsonClient(node)
         await fill(writer, KEYS)
         stream = client.watch(b"k", b"l")
         await by_json.post("/v3/watch", {"create_request": {"key": "aw==", "range_end": "bA==", "prev_kv": True}})
@@ -136,7 +141,8 @@ def test_a_message_that_cannot_be_finished_ends_its_stream() -> None:
 
 def test_an_event_for_many_watches_is_copied_only_as_the_client_reads() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         stream = client.watch(b"k")
         for _ in range(99):
             client.watch(b"k", on=stream)
@@ -163,7 +169,8 @@ async def stall(client: GrpcClient, writer: SimClient, count: int) -> list[int]:
 
 def test_an_unread_stream_holds_up_no_other_and_resumes_when_it_is_read() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         holder, waiter = [(await writer.write(Op.LEASE_GRANT, [600]))[0] for _ in range(2)]
         await writer.put(b"lock/%x" % holder, b"", holder)
         await fill(writer, KEYS)
@@ -191,7 +198,8 @@ def test_an_unread_stream_holds_up_no_other_and_resumes_when_it_is_read() -> Non
 
 def test_unread_streams_that_fill_the_buffer_are_ended() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         watch = client.watch(b"small")
         unread = await stall(client, writer, 40)
         assert client.server.buffered_bytes < 11 * HIGH_BYTES
@@ -211,8 +219,11 @@ def test_progress_never_points_before_the_start_of_a_watch() -> None:
     """S40: Go's client would resume from there, and get events again."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client, by_json = SimClient(node), GrpcClient(node), JsonClient(node)
-        alone, beside = client.watch(b"k", b"", 4), client.watch(b"x")
+        writer = SimClient(node)
+        client = GrpcClient(node)
+        by_json = JsonClient(node)
+        alone = client.watch(b"k", b"", 4)
+        beside = client.watch(b"x")
         await client.run()
         client.watch(b"k", b"", 4, on=beside)
         create = {"key": b64encode(b"k").decode(), "start_revision": 4, "progress_notify": True}

@@ -57,7 +57,8 @@ def test_an_error_is_split_into_etcds_text_and_the_rest(error: ApiError, status:
 @pytest.mark.slow
 def test_each_text_for_an_unavailable_member_becomes_one_that_clients_know() -> None:
     """These are the errors that the source words freely."""
-    kinds, count = {"Unavailable": Unavailable, "OutcomeUnknown": OutcomeUnknown}, 0
+    kinds = {"Unavailable": Unavailable, "OutcomeUnknown": OutcomeUnknown}
+    count = 0
     for path in (Path(coord.__file__).parent / "node").rglob("*.py"):
         source = path.read_text()
         for call in ast.walk(ast.parse(source)) if "etcdserver: " in source else ():
@@ -88,7 +89,8 @@ def test_the_explanation_is_in_the_details_of_json_and_in_the_log(monkeypatch: p
     def refuse(sink: Sink, request_id: int, *_: object) -> None:
         sink.reply(reply_error(request_id, 0, PermissionDenied("etcdserver: permission denied: it may not read 'k'")))
 
-    rig, logged = Rig(), []
+    rig = Rig()
+    logged = []
     monkeypatch.setattr(rig.node, "request", refuse)
     monkeypatch.setattr(rig.node, "log", lambda event, **fields: logged.append((event, fields["reason"])))
     answer = json.loads(rig.post("kv/range", {"key": "aw=="}).answer)

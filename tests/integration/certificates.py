@@ -32,7 +32,8 @@ class Files:
     ) -> tuple[Path, Path]:
         """Write a certificate for some hosts, and its key."""
         made = (issuer or self.issuer).issue_cert(*hosts, not_after=ends, common_name=common_name)
-        certificate, key = self.directory / f"{name}.crt", self.directory / f"{name}.key"
+        certificate = self.directory / f"{name}.crt"
+        key = self.directory / f"{name}.key"
         certificate.write_bytes(b"".join(part.bytes() for part in made.cert_chain_pems))
         made.private_key_pem.write_to_path(key)
         return certificate, key

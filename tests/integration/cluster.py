@@ -111,7 +111,8 @@ class Load:
 
     def expect(self, count: int) -> None:
         """Set `all_open` when all connections are open, and `has_enough` after `count` more acknowledged writes."""
-        self.all_open, self.has_enough = trio.Event(), trio.Event()
+        self.all_open = trio.Event()
+        self.has_enough = trio.Event()
         self._wanted = self.total + count
 
     async def run(self) -> None:

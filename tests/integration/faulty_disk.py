@@ -23,7 +23,9 @@ from coord.store.lmdb.engine import LmdbEngine
 from coord.transport.tls import context
 
 if __name__ == "__main__":
-    directory, write, free_bytes = Path(sys.argv[1]), os.pwritev, RealDisk.free_bytes
+    directory = Path(sys.argv[1])
+    write = os.pwritev
+    free_bytes = RealDisk.free_bytes
 
     def has(fault: str) -> bool:
         is_there = (directory / fault).exists()

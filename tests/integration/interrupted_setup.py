@@ -49,7 +49,8 @@ def kill_after(owner: Any, name: str) -> None:
     setattr(owner, name, wrapper)
 
 
-setup.SYSTEMD, systemd._run = FakeSystemd(ROOT), systemctl
+setup.SYSTEMD = FakeSystemd(ROOT)
+systemd._run = systemctl
 for method in ("user_add", "auth_enable", "role_add", "member_add", "member_promote", "role_delete"):
     kill_after(BlockingClient, method)
 for place in ((steps, "write_atomically"), (steps.Setup, "_reach"), (exchange, "redeem"), (FakeSystemd, "start")):

@@ -58,7 +58,8 @@ class ClusterLoad:
 
     def wait_for_writes(self, count: int, timeout_s: float = 60.0) -> None:
         """Wait until `count` more writes are acknowledged."""
-        wanted, deadline = len(self.acknowledged) + count, time.monotonic() + timeout_s
+        wanted = len(self.acknowledged) + count
+        deadline = time.monotonic() + timeout_s
         while len(self.acknowledged) < wanted:
             assert time.monotonic() < deadline, f"no {count} writes within {timeout_s} s: {self.errors}"
             assert not self._failure, self._failure

@@ -14,7 +14,8 @@ from .processes import ProcessCluster
 
 TOKEN_LIFE_S = 3
 """So short that a client which comes back must log in again."""
-USER, PASSWORD = "root", "top"
+USER = "root"
+PASSWORD = "top"
 
 
 @define(eq=False)

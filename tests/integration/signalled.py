@@ -20,7 +20,9 @@ from coord.tools.mirror.json_client import Cluster
 
 
 def run(name: str, moment: str, *words: str) -> int:
-    numbers, ask, store = count(1), Cluster.call, batch._call
+    numbers = count(1)
+    ask = Cluster.call
+    store = batch._call
 
     def writing(kind: str = "write") -> None:
         nonlocal moment
@@ -37,7 +39,8 @@ def run(name: str, moment: str, *words: str) -> int:
         writing("part" if op is Op.IMPORT_PART else "commit" if any(arguments[1:]) else "wait")
         return store(client, op, arguments)
 
-    Cluster.call, batch._call = asking, storing  # type: ignore[assignment,method-assign]
+    Cluster.call = asking
+    batch._call = storing
     return main(list(words))
 
 

@@ -46,7 +46,8 @@ def test_a_restore_goes_back_to_the_moment_before_a_mistake(make_cluster: MakeCl
     backup = tmp_path / "backup"
     run("snapshot", "save", str(backup), f"--endpoints={cluster.endpoints}")
     with coord.connect_sync(cluster.endpoints, timeout=60) as client:
-        short, long = client.lease_grant(2).id, client.lease_grant(600).id
+        short = client.lease_grant(2).id
+        long = client.lease_grant(600).id
         client.put("short", b"x", lease=short)
         client.put("long", b"x", lease=long)
         client.put_many([(f"key/{number}", b"1") for number in range(500)])

@@ -177,7 +177,8 @@ def test_the_json_gateway_accepts_the_token_too(node: NodeProcess) -> None:
 
 def test_each_call_of_etcd_checks_permissions(node: NodeProcess) -> None:
     """JSON and gRPC share the code behind these calls."""
-    token, secret = token_of_alice(node), "c2VjcmV0"
+    token = token_of_alice(node)
+    secret = "c2VjcmV0"
     with coord.connect_sync(node.endpoint, user="root", password="top") as root:
         lease = root.lease_grant(60).id
         root.put("leased", b"x", lease=lease)
@@ -258,7 +259,8 @@ def test_a_lost_root_password_is_reset_on_the_host(node: NodeProcess) -> None:
 
 def test_the_node_can_read_a_new_root_password_that_came_by_sudo(tmp_path: Path) -> None:
     """Only root can give a file away. For other users, this shows that the command still works."""
-    identity, reset_file = tmp_path / "identity", tmp_path / RESET_FILE
+    identity = tmp_path / "identity"
+    reset_file = tmp_path / RESET_FILE
     identity.touch()
     os.chown(identity, os.geteuid() or 12_345, -1)
     with ThreadPoolExecutor(1) as thread:
@@ -333,7 +335,8 @@ def test_a_strict_audit_refuses_writes_while_the_log_is_not_read(tmp_path: Path)
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     node = NodeProcess(tmp_path, flags=("--audit", "--audit-strict"), wrapper=("sh", "-c", f'exec "$@" 2>{pipe}', "sh"))
-    reader, lines = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), bytearray()
+    reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
+    lines = bytearray()
 
     def write_much() -> None:
         for round_ in range(200):
@@ -394,7 +397,8 @@ def test_the_name_in_a_certificate_is_a_user(tmp_path: Path) -> None:
 
     def tls(name: str) -> coord.Tls:
         made = files.issuer.issue_cert(f"{name}.example", common_name=name)
-        certificate, key = tmp_path / f"{name}.crt", tmp_path / f"{name}.key"
+        certificate = tmp_path / f"{name}.crt"
+        key = tmp_path / f"{name}.key"
         certificate.write_bytes(made.cert_chain_pems[0].bytes())
         made.private_key_pem.write_to_path(key)
         return coord.Tls(ca_file=str(files.ca), cert_file=str(certificate), key_file=str(key))

@@ -47,7 +47,8 @@ def join(host: Host, token: str) -> None:
 @contextmanager
 def running(profile: Path) -> Iterator[None]:
     """Run a program that fails if one request does."""
-    is_done, failures = threading.Event(), []
+    is_done = threading.Event()
+    failures = []
 
     def work() -> None:
         try:
@@ -79,7 +80,8 @@ def works(profile: Path, host: Host) -> bool:
 
 def works_with_etcdctl(profile: Path, host: Host) -> bool:
     """Go counts intermediate CAs more strictly than OpenSSL."""
-    saved, ca = read_profile(profile), profile.with_suffix(".crt")
+    saved = read_profile(profile)
+    ca = profile.with_suffix(".crt")
     ca.write_text(saved.cacert)
     flags = f"--endpoints={host.url}", f"--cacert={ca}", f"--user=ann:{saved.password}", "--dial-timeout=20s"
     return not subprocess.run(["etcdctl", *flags, "get", "ann/a"], capture_output=True, check=False).returncode
@@ -94,7 +96,9 @@ def test_a_rotation_disturbs_no_program_and_ends_the_old_ca(
 ) -> None:
     one, two = hosts[:2]
     token, _ = found(one, is_as_in_0_4=is_as_in_0_4)
-    new, old, old_key = tmp_path / "new.toml", tmp_path / "old.toml", (one.dir / "ca.key").read_text()
+    new = tmp_path / "new.toml"
+    old = tmp_path / "old.toml"
+    old_key = (one.dir / "ca.key").read_text()
     assert one.run("user", "add", "ann", "--prefix=ann/", f"--save-profile={new}") == 0
     shutil.copy(new, old)
     assert one.run("ca", "rotate", "--yes") == 1

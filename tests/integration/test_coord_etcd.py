@@ -55,7 +55,8 @@ def test_the_version_is_in_the_first_line_as_with_etcd(capsys: pytest.CaptureFix
 
 @pytest.mark.slow
 def test_the_commands_of_the_message_move_the_data(tmp_path: Path) -> None:
-    data, (clients, peers, probes) = etcd_directory(tmp_path / "the data"), (free_port() for _ in range(3))
+    data = etcd_directory(tmp_path / "the data")
+    (clients, peers, probes) = (free_port() for _ in range(3))
     (data / "wal").mkdir()
     (data / "wal/0000000000000000-0000000000000000.wal").touch()
     # k3s keeps this file in the data directory.
@@ -112,7 +113,8 @@ def test_a_node_that_waits_for_its_cluster_is_alive_and_not_ready(tmp_path: Path
 
 @pytest.mark.slow
 def test_the_initial_flags_count_only_at_the_first_start(tmp_path: Path) -> None:
-    clients, peers = free_port(), free_port()
+    clients = free_port()
+    peers = free_port()
     command = [
         *(PROGRAMS / "coord", "etcd", f"--data-dir={tmp_path / 'var/lib/etcd'}"),
         *(f"--listen-client-urls=http://127.0.0.1:{clients}", f"--listen-peer-urls=http://127.0.0.1:{peers}"),

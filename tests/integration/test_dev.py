@@ -147,7 +147,8 @@ def test_the_readme_works_after_the_first_node_is_killed(terminal: Terminal) -> 
     terminal.wait_for("3 nodes serve")
     terminal.press("1k")
     terminal.wait_for(r"leader n[23] term .*n1 dead", len(terminal.screen))
-    (_, commands), (_, program) = examples("sh", "README.md")[1], examples("python", "README.md")[0]
+    (_, commands) = examples("sh", "README.md")[1]
+    (_, program) = examples("python", "README.md")[0]
     python = shlex.quote(sys.executable)
     # The tests of clients run etcdctl.
     script = re.sub(r"(?m)^(\.venv/bin/coord|etcdctl)", f"{python} -m coord", commands)

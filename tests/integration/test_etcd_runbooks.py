@@ -216,7 +216,8 @@ def old_crl(*serials: int, encoding: serialization.Encoding = serialization.Enco
 
 
 def test_only_whole_lists_give_serial_numbers() -> None:
-    der, pem = old_crl(128, 2**150), old_crl(3, encoding=serialization.Encoding.PEM)
+    der = old_crl(128, 2**150)
+    pem = old_crl(3, encoding=serialization.Encoding.PEM)
     assert [revoked_serials(one) for one in (der, pem + pem, old_crl())] == [{128, 2**150}, {3}, set()]
     assert read_trust(b"", der).revokes(128, read_trust(b"", b""))
     certificate = ssl.PEM_cert_to_DER_cert(trustme.CA().cert_pem.bytes().decode())
@@ -234,7 +235,9 @@ def test_a_node_takes_an_old_crl_foreign_files_unix_sockets_and_a_large_limit(
     node.data.mkdir()
     files = Files(node.data)
     child = files.issuer.create_child_ca()
-    good, bad, below = files.issue("good", "a"), files.issue("bad", "b"), files.issue("below", "c", issuer=child)
+    good = files.issue("good", "a")
+    bad = files.issue("bad", "b")
+    below = files.issue("below", "c", issuer=child)
     revoked = map(x509.load_pem_x509_certificate, (bad[0].read_bytes(), child.cert_pem.bytes()))
     Path("crl").write_bytes(old_crl(*(one.serial_number for one in revoked)))
     listen_unix("localhost:1").close()

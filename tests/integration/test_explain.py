@@ -73,7 +73,8 @@ def calm(shared: ProcessCluster) -> ProcessCluster:
 
 
 def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
-    leader, since_s = calm.leader(), time.time()
+    leader = calm.leader()
+    since_s = time.time()
     calm[leader].kill()
     second = calm.leader()
     # A process that dies with unread data resets its link. That does not show how the process ended.
@@ -101,7 +102,8 @@ def test_one_endpoint_leads_to_all_members(calm: ProcessCluster, capsys: pytest.
 
 @pytest.mark.nightly
 def test_a_member_that_is_restarted(calm: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    name, since_s = calm.followers()[0], time.time()
+    name = calm.followers()[0]
+    since_s = time.time()
     calm[name].terminate()
     calm.start()
     expect(calm.directory, "member_restarted", name, since_s)
@@ -137,7 +139,8 @@ def test_all_members_die_at_once_and_remember_it(make_cluster: MakeCluster) -> N
 
 @pytest.mark.nightly
 def test_a_paused_leader(calm: ProcessCluster) -> None:
-    leader, since_s = calm.leader(), time.time()
+    leader = calm.leader()
+    since_s = time.time()
     calm.pause(leader)
     calm.leader(besides=leader)
     time.sleep(1)  # the election can be over before the pause is worth a line
@@ -186,7 +189,8 @@ def test_a_member_that_nobody_hears(calm: ProcessCluster) -> None:
 
 @pytest.mark.nightly
 def test_a_disk_that_was_rolled_back(calm: ProcessCluster, tmp_path: Path) -> None:
-    name, since_s = calm.followers()[0], time.time()
+    name = calm.followers()[0]
+    since_s = time.time()
     back_up(calm[name], tmp_path / "backup")
     calm.check_agreement()
     roll_back(calm[name], tmp_path / "backup")
@@ -236,7 +240,8 @@ def test_a_broken_lock_and_an_alarm_that_outlasts_a_restart(node: NodeProcess) -
     node.start()
     live = f"--endpoints={node.endpoint}"
     with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
-        lease, member = client.lease_grant(600).id, client.status().header.member_id
+        lease = client.lease_grant(600).id
+        member = client.status().header.member_id
         client.put(f"jobs/report/{lease:x}", b"", lease=lease)
     assert main(["locks", "break", "jobs/report", "--yes", live, "--dial-timeout=60s", "--command-timeout=60s"]) == 0
     assert "broke the lock jobs/report" in expect(node.log_path, "lock_lost", None)
@@ -271,7 +276,8 @@ def test_a_client_that_floods_a_node(node: NodeProcess) -> None:
     with connect(f"ws://{node.endpoint}/", subprotocols=["coord.v1"], max_queue=None, close_timeout=0) as link:
         link.send(cbor2.dumps([0, 1, "flooder"]))
         link.recv()
-        deadline, open_count = time.monotonic() + WAIT_S, 0
+        deadline = time.monotonic() + WAIT_S
+        open_count = 0
         # The node never waits for this client: one message is always ahead.
         for message in cycle(reads):
             link.send(message)
@@ -284,7 +290,8 @@ def test_a_client_that_floods_a_node(node: NodeProcess) -> None:
 
 
 def test_a_refused_certificate(node: NodeProcess, tmp_path: Path) -> None:
-    files, url = Files(tmp_path), f"https://{node.endpoint}"
+    files = Files(tmp_path)
+    url = f"https://{node.endpoint}"
     urls = (f"--listen-client-urls={url}", f"--advertise-client-urls={url}")
     certificate, key = files.issue("n1", "127.0.0.1")
     node.spawn(

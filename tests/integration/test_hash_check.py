@@ -50,7 +50,8 @@ def test_a_member_with_another_value_is_named_and_replaced(make_cluster: Callabl
     cluster = make_cluster(3, "--corrupt-check-time=2s")
     cluster.start()
     cluster.put("a", b"right")
-    leader, name = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    name = cluster.followers()[0]
     cluster[leader].wait_for_event("state.check.passed", silent=[])
     ids = {name: f"{member.id:x}" for name, member in members(cluster).items()}
     node = cluster[name]
@@ -102,7 +103,8 @@ def test_a_member_of_the_first_release_is_skipped_and_gets_no_hash_check_message
     make_cluster: Callable[..., ProcessCluster], tmp_path: Path
 ) -> None:
     """The first release closes the link at an unknown message. It may also replace the node that asked for reports."""
-    first, often = unpack(FIRST, tmp_path / "first"), {"COORD_CORRUPT_CHECK_TIME": "1s"}
+    first = unpack(FIRST, tmp_path / "first")
+    often = {"COORD_CORRUPT_CHECK_TIME": "1s"}
     cluster = make_cluster()
     for node in cluster.nodes.values():
         first.put_on(node)

@@ -143,7 +143,8 @@ def test_a_member_at_a_new_address_logs_how_to_update_its_peer_url(cluster: Proc
     """The others answer it, but call its old address. Without the message it would wait for a leader forever."""
     node = cluster["n3"]
     node.terminate()
-    node.peer_port, node.flags = free_port(), ()
+    node.peer_port = free_port()
+    node.flags = ()
     node.spawn()
     missing = node.wait_for_event("cluster.leader.missing")
     [member] = re.findall(r"coord member update ([0-9a-f]+) --peer-urls", missing["reason"])

@@ -66,7 +66,8 @@ def test_a_lock_that_is_taken_between_the_read_and_the_write_keeps_its_lease(
 ) -> None:
     """S51: the export of a standby has the key of a lock without its lease."""
     node.start()
-    commit, txn = Batch.commit, BlockingClient.txn
+    commit = Batch.commit
+    txn = BlockingClient.txn
     owned = []
 
     def take_and_commit(changes: Batch) -> None:

@@ -143,7 +143,8 @@ def test_a_kill_before_any_write_leaves_no_key_or_all_and_then_no_lease_and_user
         for key in MANY[:2]:
             etcd.put(key, lease=etcd.call("lease/grant", TTL="600")["ID"])
         etcd.call("auth/user/add", name="alice", password="first")
-        wholes, seen = [(0, 0, 0), (300, 0, 0), (300, 2, 1)], set()
+        wholes = [(0, 0, 0), (300, 0, 0), (300, 2, 1)]
+        seen = set()
         words = importing(etcd, ours, "--finish")
         for moment in count(1):
             with signalled("KILL", moment, words) as process:

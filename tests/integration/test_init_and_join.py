@@ -53,8 +53,12 @@ Capture = pytest.CaptureFixture[str]
 class Host:
     def __init__(self, place: Path) -> None:
         place.mkdir()
-        self.place, self.dir, self.port, self.peer_port = place, place / "etc/coord", free_port(), free_port()
-        self.profile, self.url = self.dir / "client.toml", Url("127.0.0.1", self.port, is_tls=True)
+        self.place = place
+        self.dir = place / "etc/coord"
+        self.port = free_port()
+        self.peer_port = free_port()
+        self.profile = self.dir / "client.toml"
+        self.url = Url("127.0.0.1", self.port, is_tls=True)
         self.flags = [
             f"--dir={self.dir}",
             "--address=127.0.0.1",
@@ -163,7 +167,8 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
     one.close()
     until(lambda: two.run("invite", "--replace=n1") == 0, WAIT_S)
     tokens.append(capsys.readouterr().out.split()[-1])
-    unused, backup = two.invite(), two.place / "backup"
+    unused = two.invite()
+    backup = two.place / "backup"
     assert two.run("snapshot", "save", str(backup)) == 0
     four.start("join", tokens[2])
     four.wait_for("one of 3 voters")
@@ -262,7 +267,8 @@ def test_a_stranger_gets_nothing_with_or_without_authentication(first: Host) -> 
 
 
 def test_one_of_many_hosts_gets_a_token_and_only_it_may_ask_again(first: Host) -> None:
-    token, claims = first.invite(), "abcdefgh"
+    token = first.invite()
+    claims = "abcdefgh"
     with ThreadPoolExecutor(len(claims)) as pool:
         answers = list(pool.map(first.redeem, [token] * len(claims), claims, [next(SOURCES) for _ in claims]))
     (winner,) = [claim for claim, answer in zip(claims, answers, strict=True) if "used already" not in answer]
@@ -283,7 +289,8 @@ def test_invitations_at_once_get_different_names(first: Host, monkeypatch: pytes
 
 
 def test_a_key_in_the_ca_file_reaches_no_stranger_and_no_user(first: Host, tmp_path: Path) -> None:
-    file, saved = first.dir / "ca.crt", tmp_path / "web.toml"
+    file = first.dir / "ca.crt"
+    saved = tmp_path / "web.toml"
     ca = file.read_text()
     write_atomically(file, ca + (first.dir / "ca.key").read_text(), 0o600)
     try:
@@ -309,7 +316,8 @@ def test_an_expired_or_altered_token_gets_nothing(first: Host) -> None:
 
 
 def test_wrong_tokens_are_limited_by_address(first: Host) -> None:
-    token, source = first.invite(), next(SOURCES)
+    token = first.invite()
+    source = next(SOURCES)
     answers = [first.redeem(evolve(token, secret=b""), source=source) for _ in range(3 * JOIN_FAILURES_FREE)]
     assert any("too many wrong" in answer for answer in answers)
     assert "PRIVATE KEY" in first.redeem(token)
@@ -330,7 +338,8 @@ def test_a_host_that_fails_a_check_does_not_spend_the_token(
 @contextmanager
 def other_server(directory: Path, shown_ca: str) -> Iterator[tuple[str, list[str]]]:
     """Yield the address of a server with a CA of its own, and all that it is sent. `{own}` stands for that CA."""
-    files, heard = local_files(directory), []
+    files = local_files(directory)
+    heard = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -343,7 +352,8 @@ def other_server(directory: Path, shown_ca: str) -> Iterator[tuple[str, list[str
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         context = ServerTls(cert_file=str(files.certificate), key_file=str(files.key)).context()
-        server.socket, address = context.wrap_socket(server.socket, server_side=True), f"127.0.0.1:{server.server_port}"
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        address = f"127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=(0.02,)).start()
         try:
             yield address, heard

@@ -43,7 +43,9 @@ def form(first: Host, *others: Host) -> None:
 @contextmanager
 def application(host: Host) -> Iterator[Path]:
     """Write and hold a lock as a user with one prefix. No request may fail."""
-    profile, is_over, errors = host.place / "shop.toml", threading.Event(), []
+    profile = host.place / "shop.toml"
+    is_over = threading.Event()
+    errors = []
     assert host.run("user", "add", "shop", "--prefix=shop/", f"--save-profile={profile}") == 0
 
     def write() -> None:

@@ -41,7 +41,8 @@ def test_a_leader_that_is_cut_off_is_replaced_and_follows_later(cluster: Process
 @pytest.mark.nightly
 def test_a_follower_that_is_cut_off_does_not_disrupt_the_cluster(cluster: ProcessCluster) -> None:
     """PreVote: the follower does not raise the term while it is away, and deposes no leader when it returns."""
-    leader, away = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    away = cluster.followers()[0]
     before = cluster.status(leader)
     with loaded(cluster) as load:
         cluster.proxies.isolate(away, SILENT)
@@ -58,7 +59,8 @@ def test_a_follower_that_is_cut_off_does_not_disrupt_the_cluster(cluster: Proces
 @pytest.mark.nightly
 @pytest.mark.parametrize("direction", ["to the leader", "from the leader"])
 def test_a_link_that_fails_one_way_leaves_a_cluster_that_serves(cluster: ProcessCluster, direction: str) -> None:
-    leader, follower = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
     source, target = (follower, leader) if direction == "to the leader" else (leader, follower)
     with loaded(cluster) as load:
         cluster.proxies.set_link_fault(source, target, SILENT)

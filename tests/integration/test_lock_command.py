@@ -321,7 +321,8 @@ for _ in range(2):
 
 @pytest.mark.parametrize("how", ["plain", "own group", "macOS"])
 def test_prompts_work_and_each_interrupt_arrives_once(node: NodeProcess, tmp_path: Path, how: str) -> None:
-    program, script = "", "import os; os.setpgid(0, 0)" * (how == "own group") + ASKS
+    program = ""
+    script = "import os; os.setpgid(0, 0)" * (how == "own group") + ASKS
     if how == "macOS":
         python = tmp_path / "python"
         python.write_text(AS_ON_MACOS.format(python=sys.executable))
@@ -443,7 +444,8 @@ def test_a_script_without_an_interpreter_line_logs_through_a_fifo(node: NodeProc
 
 
 def test_a_command_does_not_silently_replace_a_forgotten_argument(node: NodeProcess, tmp_path: Path) -> None:
-    template, script = tmp_path / "template", tmp_path / "reload"
+    template = tmp_path / "template"
+    script = tmp_path / "reload"
     template.write_text("new")
     script.write_text("old")
     words = ["render", str(template), "--once", "--", str(script)]

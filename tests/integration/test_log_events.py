@@ -168,7 +168,8 @@ def configured(node: NodeProcess) -> tuple[set[str], set[str]]:
 def test_the_log_events_of_a_membership_change(cluster: ProcessCluster) -> None:
     """A learner is added, catches up, is promoted and is removed from the command line. Check what each node logs."""
     ids = set(member_ids(cluster).values())
-    leader, old = cluster[cluster.leader()], list(cluster.nodes.values())
+    leader = cluster[cluster.leader()]
+    old = list(cluster.nodes.values())
     new = cluster.add("n4", ",".join(f"{node.name}={node.peer_url}" for node in old))
     every = [*old, new]
     member = coord_command(cluster, "member", "add", f"--peer-urls={new.peer_url}", "--learner", "n4").split()[1]

@@ -51,7 +51,9 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
     capsys: Capture,
 ) -> None:
     one, two, three, _ = hosts
-    profile, backup, saved = tmp_path / "shop.toml", tmp_path / "backup", tmp_path / "saved"
+    profile = tmp_path / "shop.toml"
+    backup = tmp_path / "backup"
+    saved = tmp_path / "saved"
     one.start("init")
     first, unused = one.tokens()
     assert f"Save {one.dir}/ca.crt and {one.dir}/ca.key" in one.log
@@ -155,7 +157,8 @@ def test_the_users_of_etcd_log_in_after_the_move(hosts: list[Host]) -> None:  # 
 @pytest.mark.parametrize("name", list(EARLIER)[1:])
 def test_a_cluster_of_an_earlier_release_moves_in(node: NodeProcess, name: str, tmp_path: Path) -> None:
     """The first release made no backups."""
-    earlier, file = unpack(EARLIER[name], node.directory / "earlier"), tmp_path / "backup"
+    earlier = unpack(EARLIER[name], node.directory / "earlier")
+    file = tmp_path / "backup"
     earlier.put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:

@@ -69,7 +69,8 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_without_a_failed_write(mak
             load.wait_for_writes(20)
         cluster.check_agreement()
         for _ in range(2):
-            leader, other = cluster.leader(), cluster.followers()[0]
+            leader = cluster.leader()
+            other = cluster.followers()[0]
             remove(cluster, leader, other)
             load.wait_for_writes(20)
     finally:

@@ -194,7 +194,8 @@ def test_a_lost_answer_doubles_nothing(two: Two, make: Make, monkeypatch: pytest
 
 
 def test_a_mirror_that_was_taken_over_writes_nothing(two: Two, make: Make) -> None:
-    old, new = make("old"), make("new")
+    old = make("old")
+    new = make("new")
     begin(old)
     begin(new)
     with pytest.raises(CheckpointConflict):
@@ -203,7 +204,8 @@ def test_a_mirror_that_was_taken_over_writes_nothing(two: Two, make: Make) -> No
 
 
 def test_grpc_does_all_that_the_gateway_does(two: Two, make: Make) -> None:
-    mirror, large = make("grpc"), "x" * 1_000_000
+    mirror = make("grpc")
+    large = "x" * 1_000_000
     mirror.source._lacks_gateway = mirror.target._lacks_gateway = True
     for number in range(6):
         revision = two[0].put(f"{number}", large)

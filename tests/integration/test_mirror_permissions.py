@@ -33,7 +33,8 @@ def user(name: str, *grants: str) -> list[str]:
 
 @pytest.mark.nightly
 def test_each_side_has_its_own_tls_and_user_who_needs_few_permissions(tmp_path: Path) -> None:
-    files, nodes = {}, {}
+    files = {}
+    nodes = {}
     for name in ("source", "target"):
         (tmp_path / name).mkdir()
         files[name] = Files(tmp_path / name)

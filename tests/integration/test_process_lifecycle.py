@@ -87,9 +87,11 @@ def test_a_first_start_that_failed_does_not_refuse_the_next(node: NodeProcess) -
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
-        node.client_port, node.peer_port = free_port(), taken.getsockname()[1]
+        node.client_port = free_port()
+        node.peer_port = taken.getsockname()[1]
         assert "Address already in use" in refusal(node, "--initial-cluster-token=typo")
-    node.name, node.peer_port = "n2", free_port()
+    node.name = "n2"
+    node.peer_port = free_port()
     node.start()
     assert node.terminate() == 0
 

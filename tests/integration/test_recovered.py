@@ -74,7 +74,8 @@ def test_the_last_node_is_recovered_after_the_loss_of_the_quorum(cluster: Proces
 
     for node in cluster.running:
         node.kill()
-    n1, n2 = cluster["n1"], cluster["n2"]
+    n1 = cluster["n1"]
+    n2 = cluster["n2"]
     run("recover", "--yes", f"--data-dir={n1.data}")
     n1.spawn()
     n1.wait_ready()

@@ -38,7 +38,8 @@ def put(host: Host, tls: Tls) -> None:
 
 
 def over_http2(url: Url, tls: Tls, method: str, path: str) -> dict[bytes, bytes]:
-    context, h2 = tls.context(), H2Connection()
+    context = tls.context()
+    h2 = H2Connection()
     context.set_alpn_protocols(["h2"])
     headers = {":method": method, ":scheme": "https", ":authority": url.authority, ":path": path}
     h2.initiate_connection()
@@ -51,10 +52,12 @@ def over_http2(url: Url, tls: Tls, method: str, path: str) -> dict[bytes, bytes]
 
 
 def test_the_key_of_the_ca_opens_no_port_until_a_certificate_is_registered(hosts: list[Host], capsys: Capture) -> None:  # noqa: F811
-    host, metrics = hosts[0], Url("127.0.0.1", free_port(), is_tls=True)
+    host = hosts[0]
+    metrics = Url("127.0.0.1", free_port(), is_tls=True)
     host.start("init", f"--set=listen-metrics-urls={metrics}")
     host.tokens()
-    forged, ann = certificate(host, "root"), certificate(host, "ann")
+    forged = certificate(host, "root")
+    ann = certificate(host, "ann")
     assert f"coord cert register {ann.cert_file}" in capsys.readouterr().out
     for switch in ("disable", "enable"):
         assert host.run("auth", switch) == 0
@@ -96,7 +99,8 @@ def test_one_command_ends_the_unregistered_certificates_of_an_older_cluster(
     for host, token in zip((two, gone), one.tokens(), strict=True):
         host.spawn(*old, "join", token, *host.flags)
         host.wait_for(" voters.")
-    copy, ann = read_profile(one.profile).tls(), certificate(one, "ann")
+    copy = read_profile(one.profile).tls()
+    ann = certificate(one, "ann")
     assert one.run("user", "add", "ann", "--no-password", "--prefix=ann/") == 0
     for host, command in ((one, "init"), (two, "join"), (gone, "join")):
         host.close()

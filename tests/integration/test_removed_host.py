@@ -43,7 +43,10 @@ from .test_removed_logins import accepts, post
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
-HOST_KEY, CA_KEY, LOGIN_KEY, CLAIM = "the host's key", "the CA's key", "the key that signs logins", "its join's claim"
+HOST_KEY = "the host's key"
+CA_KEY = "the CA's key"
+LOGIN_KEY = "the key that signs logins"
+CLAIM = "its join's claim"
 FILES = {
     "client.toml": HOST_KEY,
     "members.host.key": HOST_KEY,
@@ -84,7 +87,8 @@ def found_in(disk: Path, form: re.Pattern[bytes]) -> dict[bytes, set[str]]:
 
 def certificates(disk: Path, place: Path) -> dict[str, Tls]:
     """Return root's certificate for each private key on a disk, and for a new one. A node could show each too."""
-    now, made = datetime.now(UTC), {}
+    now = datetime.now(UTC)
+    made = {}
     ca, _ = read_signers(disk / "ca.crt", disk / "ca.key", now)
     keys = {"a new key": new_key()}
     for text, kinds in found_in(disk, PRIVATE_KEY).items():
@@ -153,7 +157,8 @@ def test_no_file_of_a_removed_host_lets_anybody_in(hosts: list[Host], tmp_path: 
     join(gone, used.text())
     for flags in ((), ("--yes",)):  # so the host has the files of a rotation too
         assert one.run("ca", "rotate", *flags) == 0
-    program, disk = tmp_path / "ann.toml", tmp_path / "disk"
+    program = tmp_path / "ann.toml"
+    disk = tmp_path / "disk"
     assert one.run("user", "add", "ann", "--prefix=ann/", f"--save-profile={program}") == 0
     assert one.run("user", "add", "admin", "--new-user-password=secret") == 0
     assert one.run("user", "grant-role", "admin", "root") == 0
@@ -167,7 +172,8 @@ def test_no_file_of_a_removed_host_lets_anybody_in(hosts: list[Host], tmp_path: 
 
     assert {kind for kind, _ in files_of(disk)} >= {kind for kind, secret in FILES.items() if secret}
     assert not any(used.secret in data or used.text().encode() in data for _, data in files_of(disk))
-    shown, unused = certificates(disk, tmp_path), gone.invite()
+    shown = certificates(disk, tmp_path)
+    unused = gone.invite()
     shown["the profile"] = read_profile(disk / "client.toml").tls()
     with one.client() as client:
         hellos = [hello_of(host, client.member_list().header.cluster_id) for host in (gone, three)]

@@ -48,7 +48,8 @@ def test_a_client_that_logs_in_once_outlasts_its_member_whose_files_and_tokens_e
         client.user_add("ann", "secret")
         client.user_grant("ann", "root")
     real = until(lambda: post(one, "auth/authenticate", name="ann", password="secret").get("token"), WAIT_S)
-    made_there, made_elsewhere = one.invite(), two.invite()
+    made_there = one.invite()
+    made_elsewhere = two.invite()
     forged = [tokens.sign(key, tokens.content_of(real)) for key in keys_in(one)]
     assert any(accepts(two, token) for token in forged)
 

@@ -29,9 +29,11 @@ from .test_auth import call, run
 
 pytestmark = pytest.mark.slow
 
-OWN, OF_ETCD = 30, 10
+OWN = 30
+OF_ETCD = 10
 PAUSE_S = 0.2
-USER, PASSWORD = "app", "secret"
+USER = "app"
+PASSWORD = "secret"
 
 
 @define
@@ -135,7 +137,8 @@ def shown_by(endpoint: str, files: Files) -> bytes | None:
 def test_clients_do_not_notice_authentication_new_certificates_restarts_or_a_backup(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    cluster, files = make_cluster(), Files(tmp_path)
+    cluster = make_cluster()
+    files = Files(tmp_path)
     for node in cluster.nodes.values():
         node.ca_file = str(files.ca)
         node.flags = (*node.flags, *files.flags(node.name), f"--listen-client-urls=https://{node.endpoint}")

@@ -22,7 +22,9 @@ pytestmark = pytest.mark.slow
 
 class Service:
     def __init__(self, place: Path, stack: ExitStack) -> None:
-        self.file, self.port, self.peer = place / "coord.toml", free_port(), f"http://127.0.0.1:{free_port()}"
+        self.file = place / "coord.toml"
+        self.port = free_port()
+        self.peer = f"http://127.0.0.1:{free_port()}"
         self._stack = stack
 
     def start(self, settings: str = 'data-dir = "data"', *flags: str) -> None:

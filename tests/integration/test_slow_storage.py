@@ -22,7 +22,8 @@ def test_a_lock_outlasts_the_loss_of_a_follower_and_a_new_leader_is_elected(make
     for node in cluster.nodes.values():
         use_faulty_disk(node)
     cluster.start()
-    leader, follower = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
 
     with coord.connect_sync(cluster.endpoints, timeout=40) as client, client.session(ttl=8) as session:
         with session.lock("job") as lock:

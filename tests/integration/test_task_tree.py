@@ -22,7 +22,9 @@ OF_LEADER = {("election", "leader"), ("leader", "lease reaper")}
 
 def pictured() -> tuple[set[tuple[str, str]], set[tuple[str, str]]]:
     """Return (parent, name) of the tasks that always run, and of the others."""
-    always, sometimes, path = set(), set(), [""]
+    always = set()
+    sometimes = set()
+    path = [""]
     for line in PICTURE.splitlines():
         indent, name, star = re.match(r"([│├└ ]*)(\w+(?: \w+)*)( \*)?", line).groups()
         path[len(indent) // 2 + 1 :] = [name]

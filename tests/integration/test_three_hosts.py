@@ -34,7 +34,8 @@ def test_each_sample_configuration_is_valid_unchanged(name: str) -> None:
 def test_the_configurations_differ_only_in_name_and_address() -> None:
     one = text("n1")
     for number, name in enumerate(NAMES, start=1):
-        host, shared = f'"http://10.0.0.{number}:', "initial-cluster = "
+        host = f'"http://10.0.0.{number}:'
+        shared = "initial-cluster = "
         mine = [line.replace(host, '"http://10.0.0.1:') for line in text(name).splitlines()]
         mine = [line.replace(f'name = "{name}"', 'name = "n1"').replace(f"Member {name}", "Member n1") for line in mine]
         assert mine == one.splitlines()

@@ -117,7 +117,8 @@ def test_a_running_cluster_moves_to_tls_and_back_while_clients_write(cluster: Pr
 
 def test_a_new_cluster_speaks_only_tls(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """One command makes all certificates, and each node has the same lines as in docs/by-hand.md."""
-    cluster, made = make_cluster(), tmp_path / "made"
+    cluster = make_cluster()
+    made = tmp_path / "made"
     hosts = ",".join(f"{name}=127.0.0.1" for name in cluster.nodes)
     subprocess.run([sys.executable, "-m", "coord", "cert", "cluster", hosts, f"--dir={made}"], check=True, timeout=60)
     tls = coord.Tls(ca_file=str(made / "ca.crt"))
@@ -257,7 +258,8 @@ def test_health_checks_need_no_certificate_and_cannot_reach_keys(node: NodeProce
 
 @pytest.mark.nightly
 def test_a_revoked_member_is_cut_off(make_cluster: MakeCluster, files: Files) -> None:
-    cluster, revoked = make_cluster(), files.directory / "revoked.pem"
+    cluster = make_cluster()
+    revoked = files.directory / "revoked.pem"
     revoked.write_bytes(files.revoking())
     for node in cluster.nodes.values():
         node.spawn(*files.flags(node.name)[2:], f"--peer-crl-file={revoked}")
@@ -310,7 +312,8 @@ def test_a_new_certificate_that_has_expired_is_not_used(node: NodeProcess, files
 @pytest.mark.nightly
 def test_members_may_call_with_a_second_certificate(make_cluster: MakeCluster, files: Files) -> None:
     """Public CAs sign certificates for servers only."""
-    cluster, soon = make_cluster(2), datetime.now(UTC) + timedelta(days=6.5)
+    cluster = make_cluster(2)
+    soon = datetime.now(UTC) + timedelta(days=6.5)
     serving = files.issue_for(ExtendedKeyUsageOID.SERVER_AUTH, "serving", soon + timedelta(days=90))
     calling = files.issue_for(ExtendedKeyUsageOID.CLIENT_AUTH, "calling", soon)
     for node in cluster.nodes.values():
@@ -331,7 +334,8 @@ def is_wrong(node: NodeProcess) -> str:
 @pytest.mark.nightly
 def test_new_files_heal_a_cluster_whose_certificates_have_all_expired(make_cluster: MakeCluster, files: Files) -> None:
     """Each node was started after the expiry, so no link between them is open."""
-    cluster, yesterday = make_cluster(), datetime.now(UTC) - timedelta(days=1)
+    cluster = make_cluster()
+    yesterday = datetime.now(UTC) - timedelta(days=1)
     for node in cluster.nodes.values():
         node.ca_file = str(files.ca)
         flags = files.flags(node.name)
@@ -354,7 +358,8 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
     revoked = files.directory / "revoked.pem"
     revoked.write_bytes(files.revoking())
     secured(node, files, f"--trusted-ca-file={files.ca}", f"--client-crl-file={revoked}")
-    hers, his = client_of(files, "alice"), client_of(files, "bob")
+    hers = client_of(files, "alice")
+    his = client_of(files, "bob")
     old = ssl.create_default_context(cafile=str(files.ca))
     old.maximum_version = ssl.TLSVersion.TLSv1_2  # its sessions are resumed without a check of the certificate
     old.load_cert_chain(hers.cert_file, hers.key_file)
@@ -388,7 +393,8 @@ def test_a_revoked_certificate_ends_open_connections_and_resumes_no_session(node
 
 @pytest.mark.nightly
 def test_clients_of_a_removed_ca_are_disconnected_and_others_reconnect(node: NodeProcess, files: Files) -> None:
-    old, new = files.directory / "old.crt", trustme.CA()
+    old = files.directory / "old.crt"
+    new = trustme.CA()
     new.cert_pem.write_to_path(old)
     trusted = files.directory / "trusted.crt"
     trusted.write_bytes(files.ca.read_bytes() + old.read_bytes())

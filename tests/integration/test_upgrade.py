@@ -71,7 +71,8 @@ def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProc
             assert content(client, revision) == before
             assert client.put("next", b"") == revision + 1
             assert client._driver.core.sequencer.sequence.client_id == registered, "the cluster knows its clients"
-    (loaded,), (recovered,) = node.events("store.state.loaded"), node.events("wal.log.recovered")
+    (loaded,) = node.events("store.state.loaded")
+    (recovered,) = node.events("wal.log.recovered")
     assert loaded["applied"] < recovered["last_index"], "the kill left something to replay"
 
 
@@ -79,7 +80,8 @@ def test_a_data_directory_is_upgraded_and_downgraded_without_loss(node: NodeProc
 @pytest.mark.parametrize("name", EACH_EARLIER[1:])
 def test_a_backup_of_an_earlier_release_is_restored(node: NodeProcess, name: str) -> None:
     """Releases since 0.3 also restore today's backups of their cluster version. The first release made none."""
-    earlier, file = unpack(EARLIER[name], node.directory / "earlier"), node.directory / "backup"
+    earlier = unpack(EARLIER[name], node.directory / "earlier")
+    file = node.directory / "backup"
 
     def snapshot(release: Release, *words: str) -> None:
         subprocess.run([*release.wrapper, sys.executable, "-m", "coord", "snapshot", *words, file], check=True)
@@ -133,7 +135,8 @@ def test_the_version_is_not_lowered_while_a_value_is_too_large_for_the_older_rel
 
 def test_writes_that_used_the_allowance_survive_the_way_back(node: NodeProcess, tmp_path: Path) -> None:
     """Release 0.4 would refuse them, if it replayed their entries (S36)."""
-    earlier, tiny = unpack(EARLIER["0.4"], tmp_path / "earlier"), "--quota-backend-bytes=1"
+    earlier = unpack(EARLIER["0.4"], tmp_path / "earlier")
+    tiny = "--quota-backend-bytes=1"
     node.start(tiny)
     node.wait_for_event("cluster.version.changed")
     with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
@@ -188,7 +191,8 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_again(make_cluster: MakeClu
 @pytest.mark.nightly
 def test_the_command_guides_an_upgrade_and_a_downgrade(make_cluster: MakeCluster, tmp_path: Path, name: str) -> None:
     """Following each step of `coord upgrade` leads from an earlier release to today's, and back again."""
-    earlier, version = unpack(EARLIER[name], tmp_path / "earlier"), known_by(name)
+    earlier = unpack(EARLIER[name], tmp_path / "earlier")
+    version = known_by(name)
     cluster = make_cluster()
     for node in cluster.nodes.values():
         earlier.put_on(node)
@@ -235,7 +239,8 @@ def test_members_of_the_first_release_join_after_users_were_tried_and_all_are_up
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     """The first release knows no users. In a replay of the log, it would apply the write that was refused (S36)."""
-    first, cluster = unpack(FIRST, tmp_path / "first"), make_cluster()
+    first = unpack(FIRST, tmp_path / "first")
+    cluster = make_cluster()
     cluster.start()
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S, user="root", password="secret") as root:
         root.put("price", b"100")

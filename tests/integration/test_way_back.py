@@ -97,8 +97,11 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
 
 @pytest.mark.nightly
 def test_back_to_the_last_five_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
-    cluster, first, login = hosts[:3], hosts[0], "--user=root:secret"
-    fourth, third = unpack(FOURTH, tmp_path / "0.4"), unpack(THIRD, tmp_path / "0.3")
+    cluster = hosts[:3]
+    first = hosts[0]
+    login = "--user=root:secret"
+    fourth = unpack(FOURTH, tmp_path / "0.4")
+    third = unpack(THIRD, tmp_path / "0.3")
     form(*cluster)
     with application(first):
         install(cluster, unpack(SEVENTH, tmp_path / "0.7"), "0.7")
@@ -123,7 +126,9 @@ def test_back_to_the_last_five_releases_and_up_again(hosts: list[Host], tmp_path
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", list(EARLIER)[3:])
 def test_hosts_of_an_earlier_init_are_upgraded_and_leave(hosts: list[Host], tmp_path: Path, name: str) -> None:  # noqa: F811
-    cluster, first, earlier = hosts[:2], hosts[0], unpack(EARLIER[name], tmp_path / name)
+    cluster = hosts[:2]
+    first = hosts[0]
+    earlier = unpack(EARLIER[name], tmp_path / name)
     start(first, earlier, "init", *first.flags)
     for host, token in zip(hosts[1:3], first.tokens(), strict=True):
         start(host, earlier, "join", token, *host.flags)

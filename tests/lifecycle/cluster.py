@@ -47,8 +47,10 @@ class Member:
 
 class Cluster:
     def __init__(self, directory: Path, processes: Processes) -> None:
-        self.directory, self.processes = directory, processes
-        self.port, self.peer_port = free_port(), free_port()
+        self.directory = directory
+        self.processes = processes
+        self.port = free_port()
+        self.peer_port = free_port()
         self.members: list[Member] = []
         self._numbers = itertools.count(1)
 

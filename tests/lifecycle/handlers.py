@@ -71,7 +71,8 @@ def schedule(shop: Shop) -> None:
     with no_repeated_report(shop), no_failed_work(shop):
         deploy(shop, JOB, JOB + INVOICES.format((hour - 3) % 24))
         shop.wait_until(lambda: invoices(shop) == 1, "the daily job has run")
-        began_at, before = time.time(), set(shop.sql("SELECT period FROM reports"))
+        began_at = time.time()
+        before = set(shop.sql("SELECT period FROM reports"))
         with deployed(shop, JOB, JOB.replace("10s", "7s") + INVOICES.format((hour - 2) % 24)):
             shop.settle()
             periods = set(shop.sql("SELECT period FROM reports")) - before

@@ -23,7 +23,8 @@ _REFUSED = "refused: "
 
 def neighbour(shop: Shop) -> None:
     """Let a second team fill its space, rewrite a large key, list in eight loops, and leak leases and watches."""
-    root, profile = shop.cluster, shop.directory / "blog.toml"
+    root = shop.cluster
+    profile = shop.directory / "blog.toml"
     limits = re.search(r"^coord user limit shop (--.*)", (ROOT / "docs/teams.md").read_text(), re.MULTILINE)[1]
     root.coord(f"user add blog --namespace blog/ --quota 10Mi --save-profile {profile}")
     program = shop.processes.add("blog", f"{sys.executable} -m {__name__} {profile}", shop.directory, {})

@@ -35,7 +35,8 @@ def play(shop: Shop, names: list[str]) -> None:
         began_at = time.monotonic()
         step(shop)
         shop.settle()
-        took_s, orders = time.monotonic() - began_at, len(shop.customers.acknowledged)
+        took_s = time.monotonic() - began_at
+        orders = len(shop.customers.acknowledged)
         print(f"   passed in {took_s:.0f} s, with {orders} orders so far", flush=True)
 
 

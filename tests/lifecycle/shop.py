@@ -39,7 +39,8 @@ CREATE TRIGGER note BEFORE INSERT ON reports FOR EACH ROW EXECUTE FUNCTION note(
 
 class Host:
     def __init__(self, shop: Shop, number: int) -> None:
-        self.directory, self.address = shop.directory / f"host{number}", f"127.0.3.{number}"
+        self.directory = shop.directory / f"host{number}"
+        self.address = f"127.0.3.{number}"
         self.web_address = f"{self.address}:{free_port()}"
         shutil.copytree(EXAMPLE, self.directory)
         environ = shop.environ | {"ADDRESS": self.web_address, "WAREHOUSES": " ".join(WAREHOUSES)}
@@ -57,7 +58,8 @@ class Shop(ExitStack):
         self.processes = Processes()
         self.callback(self.processes.kill)
         self.wait_until = self.processes.wait_until
-        self.cluster, self._release = Cluster(directory, self.processes), release
+        self.cluster = Cluster(directory, self.processes)
+        self._release = release
         self._login = {"host": "127.0.0.1", "port": free_port(), "user": "postgres"}
         self.environ = {f"PG{name.upper()}": str(value) for name, value in self._login.items()}
         self.profile = str(directory / "shop.toml")
@@ -89,7 +91,8 @@ class Shop(ExitStack):
         self.sql((EXAMPLE / "schema.sql").read_text() + _TRIGGERS)
 
     def _start_nginx(self) -> int:
-        directory, port = self.directory / "front", free_port()
+        directory = self.directory / "front"
+        port = free_port()
         template = shutil.copytree(EXAMPLE, directory) / "nginx.conf.j2"
         template.write_text(template.read_text().replace(":8080", f":{port}"))
         output_of("coord render nginx.conf.j2 nginx.conf --once", directory, self.environ)
@@ -142,7 +145,8 @@ class Shop(ExitStack):
         return {kv.key.decode().removeprefix(prefix): kv.lease for kv in self.client.range(prefix, prefix=True)}
 
     def wait_for_setting(self, quantity_max: int) -> None:
-        page, tries = (200, f"order up to {quantity_max}"), range(4 * len(self.hosts))
+        page = (200, f"order up to {quantity_max}")
+        tries = range(4 * len(self.hosts))
         self.wait_until(lambda: all(self.customers.request("GET", "/") == page for _ in tries), f"pages say {page}")
 
     def wait_for_shipping(self) -> None:
@@ -170,7 +174,8 @@ class Shop(ExitStack):
 
     def settle(self) -> None:
         """Check what must hold after every step, while customers go on."""
-        reports, failures = self.sql("SELECT count(*) FROM reports"), self.customers.failures
+        reports = self.sql("SELECT count(*) FROM reports")
+        failures = self.customers.failures
         self.wait_for_shipping()
         self.wait_until(lambda: self.sql("SELECT count(*) FROM reports") > reports, "a report is written")
         self.wait_until(lambda: len(set(self.owners().values())) == len(self.hosts), "each worker has a warehouse")

@@ -41,7 +41,8 @@ def deploy(shop: Shop) -> None:
 def shards(shop: Shop) -> None:
     """Deploy a list with two new warehouses, and without an old one."""
     *kept, closed = shop.customers.warehouses
-    shop.customers.warehouses, listed = kept, ["airport", *kept, "harbour"]
+    shop.customers.warehouses = kept
+    listed = ["airport", *kept, "harbour"]
     shop.settle()
     with no_failed_work(shop):
         for host in shop.hosts:

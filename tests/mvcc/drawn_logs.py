@@ -53,7 +53,8 @@ class LogGenerator:
 
     def draw(self, count: int) -> list[bytes]:
         """Return a log of about `count` entries."""
-        rng, log = self.rng, self.log
+        rng = self.rng
+        log = self.log
         if self.has_users:
             self.as_root([Op.USER_ADD, ["root", ""]], [Op.USER_GRANT, ["root", "root"]], [Op.AUTH_ENABLE, []])
         while len(log) < count:
@@ -77,7 +78,8 @@ class LogGenerator:
         )
 
     def import_some(self) -> None:
-        rng, lease = self.rng, 1_000 + len(self.log)
+        rng = self.rng
+        lease = 1_000 + len(self.log)
         parts = [
             [lease, number, [[key, self.value(), rng.choice((0, 1))] for key in rng.sample(KEYS, 4)], others]
             for number, others in enumerate(([[DELETE, self.interval()]], [], [[GRANT, [9, 2]]]))
@@ -90,7 +92,8 @@ class LogGenerator:
 
     def change_of_users(self) -> list[Any]:
         rng = self.rng
-        user, role = rng.choice(USERS), rng.choice(ROLES)
+        user = rng.choice(USERS)
+        role = rng.choice(ROLES)
         keys = rng.choice(([b"a", b"c"], [b"b", b"\0"], [b"\0", b"\0"], [rng.choice(KEYS)]))
         often = [[Op.USER_ADD, [user, ""]], [Op.ROLE_ADD, [role]], [Op.USER_GRANT, [user, role]]]
         often += [[Op.ROLE_GRANT, [role, rng.randrange(3), *keys]], [Op.ROLE_REVOKE, [role, *keys]]]
@@ -103,7 +106,8 @@ class LogGenerator:
         rng = self.rng
         if self.sent and rng.random() < 0.15:
             return rng.choice(self.sent[-4:])
-        client, writes = rng.choice((0, *CLIENTS)), []
+        client = rng.choice((0, *CLIENTS))
+        writes = []
         for _ in range(rng.randint(1, 4)):
             op, arguments = self.write()
             writes.append([self.numbers.get(client, 0), op, None, arguments])
@@ -126,7 +130,9 @@ class LogGenerator:
 
     def change(self) -> list[Any]:
         rng = self.rng
-        key, kind, want_previous = rng.choice(KEYS), rng.random(), rng.random() < 0.6
+        key = rng.choice(KEYS)
+        kind = rng.random()
+        want_previous = rng.random() < 0.6
         if kind < 0.3:
             return [DELETE, [*self.interval(), want_previous]]
         if kind < 0.5:
@@ -149,7 +155,8 @@ class LogGenerator:
 
     def compare(self) -> list[Any]:
         rng = self.rng
-        target, (key, range_end) = rng.randrange(5), self.interval()
+        target = rng.randrange(5)
+        (key, range_end) = self.interval()
         operand = self.value() if target == 3 else rng.choice((0, 1, 2, len(self.log)))
         return [target, rng.randrange(5), key, operand, range_end]
 

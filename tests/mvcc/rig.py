@@ -16,8 +16,15 @@ from simulators.model.store import Answer
 from simulators.stores.memory_backend import MemoryBackend
 
 T = TypeVar("T")
-PUT, DELETE, TXN, COMPACT = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN), int(Op.COMPACT)
-GRANT, REVOKE, REGISTER, ALARM, RANGE = 5, 6, 7, 8, 20
+PUT = int(Op.PUT)
+DELETE = int(Op.DELETE_RANGE)
+TXN = int(Op.TXN)
+COMPACT = int(Op.COMPACT)
+GRANT = 5
+REVOKE = 6
+REGISTER = 7
+ALARM = 8
+RANGE = 20
 ALL = [b"\0", b"\0"]
 
 

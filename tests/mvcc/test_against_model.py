@@ -101,7 +101,8 @@ class Comparison(RuleBasedStateMachine):
 
     @invariant()
     def same_state(self) -> None:
-        machine, model = self.rig.machine, self.model
+        machine = self.rig.machine
+        model = self.model
         assert machine.revision == model.revision
         assert machine.compact_revision == model.compact_revision
         assert self.rig.range(*ALL)[0] == [model.now[key] for key in sorted(model.now)]

@@ -43,7 +43,8 @@ class ClusterRig:
         """Start processes on their existing disks, and return when they can serve."""
         async with trio.open_nursery() as starting:
             for name in names:
-                self._scopes[name], self._ended[name] = trio.CancelScope(), trio.Event()
+                self._scopes[name] = trio.CancelScope()
+                self._ended[name] = trio.Event()
                 starting.start_soon(self.nursery.start, self._run, name)
 
     async def kill(self, name: str, *, power: bool = True) -> None:

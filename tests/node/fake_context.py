@@ -26,5 +26,6 @@ def fake_context(*, clock=None, log=None, wake=None, member_id=1, heartbeat_s=0.
 def shares_of(clock, requests_per_s=0, on_limited=None) -> Shares:
     """Return shares in which every user has this limit."""
     shares = Shares(clock)
-    shares.requests_per_s, shares.on_limited = lambda _: requests_per_s, on_limited
+    shares.requests_per_s = lambda _: requests_per_s
+    shares.on_limited = on_limited
     return shares

@@ -48,7 +48,8 @@ class WatchedEngine:
     """The store's engine. It reports before and after each change to what a power loss would leave."""
 
     def __init__(self, engine: Any, on_point: Callable[[str], None]) -> None:
-        self._engine, self._on_point = engine, on_point
+        self._engine = engine
+        self._on_point = on_point
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)

@@ -29,7 +29,8 @@ REQUESTS: dict[str, Callable[[SimClient], Awaitable[Any]]] = {
 def calls_by_pass(node: Node, owner: type, name: str, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
     """Count the calls of a method in each pass of the loop. A slice has ten, and each takes a millisecond."""
     calls: Counter[int] = Counter()
-    honest, clock = getattr(owner, name), node.reader.clock
+    honest = getattr(owner, name)
+    clock = node.reader.clock
 
     def counted(*arguments: Any) -> Any:
         calls[node.loop.passes] += 1

@@ -25,7 +25,8 @@ def count_turns(node: Node, counts: Counter[str]) -> None:
 
 def test_a_put_runs_only_the_actors_that_it_gives_work() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        client, counts = cluster.client(await cluster.leader()), Counter()
+        client = cluster.client(await cluster.leader())
+        counts = Counter()
         await trio.sleep(1)
         for node in cluster.nodes.values():
             count_turns(node, counts)

@@ -73,7 +73,8 @@ def accepts(node, token):
 
 def forgeries(node, real):
     """Return what a member's store can make, if the content of a real token is guessed."""
-    key, content = node.machine.auth.token_key, tokens.content_of(real)
+    key = node.machine.auth.token_key
+    content = tokens.content_of(real)
     return [tokens.sign(key, content, nonce) for nonce in (b"", bytes(16), *node.machine.auth.issued)]
 
 
@@ -204,7 +205,8 @@ def test_only_the_silent_learner_of_an_expired_token_is_removed():
     async def scenario(cluster):
         await found(cluster, ("n1",), requires_keys=False)
         node = cluster.nodes["n1"]
-        client, now = root(node), int(node.env.wall_clock())
+        client = root(node)
+        now = int(node.env.wall_clock())
         for name, life_s in (("abandoned", 10), ("running", 10), ("early", 900), ("by-hand", 10)):
             record = Token(name, now + life_s, b"", b"", [], 0).record(1)
             await client.write(Op.ROLE_ADD, [record])
@@ -227,7 +229,8 @@ def test_only_the_silent_learner_of_an_expired_token_is_removed():
 def test_a_learner_gets_time_for_a_restart_and_a_voter_never_expires():
     async def scenario(cluster):
         await found(cluster, ("n1",))
-        node, asked = cluster.nodes["n1"], []
+        node = cluster.nodes["n1"]
+        asked = []
         client = root(node)
         for name in ("n1", "n2"):
             record = Token(name, 0, b"", b"", [], 0).record(1)
@@ -247,7 +250,8 @@ def test_a_learner_gets_time_for_a_restart_and_a_voter_never_expires():
 def test_a_snapshot_that_is_finished_after_a_removal_is_not_sent():
     async def scenario(cluster):
         await found(cluster)
-        leader, gone = cluster.nodes[await cluster.leader()], cluster.nodes[cluster.followers()[0]]
+        leader = cluster.nodes[await cluster.leader()]
+        gone = cluster.nodes[cluster.followers()[0]]
         await remove(cluster, gone.name)
         await until(lambda: leader.machine.removed)
         file = SimpleNamespace(is_made=trio.Event(), failure=None)

@@ -267,7 +267,8 @@ async def counted(load: Load) -> Counter[str]:
             cluster.slow_disk(name, 0.0)
         # After this time the leader knows which follower is not needed for a quorum.
         await cluster.advance(2.5)
-        tally, began = Tally(cluster), trio.current_time()
+        tally = Tally(cluster)
+        began = trio.current_time()
         tally.begin()
 
         async def call(client: Client) -> None:

@@ -325,7 +325,8 @@ def test_shutdown_after_a_stall_transfers_leadership_once_a_voter_is_heard() -> 
 
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
-        node, log = cluster.nodes[leader], cluster.hosts[leader].log
+        node = cluster.nodes[leader]
+        log = cluster.hosts[leader].log
         for name in cluster.followers():
             cluster.network.cut(name, leader)
         await trio.sleep(0.3)
@@ -435,9 +436,11 @@ def test_leader_whose_disk_stalls_applies_backpressure_in_time(monkeypatch: pyte
 
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
-        node, client = cluster.nodes[leader], cluster.client(cluster.followers()[0])
+        node = cluster.nodes[leader]
+        client = cluster.client(cluster.followers()[0])
         stuck: list[tuple[Job, Done]] = []
-        worker, log = node.log_writer.worker, node.raft.log
+        worker = node.log_writer.worker
+        log = node.raft.log
         node.log_writer.worker = _StuckWorker(stuck)
 
         async def write(number: int) -> None:

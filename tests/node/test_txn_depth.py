@@ -30,7 +30,9 @@ from tests.node.conftest import play
 MANY_OPS = 10_000
 """The highest `--max-txn-ops`."""
 
-PUT, READ, ABSENT = [1, [b"k", b"v"]], [20, [b"k"]], [0, 0, b"a", 0]
+PUT = [1, [b"k", b"v"]]
+READ = [20, [b"k"]]
+ABSENT = [0, 0, b"a", 0]
 LOST = [1, [b"k", b"v", 77]]
 HEADS = (
     b"\x81",
@@ -78,7 +80,8 @@ def test_a_txn_of_maximum_depth_is_applied_undone_and_retried(monkeypatch: pytes
     monkeypatch.setattr("simulators.model.store.MAX_OPS", MANY_OPS)
 
     def scenario() -> None:
-        rig, model = Rig(), Model()
+        rig = Rig()
+        model = Model()
         client = rig.register()
         for number, innermost in enumerate((LOST, PUT, READ, PUT), start=1):
             arguments = deep(TXN_DEPTH_MAX, innermost)

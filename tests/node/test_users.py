@@ -217,7 +217,8 @@ def test_a_token_survives_a_restart_but_not_a_key_change_or_its_expiry() -> None
 @pytest.mark.slow
 def test_a_token_that_one_member_prolongs_is_valid_on_all_until_it_is_idle() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        node, other = cluster.nodes[await cluster.leader()], cluster.nodes[cluster.followers()[0]]
+        node = cluster.nodes[await cluster.leader()]
+        other = cluster.nodes[cluster.followers()[0]]
         await until(lambda: node.machine.version > 1)
         await secure(SimClient(node))
         node.logins.token_life_s = other.logins.token_life_s = 4.0
@@ -254,7 +255,8 @@ def test_password_guesses_are_throttled_and_the_real_user_logs_in_from_elsewhere
 
 async def log_in_at_once(node: Node, address: str, logins: list[tuple[str, str]]) -> list[str]:
     """Send all logins before the first answer. Return the errors, and an empty string for each success."""
-    client, replies = SimClient(node, login=Login(address=address)), list[list[Any]]()
+    client = SimClient(node, login=Login(address=address))
+    replies = list[list[Any]]()
     client.answered = replies.append
     for number, login in enumerate(logins, start=1):
         node.service.request(client, number, int(Method.AUTHENTICATE), 0, list(login))
@@ -679,7 +681,8 @@ def test_the_audit_names_the_branch_that_has_run_and_only_its_keys() -> None:
         client = SimClient(node)
         await client.put(b"flag", b"on")
         holds, fails = ([[3, 0, b"flag", value]] for value in (b"on", b"off"))
-        then, orelse = [[int(Op.PUT), [b"then", b""]]], [[int(Op.PUT), [b"else", b""]], [int(Op.RANGE), [b"read"]]]
+        then = [[int(Op.PUT), [b"then", b""]]]
+        orelse = [[int(Op.PUT), [b"else", b""]], [int(Op.RANGE), [b"read"]]]
         for arguments in (
             [holds, then, orelse],
             [fails, then, orelse],

@@ -17,7 +17,8 @@ from coord.tools.dev.log_format import DELAYS, format_event, is_shown
 
 class Rig:
     def __init__(self, **options: Any) -> None:
-        self.now, self.output = 0.0, MemoryOutput()
+        self.now = 0.0
+        self.output = MemoryOutput()
         self.log = Log(self.output, clock=lambda: self.now, **options)
 
     def wait(self, seconds: float) -> None:
@@ -150,7 +151,8 @@ def test_coord_dev_tells_the_end_of_a_condition_in_words() -> None:
     ],
 )
 def test_tries_that_fail_are_counted_until_one_succeeds(events: str, interval_s: float, ending: str) -> None:
-    rig, names = Rig(), events.split()
+    rig = Rig()
+    names = events.split()
     for number in range(5):
         fields = {"member": 2, "index": number, "error": f"{number} bytes are free", "reason": f"it needs {number}"}
         for name in names:

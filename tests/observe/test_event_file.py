@@ -26,7 +26,10 @@ READY = {"client_urls": [], "peer_urls": [], "revision": 1, "auth": False, "ms":
 
 class Host:
     def __init__(self):
-        self.disk, self.now_s, self.booted_s, self.boot = SimDisk(), 1000.0, 0.0, 0
+        self.disk = SimDisk()
+        self.now_s = 1000.0
+        self.booted_s = 0.0
+        self.boot = 0
         self.disk.make_directory(PATH.parent)
         self.disk.sync_directory(PATH.parent.parent)
         self.start()
@@ -74,7 +77,8 @@ def test_a_crash_is_dated_to_the_second_and_keeps_each_line():
     host.run(7)
     host.say("last")
     host.run(0)
-    lines, host.now_s = host.log.recent.lines, host.now_s + 10
+    lines = host.log.recent.lines
+    host.now_s = host.now_s + 10
     host.start()
     assert host.downtime == {"boot": 2, "ms": 10_000, "state": "serving", "cluster_id": 0xC1, "uptime_ms": None}
     assert [(one.boot, one.cluster, one.lines) for one in host.log.recent.earlier] == [(1, "c1", lines)]
@@ -197,7 +201,8 @@ def test_the_file_of_a_later_release_is_replaced(monkeypatch):
 @pytest.mark.parametrize(("boots", "ahead_s", "kept"), [(1, 0, [1]), (-1, 0, []), (0, -60, [1])])
 def test_no_time_is_told_after_an_old_release_on_a_new_identity_or_by_a_clock_in_the_past(boots, ahead_s, kept):
     host = Host()
-    host.boot, host.now_s = host.boot + boots, host.now_s + ahead_s
+    host.boot = host.boot + boots
+    host.now_s = host.now_s + ahead_s
     host.start()
     assert (list(host.earlier), host.downtime) == (kept, None)
 
@@ -270,7 +275,8 @@ def test_the_thread_writes_the_last_lines(tmp_path):
 
 @pytest.mark.parametrize("fault", ["hangs", "read-only"])
 def test_a_bad_disk_holds_up_neither_a_start_nor_a_line_nor_a_stop(tmp_path, monkeypatch, fault):
-    is_repaired, is_reached = threading.Event(), threading.Event()
+    is_repaired = threading.Event()
+    is_reached = threading.Event()
 
     def write(*_):
         is_reached.set()

@@ -113,7 +113,8 @@ def test_a_member_that_may_only_be_cut_off_proves_no_lost_quorum(sign):
 
 @pytest.mark.parametrize("is_asked", [False, True])
 def test_the_log_of_the_one_member_needs_the_present(is_asked):
-    story, explainer = alone(), Explainer()
+    story = alone()
+    explainer = Explainer()
     if is_asked:
         explainer.present["c1"] = Present(1200, "No quorum", False, {}, frozenset(), frozenset({"n1"}))
     for line in story.lines:
@@ -124,7 +125,8 @@ def test_the_log_of_the_one_member_needs_the_present(is_asked):
 
 def crashes(*times):
     """Each is a member, its last life, and its next start."""
-    story, boots = Story(3), Counter()
+    story = Story(3)
+    boots = Counter()
     for node, alive_s, at_s in times:
         boots[node] += 1
         story.start(at_s, node, boot=boots[node] + 1)

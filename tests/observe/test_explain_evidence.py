@@ -28,7 +28,9 @@ class Scene:
     """Members are numbers. n1 leads."""
 
     def __init__(self, size: int = 3, cluster: int = 0xC1) -> None:
-        self.now_s, self.cluster, self.output = 0.0, cluster, MemoryOutput()
+        self.now_s = 0.0
+        self.cluster = cluster
+        self.output = MemoryOutput()
         self.voters = list(range(1, size + 1))
         self.running: dict[int, Log] = {}
         self.boots: dict[int, int] = {}
@@ -49,7 +51,8 @@ class Scene:
         self.now_s += 5
         log = Log(self.output, now_ns=lambda: int((EPOCH_S + self.now_s) * 1e9), clock=lambda: self.now_s)
         log.context = lambda: LogContext(f"n{member}")
-        self.running[member], self.boots[member] = log, self.boots.get(member, 0) + 1
+        self.running[member] = log
+        self.boots[member] = self.boots.get(member, 0) + 1
         self.say(member, "node.process.started", version=version, pid=70)
         own_id = member if member in self.voters else 0
         self.say(
@@ -179,7 +182,8 @@ def test_a_shutdown_in_a_gap_is_no_death() -> None:
 
 
 def test_clusters_with_the_same_names_stay_apart() -> None:
-    production, staging = Scene(), Scene(cluster=0xD1)
+    production = Scene()
+    staging = Scene(cluster=0xD1)
     staging.end(3)
     incidents, explainer = read(production.lines + staging.lines)
     assert [(one.kind, one.cluster) for one in incidents] == [("member_died", "d1")]
@@ -253,7 +257,8 @@ def recoveries(lines: list[Line], now: Present | None = None) -> list[str]:
 
 
 def test_recover_is_advised_only_while_a_majority_is_known_to_be_dead() -> None:
-    scene, names = without_quorum(), ("n1", "n2", "n3")
+    scene = without_quorum()
+    names = ("n1", "n2", "n3")
     assert recoveries(scene.lines)[0].startswith("First check")
     assert recoveries(warnings_of(scene)) == recoveries(without_quorum(in_order=True).lines) == []
     alone = Present(EPOCH_S + 200, "", False, dict.fromkeys(names[1:], "is away"), frozenset(), frozenset({"n1"}))
@@ -267,7 +272,8 @@ def test_recover_is_advised_only_while_a_majority_is_known_to_be_dead() -> None:
 @pytest.mark.parametrize(("url", "advised"), [("http://n1", 0), ("http://trial", 1)])
 def test_a_restore_at_the_same_address_ends_the_outage(url: str, advised: int, revision: int) -> None:
     scene = without_quorum()
-    scene.cluster, scene.voters = 0xD1, [1]
+    scene.cluster = 0xD1
+    scene.voters = [1]
     scene.start(1, revision=revision, peer_urls=[url])
     assert len(recoveries(scene.lines)) == advised
 
@@ -371,7 +377,8 @@ def test_a_short_stall_is_an_incident_only_if_the_leader_was_missed() -> None:
 
 @pytest.mark.parametrize("form", JOURNALS)
 def test_a_failure_without_a_name_belongs_to_the_node_of_its_journal(form: str) -> None:
-    wrap, scene = JOURNALS[form], Scene(1)
+    wrap = JOURNALS[form]
+    scene = Scene(1)
     failed = {"ts": "2027-01-15T08:00:01Z", "event": "node.process.failed", "error": "a typo", "node": "", "seq": 1}
     own = [wrap("coord", "05", line.decode()) for line in scene.output.lines]
     (failure,) = from_journal([wrap("coord", "01", json.dumps(failed)), *own])

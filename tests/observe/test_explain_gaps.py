@@ -11,7 +11,8 @@ def lines_of(scene: Scene, node: str) -> list[Line]:
 
 def test_links_whose_partners_are_missing_move_no_clock() -> None:
     scene = Scene(2)
-    early, cut = lines_of(scene, "n1"), len(scene.lines)
+    early = lines_of(scene, "n1")
+    cut = len(scene.lines)
     for event in ("peer.link.opened", "peer.link.accepted"):
         scene.say(2, event, member=1, name="n1", boot=1)
     assert read(early + scene.lines[cut:])[1].notes == []

@@ -29,7 +29,8 @@ class Clock:
 
 
 def make(level: Level = Level.INFO) -> tuple[Log, MemoryOutput, Clock]:
-    output, clock = MemoryOutput(), Clock()
+    output = MemoryOutput()
+    clock = Clock()
     return Log(output, level=level, now_ns=clock), output, clock
 
 
@@ -253,7 +254,8 @@ def test_a_log_on_a_full_disk_continues_and_reports_lost_lines_later() -> None:
 
 def test_the_process_log(capfd, monkeypatch) -> None:
     root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
+    handlers = root.handlers[:]
+    level = root.level
     try:
         log = open_log(Level.INFO, "auto", {})
         log("wal.segment.rolled", segment=3, index=1200)
@@ -274,7 +276,8 @@ def test_the_process_log(capfd, monkeypatch) -> None:
 @pytest.mark.parametrize(("environ", "colours"), [({}, True), ({"NO_COLOR": "1"}, False), ({"TERM": "dumb"}, False)])
 def test_colours_on_a_terminal_only(environ, colours, monkeypatch) -> None:
     root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
+    handlers = root.handlers[:]
+    level = root.level
     leader, follower = os.openpty()
     try:
         with os.fdopen(follower, "w") as terminal:

@@ -45,7 +45,8 @@ def test_the_cause_of_a_stall(
 def test_a_blocked_write_is_the_disk_and_any_other_sleep_is_a_pause(
     call: str, cause: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    now, real = [1.0], getattr(os, call)
+    now = [1.0]
+    real = getattr(os, call)
 
     def slow(*arguments: Any) -> Any:
         now[0] += 1

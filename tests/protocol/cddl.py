@@ -88,7 +88,8 @@ class Schema:
     def _matches(self, entries: list[Any], items: list[Any]) -> bool:
         if not entries:
             return not items
-        entry, rest = entries[0], entries[1:]
+        entry = entries[0]
+        rest = entries[1:]
         least, most = (1, 1) if entry.occurrence is None else (entry.occurrence.n, entry.occurrence.m)
         group = self._group(entry)
         width = len(group) if group else 1

@@ -21,7 +21,9 @@ from .cddl import Schema
 
 
 def test_write_entries_match_the_schema_and_round_trip() -> None:
-    put, grant, bad = [1, int(Op.PUT), None, [b"k", b"v"]], [2, int(Op.LEASE_GRANT), None, [60]], [3, 99, None, []]
+    put = [1, int(Op.PUT), None, [b"k", b"v"]]
+    grant = [2, int(Op.LEASE_GRANT), None, [60]]
+    bad = [3, 99, None, []]
     # The array's head is longer than necessary. Coord's own clients never encode it like this.
     foreign = b"\x81\x98\x04" + encode(put)[1:]
     resolved = {0: (Resolved.LEASE, 77, 60), 1: (Resolved.REFUSED, ["Unimplemented", "unknown", []])}

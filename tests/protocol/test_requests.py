@@ -11,7 +11,8 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES, Access, Privilege, accessed
 
 KEY = (b"k", b"k\0")
-READ, WRITE = Access.READ, Access.WRITE
+READ = Access.READ
+WRITE = Access.WRITE
 
 
 def test_every_request_is_in_the_table() -> None:

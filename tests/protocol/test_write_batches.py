@@ -18,7 +18,8 @@ from .cddl import Schema
 
 SCHEMA = Schema.of_coord()
 PUT = 1
-K, V = b"k", b"v"
+K = b"k"
+V = b"v"
 LAST = 2**64 - 1
 PLAIN = st.tuples(ops.keys, ops.values).map(lambda pair: [0, 1, None, list(pair)])
 

@@ -12,7 +12,9 @@ from coord.raft.options import RaftOptions
 from coord.raft.types import Configuration
 from tests.raft.rig import OPTIONS, Rig, voters
 
-HERE, FIRST, SECOND = 1, 2, 3
+HERE = 1
+FIRST = 2
+SECOND = 3
 WATCHED_TICKS = 2 * OPTIONS.heartbeat_ticks
 
 
@@ -105,7 +107,8 @@ def test_a_watched_follower_gets_entries_at_once() -> None:
 
 def test_more_than_an_append_does_not_wait_for_the_tick() -> None:
     rig = steady_leader(options=evolve(OPTIONS, append_bytes_max=12))
-    first, second = put(rig), put(rig)
+    first = put(rig)
+    second = put(rig)
     assert sent(rig) == {FIRST: [first, second]}
     third = put(rig)
     assert sent(rig) == {FIRST: [third], SECOND: [first, second]}

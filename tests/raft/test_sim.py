@@ -64,7 +64,8 @@ def test_the_simulation_commits_much_and_few_seeds_are_exempt(outcome: Outcome) 
 
 
 def trace_of(seed: int) -> list[str]:
-    options, trace = draw_options(seed, 600), Trace()
+    options = draw_options(seed, 600)
+    trace = Trace()
     cluster = Cluster(options, trace)
     Workload(cluster)
     Faults(cluster)
@@ -73,7 +74,9 @@ def trace_of(seed: int) -> list[str]:
 
 
 def test_a_seed_is_deterministic() -> None:
-    first, again, other = trace_of(7), trace_of(7), trace_of(8)
+    first = trace_of(7)
+    again = trace_of(7)
+    other = trace_of(8)
 
     assert first == again
     assert first != other

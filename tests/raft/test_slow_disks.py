@@ -51,7 +51,8 @@ def test_a_candidate_asks_again_and_takes_a_late_vote() -> None:
 
 
 def test_failed_elections_back_off_until_there_is_a_leader() -> None:
-    rig, waits = linked(), []
+    rig = linked()
+    waits = []
     for _ in range(5):
         stand(rig)
         waits.append(timeouts_as_candidate(rig))

@@ -8,7 +8,8 @@ import pytest
 
 from coord.runtime.busy_poll import BUSY_POLL_S, SINGLE_SOCKET_PASSES, BusyPoll
 
-SOON_S, LATER_S = BUSY_POLL_S / 4, BUSY_POLL_S * 4
+SOON_S = BUSY_POLL_S / 4
+LATER_S = BUSY_POLL_S * 4
 
 
 def note(busy_poll: BusyPoll, passes: list[list[int]], gap_s: float = SOON_S) -> BusyPoll:

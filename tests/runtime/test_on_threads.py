@@ -52,7 +52,8 @@ async def run_pending(loop: Loop) -> None:
 
 def test_a_reader_and_a_writer_wait_for_one_file_side_by_side() -> None:
     async def main() -> None:
-        loop, outcomes = current_loop(), list[object]()
+        loop = current_loop()
+        outcomes = list[object]()
         with a_pair() as (one, other):
             fill(one)
             async with loop.nursery() as nursery:
@@ -73,7 +74,8 @@ def test_a_reader_and_a_writer_wait_for_one_file_side_by_side() -> None:
 
 def test_a_connection_that_breaks_wakes_its_reader_and_its_writer() -> None:
     async def main() -> None:
-        loop, outcomes = current_loop(), list[object]()
+        loop = current_loop()
+        outcomes = list[object]()
         with a_pair() as (one, other):
             fill(one)
             async with loop.nursery() as nursery:
@@ -88,7 +90,8 @@ def test_a_connection_that_breaks_wakes_its_reader_and_its_writer() -> None:
 
 def test_a_second_reader_is_refused_and_closing_wakes_the_first() -> None:
     async def main() -> None:
-        loop, outcomes = current_loop(), list[object]()
+        loop = current_loop()
+        outcomes = list[object]()
         with a_pair() as (one, _):
             fd = one.fileno()
             async with loop.nursery() as nursery:
@@ -124,7 +127,8 @@ def test_a_cancelled_wait_forgets_its_file() -> None:
 
 def test_a_reader_runs_until_it_is_stopped_or_fails() -> None:
     async def main() -> None:
-        loop, got = current_loop(), list[bytes]()
+        loop = current_loop()
+        got = list[bytes]()
         files = loop.poller()
         assert files is not None
         with a_pair() as (one, other):
@@ -164,8 +168,11 @@ def test_a_reader_runs_until_it_is_stopped_or_fails() -> None:
 
 
 def test_timers_run_in_order_though_most_are_cancelled() -> None:
-    scheduler, randomness, ran = VirtualScheduler(), Random(1), list[tuple[float, int]]()
-    kept, timers = list[tuple[float, int]](), []
+    scheduler = VirtualScheduler()
+    randomness = Random(1)
+    ran = list[tuple[float, int]]()
+    kept = list[tuple[float, int]]()
+    timers = []
     for number in range(20 * STALE_TIMERS):
         when = float(randomness.randrange(100))
         timer = scheduler.at(when, lambda when=when, number=number: ran.append((when, number)))  # type: ignore[misc]
@@ -189,8 +196,10 @@ def test_timers_run_in_order_though_most_are_cancelled() -> None:
 
 
 def test_what_many_threads_post_is_all_called_and_in_the_order_of_each() -> None:
-    scheduler, called = Scheduler(), list[tuple[int, int]]()
-    threads, each = 8, 500
+    scheduler = Scheduler()
+    called = list[tuple[int, int]]()
+    threads = 8
+    each = 500
 
     def post(thread: int) -> None:
         for number in range(each):
@@ -210,7 +219,8 @@ def test_what_many_threads_post_is_all_called_and_in_the_order_of_each() -> None
 
 
 def test_a_post_wakes_a_sleeping_loop_each_time() -> None:
-    scheduler, turns = Scheduler(), 300
+    scheduler = Scheduler()
+    turns = 300
     called = threading.Semaphore(0)
 
     def post() -> None:
@@ -229,7 +239,8 @@ def test_a_post_wakes_a_sleeping_loop_each_time() -> None:
 
 
 def test_a_post_from_a_posted_function_is_called_too() -> None:
-    scheduler, called = Scheduler(), list[str]()
+    scheduler = Scheduler()
+    called = list[str]()
     scheduler.post(lambda: (called.append("first"), scheduler.post(lambda: called.append("second"))))
     while len(called) < 2:
         scheduler.run_once()
@@ -251,7 +262,8 @@ def test_a_closed_loop_has_freed_its_files_and_ignores_posts() -> None:
 
 def test_a_task_whose_abort_fails_is_woken_and_then_cancelled() -> None:
     async def main() -> None:
-        loop, outcomes = current_loop(), list[str]()
+        loop = current_loop()
+        outcomes = list[str]()
         with loop.scope() as scope:
             async with loop.nursery() as nursery:
 

@@ -777,7 +777,9 @@ def test_a_completion_and_the_work_that_it_brings_share_a_pass(monkeypatch: pyte
     order: list[object] = []
 
     async def body(_: Echo) -> None:
-        worker, poller, done = ThreadWorker("test"), current_poller(), trio.Event()
+        worker = ThreadWorker("test")
+        poller = current_poller()
+        done = trio.Event()
         for number in range(3):
             worker.submit(lambda: None, lambda _, number=number: order.append((number, poller.after_reading(done.set))))
         assert worker.close()
@@ -793,7 +795,8 @@ def test_calls_that_bring_more_calls_let_sockets_be_read(monkeypatch: pytest.Mon
     calls: list[None] = []
 
     async def body(echo: Echo) -> None:
-        poller, served = current_poller(), trio.Event()
+        poller = current_poller()
+        served = trio.Event()
         echo.on_served = lambda _: served.set()
 
         def call() -> None:
@@ -882,7 +885,8 @@ def test_lingering_poller_keeps_to_deadlines(monkeypatch: pytest.MonkeyPatch) ->
 def test_lingering_poller_returns_to_trio_regularly(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(echo: Echo) -> None:
         mine, other = socket.socketpair()
-        is_over, ended = threading.Event(), trio.Event()
+        is_over = threading.Event()
+        ended = trio.Event()
         poller = current_poller()
         assert poller is not None
 

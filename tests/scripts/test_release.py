@@ -110,7 +110,9 @@ def test_a_purge_removes_the_copies_and_nothing_else(tmp_path: Path) -> None:
 def test_init_and_leave_use_the_unit_and_the_path_of_the_package(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    calls, host, script = [], systemd.Systemd(tmp_path), tmp_path / "usr/bin/coord"
+    calls = []
+    host = systemd.Systemd(tmp_path)
+    script = tmp_path / "usr/bin/coord"
     script.parent.mkdir(parents=True)
     script.touch()
     monkeypatch.setattr(systemd, "_run", lambda *words: calls.append(words[1]))

@@ -17,7 +17,9 @@ from coord.server.failure import report_failure
     ("number", "status"), [(errno.ENOSPC, 1), (errno.EADDRNOTAVAIL, 1), (errno.EACCES, os.EX_CONFIG)]
 )
 def test_a_full_disk_or_a_late_address_is_no_wrong_setting(number: int, status: int) -> None:
-    error, between = ConfigError("no start"), ValueError()
-    error.__context__, between.__context__ = between, OSError(number, "")
+    error = ConfigError("no start")
+    between = ValueError()
+    error.__context__ = between
+    between.__context__ = OSError(number, "")
     assert report_failure([error], RecordingLog(), Notifier(is_service=True)) == status
     assert report_failure([error], RecordingLog(), Notifier()) == 1

@@ -11,7 +11,8 @@ from coord.server.off_loop import Latest, off_loop
 
 
 def test_a_stalled_read_leaves_the_last_value_and_its_late_result_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    answers, reads = threading.Event(), []
+    answers = threading.Event()
+    reads = []
 
     def read() -> int:
         reads.append(threading.current_thread())

@@ -45,7 +45,8 @@ def test_a_list_takes_a_few_round_trips_however_many_names_it_has():
 def play_together(count, answer):
     """Return the outcomes, and how many reads each round had."""
     steps = together({key: call(requests.range_(b"%d" % key, {}, 0)) for key in range(count)}, reads_max=10)
-    widths, results = [], None
+    widths = []
+    results = None
     try:
         while True:
             widths.append(len(steps.send(results).requests))
@@ -55,7 +56,8 @@ def play_together(count, answer):
 
 
 def test_a_limit_slows_a_list_and_an_outage_fails_it():
-    late, reply = DeadlineExceeded("late"), Reply(None, True)
+    late = DeadlineExceeded("late")
+    reply = Reply(None, True)
     found, widths = play_together(45, lambda trip, place: late if trip == 1 and place >= 2 else reply)
     assert (list(found), widths) == (list(range(45)), [10, 2, 3, 4, 6, 8, 10, 10])
     with pytest.raises(DeadlineExceeded):
@@ -71,7 +73,8 @@ def with_gauges(scenario):
     """`count` updates the gauges, and returns how many queues and jobs it has read."""
 
     def test(monkeypatch):
-        clock, read = SimpleNamespace(time=lambda: 6000 + trio.current_time()), []
+        clock = SimpleNamespace(time=lambda: 6000 + trio.current_time())
+        read = []
         for module in ("server.monitoring.catalog_gauges", "client.recipes.session.aio"):
             monkeypatch.setattr(f"coord.{module}.time", clock)
         monkeypatch.setattr(catalog_gauges, "_AT_ONCE", 2)
@@ -163,7 +166,8 @@ async def test_a_count_of_ten_thousand_queues_reads_only_their_names_and_the_cha
         with pytest.MonkeyPatch.context() as first_count:
             first_count.setattr(catalog_gauges, "counts_at", unread)
             assert await count() == gauges.queues == 10_000
-        asked, reply_of = [], catalog_gauges.reply_of_own_node
+        asked = []
+        reply_of = catalog_gauges.reply_of_own_node
         patch.setattr(catalog_gauges, "reply_of_own_node", lambda *call: asked.append(call) or reply_of(*call))
         await client.queue("q5000").put(b"")
         assert (await count(), gauges.queue_items["waiting"]) == (1, 1)

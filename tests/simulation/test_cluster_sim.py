@@ -71,7 +71,12 @@ def test_a_script_beside_holders_makes_no_second_one_through_an_upgrade_and_back
     for seed in range(4):
         drawn = Plan.plain(seed)
         drawn.features = ("copies", "releases")[: 1 + (seed > 0)]
-        drawn.size, drawn.seconds, drawn.workers, drawn.holders, drawn.leavers, drawn.faults = 3, 12.0, 1, 0, 0, ()
+        drawn.size = 3
+        drawn.seconds = 12.0
+        drawn.workers = 1
+        drawn.holders = 0
+        drawn.leavers = 0
+        drawn.faults = ()
         report = run(seed, plan=drawn)
         assert report.found == []
         happened += report.happened

@@ -29,13 +29,18 @@ def test_each_scripted_scenario_passes(name: str) -> None:
 
 def played(seed: int) -> Report:
     plan = Plan.of(seed)
-    plan.size, plan.seconds, plan.tasks = 3, 4.0, 3
+    plan.size = 3
+    plan.seconds = 4.0
+    plan.tasks = 3
     if seed % 2:
         # Every call must get its answer.
-        plan.timeout, plan.options["client_records_max"] = LONG_TIMEOUT_S, 10_000
+        plan.timeout = LONG_TIMEOUT_S
+        plan.options["client_records_max"] = 10_000
     else:
         # Many writes have an unknown outcome, and the cluster forgets clients.
-        plan.timeout, plan.programs, plan.options["client_records_max"] = 1.0, 4, 2
+        plan.timeout = 1.0
+        plan.programs = 4
+        plan.options["client_records_max"] = 2
         plan.faults = ("drop answers", "drop all answers", "reset links", "kill", "pause", "isolate")
     return run(seed, plan=plan)
 

@@ -215,7 +215,8 @@ def test_a_few_seeds_invent_nothing_and_answer_each_question(run: Run) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("fault", "words"), [("flapping link", "MTU"), ("repeated stalls", "It stalled")])
 def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, words: str) -> None:
-    run, reader = play(7, fault), explainer.Explainer()
+    run = play(7, fault)
+    reader = explainer.Explainer()
     for lines in run.logs.values():
         for line in lines:
             reader.feed(line)

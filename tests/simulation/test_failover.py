@@ -55,7 +55,8 @@ def test_the_settings_decide_which_stall_a_leader_survives(options: dict, stall_
 def test_notices_are_opt_in_and_move_no_watch_from_a_healthy_node(
     version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    decode, kinds = client_protocol.decode_message, set()
+    decode = client_protocol.decode_message
+    kinds = set()
     monkeypatch.setattr("coord.client.connection.reconnect.RECEIVING_VERSION", version)
     monkeypatch.setattr(client_protocol, "decode_message", lambda data: kinds.add(data[1]) or decode(data))
 
@@ -80,7 +81,9 @@ def test_a_user_logs_in_at_a_busy_leader_and_sees_no_error_of_a_follower(monkeyp
     monkeypatch.setattr("coord.node.clients.leader_announcer._CALM_PER_S", 0)
 
     async def scenario(cluster: Cluster) -> None:
-        leader, refused, queue = cluster.node(await cluster.leader()), [], Reader.linearizable
+        leader = cluster.node(await cluster.leader())
+        refused = []
+        queue = Reader.linearizable
 
         def refuse_at_followers(reader: Reader, read, serve) -> None:
             if reader is not leader.reader:
@@ -106,7 +109,8 @@ def test_reads_are_spread_from_when_the_leader_is_saturated_until_it_could_serve
     monkeypatch.setattr(leader_announcer, "_CALM_S", 0.3)
 
     async def scenario(cluster: Cluster) -> None:
-        leader, share = await cluster.leader(), 0.8
+        leader = await cluster.leader()
+        share = 0.8
         announcer = cluster.node(leader).announcer
         announcer.env = evolve(announcer.env, cpu_usage=lambda: share)
         async with cluster.client() as client, scenarios._crowd(cluster, client, scenarios._CALLERS) as crowd:

@@ -13,7 +13,10 @@ from simulators.nodes.sim import run
 @pytest.mark.parametrize("seed", range(4))
 def test_an_import_leaves_all_its_keys_or_none(seed: int) -> None:
     plan = Plan.plain(seed)
-    plan.features, plan.seconds, plan.workers, plan.compacts = ("imports",), 5.0, 1, True
+    plan.features = ("imports",)
+    plan.seconds = 5.0
+    plan.workers = 1
+    plan.compacts = True
     report = run(seed, plan=plan)
     assert report.found == []
     assert report.happened[ImportOutcome.COMMITTED]

@@ -22,8 +22,10 @@ from tests.simulation.test_jobs import Dates, fail
 
 BERLIN = "CET-1CEST,M3.5.0,M10.5.0/3"
 ATHENS = "XXX-2"
-THREE, FOUR = "0 3 * * *", "0 4 * * *"
-NINE, SEVENTEEN = "0 9 * * *", "0 17 * * *"
+THREE = "0 3 * * *"
+FOUR = "0 4 * * *"
+NINE = "0 9 * * *"
+SEVENTEEN = "0 17 * * *"
 
 
 @pytest.fixture(autouse=True)
@@ -44,7 +46,10 @@ class Job:
     """Calls a job at chosen times."""
 
     def __init__(self, client, session, dates, caplog):
-        self.client, self.session, self.dates, self.caplog = client, session, dates, caplog
+        self.client = client
+        self.session = session
+        self.dates = dates
+        self.caplog = caplog
         self.ran = []
         clock = SimpleNamespace(time=dates.clock(0))
         for module in ("session.aio", "workers.supervisor.routines"):

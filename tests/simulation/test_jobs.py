@@ -134,7 +134,8 @@ class Dates:
     """The clocks of all members and callers. The member `wrong` is `wrong_by_s` ahead."""
 
     def __init__(self, monkeypatch, cluster, wrong, wrong_by_s):
-        self.monkeypatch, self.passed_s = monkeypatch, 6000
+        self.monkeypatch = monkeypatch
+        self.passed_s = 6000
         for name in cluster.names:
             node = cluster.node(name)
             node.env = evolve(node.env, wall_clock=self.clock(wrong_by_s if name == wrong else 0))
@@ -243,7 +244,8 @@ async def test_a_key_expires_after_its_last_ttl(client):
 
 @on_a_node
 async def test_an_item_comes_back_first_and_is_then_set_aside(client, session):
-    queue, seen = client.queue("q"), []
+    queue = client.queue("q")
+    seen = []
     for value in (b"bad", b"good"):
         await queue.put(value)
     for _ in range(2):
@@ -262,7 +264,8 @@ async def test_an_item_comes_back_first_and_is_then_set_aside(client, session):
 
 @on_a_node
 async def test_get_takes_a_claimed_item_only_when_it_has_come_back(client, session, nursery):
-    queue, got = client.queue("q"), []
+    queue = client.queue("q")
+    got = []
 
     async def get():
         got.append(await queue.get())
@@ -281,7 +284,8 @@ async def test_get_takes_a_claimed_item_only_when_it_has_come_back(client, sessi
 @on_a_node
 async def test_each_transaction_may_be_applied_twice(client, session, monkeypatch):
     await client.queue("q").put(b"a")
-    call, last = Driver.call, None
+    call = Driver.call
+    last = None
 
     async def lose_first_answer(driver, is_write, code, arguments, *rest, **options):
         nonlocal last
@@ -322,7 +326,9 @@ async def test_idle_workers_add_no_requests_to_an_item(client, session, nursery)
 
 @on_a_node
 async def test_a_worker_that_joins_or_leaves_moves_only_its_share(client, nursery):
-    owners, starts, scopes = {}, [], [trio.CancelScope() for _ in range(4)]
+    owners = {}
+    starts = []
+    scopes = [trio.CancelScope() for _ in range(4)]
 
     async def work(number, partition):
         assert partition.name not in owners

@@ -31,7 +31,8 @@ class Payments:
     """A daily job. The true time is `days` after noon of the site's first day."""
 
     def __init__(self, site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.site, self.days = site, 0
+        self.site = site
+        self.days = 0
         self.set_clocks()
         clock = SimpleNamespace(time=lambda: self.epoch_s + trio.current_time())
         monkeypatch.setattr("coord.client.recipes.session.aio.time", clock)
@@ -76,7 +77,8 @@ async def set_version(site: Site, version: int, at: str = "n1") -> None:
 
 
 def test_the_later_firing_of_a_changed_schedule_is_refused_too(monkeypatch):
-    old, new = "0 11 * * *", "0 13 * * *"
+    old = "0 11 * * *"
+    new = "0 13 * * *"
 
     async def scenario(site):
         payments = Payments(site, monkeypatch)

@@ -18,7 +18,11 @@ MORE = long_run(range(1000, 1000 + 3 * COVERAGE_SEEDS))
 
 def played(seed: int, on: str) -> Report:
     plan = Plan.of(seed, on)
-    plan.seconds, plan.programs, plan.tasks, plan.tracks, plan.faults = 4.0, 2, 1, 3, tuple(FAULTS)
+    plan.seconds = 4.0
+    plan.programs = 2
+    plan.tasks = 1
+    plan.tracks = 3
+    plan.faults = tuple(FAULTS)
     return run(seed, plan=plan)
 
 

@@ -31,8 +31,13 @@ def test_members_rejoin_under_load(seed: int) -> None:
 @pytest.mark.slow
 def test_a_member_rejoins_among_older_releases() -> None:
     plan = Plan.plain(20)
-    plan.features, plan.faults = ("releases",), tuple(LOSSES)
-    plan.size, plan.workers, plan.watchers, plan.holders, plan.leavers = 3, 2, 1, 0, 0
+    plan.features = ("releases",)
+    plan.faults = tuple(LOSSES)
+    plan.size = 3
+    plan.workers = 2
+    plan.watchers = 1
+    plan.holders = 0
+    plan.leavers = 0
     report = run(plan.seed, plan=plan)
     assert report.found == []
     assert report.happened["members replaced after a lost disk"]

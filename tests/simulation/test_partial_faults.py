@@ -20,7 +20,8 @@ def test_a_narrow_link_takes_its_time_and_is_not_silent() -> None:
         network = SimNetwork(random.Random(0), PingTimeouts(1.0, 3.0))
         port = network.listen("b", URL)
         network.narrow("a", "b", 100)
-        near, far = await network.dial("a", URL, ""), await port.accept()
+        near = await network.dial("a", URL, "")
+        far = await port.accept()
         near.send_many([bytes(1000), bytes(500)])
         for due in (10, 15):
             await far.recv()
@@ -33,7 +34,8 @@ def test_a_dropped_flow_stays_silent_and_a_new_one_works() -> None:
     async def main() -> None:
         network = SimNetwork(random.Random(0), PingTimeouts(1.0, 3.0))
         port = network.listen("b", URL)
-        near, far = await network.dial("a", URL, ""), await port.accept()
+        near = await network.dial("a", URL, "")
+        far = await port.accept()
         network.drop_flows("a", "b")
         network.heal()
         near.send(b"old")

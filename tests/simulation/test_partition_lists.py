@@ -12,7 +12,11 @@ from tests.simulation.test_jobs import keys, on_a_node
 
 class Pool:
     def __init__(self, client, nursery):
-        self.client, self.nursery, self.owners, self.fences, self.scopes = client, nursery, {}, [], {}
+        self.client = client
+        self.nursery = nursery
+        self.owners = {}
+        self.fences = []
+        self.scopes = {}
 
     async def start(self, worker, numbers):
         async def work(partition):

@@ -13,7 +13,11 @@ from simulators.nodes.sim import run
 @pytest.mark.parametrize(("seed", "other"), [(1, "slices"), (2, "restore")])
 def test_the_past_is_that_of_the_model(seed: int, other: str) -> None:
     plan = Plan.plain(seed)
-    plan.features, plan.size, plan.seconds, plan.workers, plan.compacts = ("past", other), 3, 5.0, 1, True
+    plan.features = ("past", other)
+    plan.size = 3
+    plan.seconds = 5.0
+    plan.workers = 1
+    plan.compacts = True
     report = run(seed, plan=plan)
     assert report.found == []
     assert report.happened[REVERTED]

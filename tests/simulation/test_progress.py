@@ -16,7 +16,8 @@ MORE = range(3000, 3000 + 4 * len(LASTING_FAULTS), 2)
 
 
 def test_only_the_time_counts_in_which_an_answer_is_due_and_it_adds_up() -> None:
-    checker, due = ProgressChecker(2.0, lambda: 0.0), iter((True, False, True, True))
+    checker = ProgressChecker(2.0, lambda: 0.0)
+    due = iter((True, False, True, True))
     with checker.expect(READ, "a reader", lambda: next(due)):
         for _ in range(3):
             checker.advance(READ.bound)

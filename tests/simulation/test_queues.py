@@ -50,7 +50,8 @@ async def put_as_0_4(client, item_id, value):
 async def claim_as_0_4(client, session):
     """Return the keys of the item and of its owner."""
     kv = (await client.range_response("q/0", range_end="q/g")).kvs[0]
-    held, owner = b"q/held/item-" + kv.key[-16:], b"q/held/owner-%x-7" % session.lease
+    held = b"q/held/item-" + kv.key[-16:]
+    owner = b"q/held/owner-%x-7" % session.lease
     await client.txn(then=[op.put(owner, lease=session.lease), op.put(held, kv.value), op.delete(kv.key)])
     return held, owner
 
@@ -95,7 +96,8 @@ def test_an_item_whose_work_always_times_out_lets_the_others_pass(monkeypatch, h
     @on_a_node
     async def scenario(client, session):
         client.queue("q")._state.unix_time = trio.current_time
-        queue, claims = await filled(client, b"hangs", b"a", b"b"), []
+        queue = await filled(client, b"hangs", b"a", b"b")
+        claims = []
         if has_failed:
             await fail(queue, session)
         for _ in range(7):
@@ -126,7 +128,8 @@ async def test_an_error_that_is_no_exception_uses_an_attempt(client, session):
 def test_a_claim_that_times_out_during_its_take_uses_no_attempt(monkeypatch, is_applied):
     @on_a_node
     async def scenario(client, session):
-        queue, call = await filled(client, b"a"), Driver.call
+        queue = await filled(client, b"a")
+        call = Driver.call
 
         async def slow(driver, is_write, *rest, **options):
             if is_write:
@@ -152,7 +155,8 @@ def test_an_item_that_kills_its_worker_takes_no_others_with_it(monkeypatch, atte
 
     @on_a_node
     async def scenario(client):
-        queue, finished = await filled(client, b"a", b"poison", b"b"), []
+        queue = await filled(client, b"a", b"poison", b"b")
+        finished = []
 
         async def work(session):
             with suppress(TimeoutError, LockLost):
@@ -202,7 +206,8 @@ async def test_an_item_that_runs_alone_holds_up_others_only_for_a_while(client, 
 @pytest.mark.slow
 @on_a_node
 async def test_retries_wait_longer_and_longer_and_the_last_error_is_kept(client, session):
-    queue, times = await filled(client, b"a"), []
+    queue = await filled(client, b"a")
+    times = []
     for attempt in range(5):
         await fail(queue, session, KeyError(f"{attempt}\n" + "ä" * 500))
         times.append(trio.current_time())
@@ -216,7 +221,8 @@ async def test_retries_wait_longer_and_longer_and_the_last_error_is_kept(client,
 
 @on_a_node
 async def test_a_delay_belongs_to_its_item(client, session):
-    queue, began = await filled(client, b"7", b"3", b"2", b"0"), trio.current_time()
+    queue = await filled(client, b"7", b"3", b"2", b"0")
+    began = trio.current_time()
     await queue.put(b"5", delay=5)
     await fail(queue, session, retry_delays=[7])
     with suppress(KeyError):
@@ -255,7 +261,8 @@ def test_a_wrong_date_holds_no_item_back(wrong_by_s):
             await wrong.queue("q").put(b"a", delay=5)
             (key,) = [kv.key async for kv in client.range("q/ffff", prefix=True) if kv.value == b"a"]
             assert due_time_s(key[2:]) == pytest.approx(right() + wrong_by_s + 5, abs=0.1), "by the leader's clock"
-            node.env, node.leases.wall_clock = evolve(node.env, wall_clock=right), right
+            node.env = evolve(node.env, wall_clock=right)
+            node.leases.wall_clock = right
             assert await done(client.queue("q"), session, wait=6) == (b"a", 1)
             assert (await client.queue("q").counts()).delayed == 1
 
@@ -316,7 +323,8 @@ async def test_the_oldest_age_outlasts_a_compaction(client):
 async def test_other_keys_below_its_name_are_neither_counted_nor_read(client, session, monkeypatch):
     await client.txn(then=[op.put(f"q/{name}", b"") for name in ("config", "abc", "7" * 32)])
     client.queue("q")._state.unix_time = trio.current_time
-    traffic, costs = Traffic(monkeypatch), []
+    traffic = Traffic(monkeypatch)
+    costs = []
     for nested in ("bulk", "dead", "fr"):
         await client.queue(f"q/{nested}").put(b"")
     for first in (0, 40):
@@ -340,7 +348,9 @@ async def test_other_keys_below_its_name_are_neither_counted_nor_read(client, se
 @pytest.mark.slow
 @on_a_node
 async def test_a_claim_takes_two_writes_and_reads_no_more_in_a_long_queue(client, session, monkeypatch):
-    queue, traffic, costs = await filled(client, *[b""] * 90), Traffic(monkeypatch), []
+    queue = await filled(client, *[b""] * 90)
+    traffic = Traffic(monkeypatch)
+    costs = []
     async with AsyncExitStack() as claims:
         for count in (10, 25):
             for _ in range(count):
@@ -362,7 +372,8 @@ async def test_a_claim_takes_two_writes_and_reads_no_more_in_a_long_queue(client
 @pytest.mark.slow
 @on_a_node
 async def test_busy_workers_keep_the_order_and_waste_few_writes(client, session, monkeypatch):
-    queue, fences = await filled(client, *(b"%d" % number for number in range(50))), {}
+    queue = await filled(client, *(b"%d" % number for number in range(50)))
+    fences = {}
     traffic = Traffic(monkeypatch)
 
     async def work():
@@ -379,7 +390,8 @@ async def test_busy_workers_keep_the_order_and_waste_few_writes(client, session,
 
 @on_a_node
 async def test_a_take_without_an_answer_takes_one_item(client, session, monkeypatch):
-    queue, call = await filled(client, b"a", b"b"), Driver.call
+    queue = await filled(client, b"a", b"b")
+    call = Driver.call
     queue._state.candidates = 2
 
     async def lose_answer(driver, is_write, code, *rest, **options):
@@ -418,7 +430,9 @@ async def test_a_take_without_an_answer_adopts_no_other_claim_of_its_session(cli
 
 @on_a_node
 async def test_a_take_that_is_refused_is_tried_again(client, session, monkeypatch):
-    queue, call, refusals = await filled(client, b"a", b"b"), Driver.call, [no_space(), too_many_ops()]
+    queue = await filled(client, b"a", b"b")
+    call = Driver.call
+    refusals = [no_space(), too_many_ops()]
     queue._state.candidates = 2
 
     async def refuse(driver, is_write, *rest, **options):

@@ -42,7 +42,10 @@ def test_each_scripted_scenario_passes(name: str) -> None:
 
 def played(seed: int) -> Report:
     plan = Plan.of(seed)
-    plan.seconds, plan.kinds, plan.programs, plan.tracks = 20.0, KINDS[seed], 3, 2
+    plan.seconds = 20.0
+    plan.kinds = KINDS[seed]
+    plan.programs = 3
+    plan.tracks = 2
     plan.faults = (
         "pause program",
         "cut off",
@@ -67,7 +70,11 @@ def test_ownership_is_exclusive_and_nothing_is_left(reports: Reports, seed: int)
 def test_one_fault_at_a_time_costs_no_session() -> None:
     """S30: this holds if the program's own node is silent, and if the leader is."""
     plan = Plan.of(1)
-    plan.seconds, plan.kinds, plan.programs, plan.tracks, plan.faults = 40.0, KINDS[0], 3, 0, ONE_BY_ONE
+    plan.seconds = 40.0
+    plan.kinds = KINDS[0]
+    plan.programs = 3
+    plan.tracks = 0
+    plan.faults = ONE_BY_ONE
     plan.options["client_records_max"] = 10_000
     assert run(1, plan=plan).found == []
 
@@ -193,7 +200,8 @@ def test_a_cancel_at_any_await_leaves_nothing(recipe: Recipe) -> None:
             await recipe(client, "name/0")
             await cluster.advance(1.0)
             tasks = len(client._nursery.child_tasks)
-            was_cancelled, count = True, 0
+            was_cancelled = True
+            count = 0
             while was_cancelled:
                 count += 1
                 began = trio.current_time()

@@ -20,7 +20,8 @@ PAUSES_S = (0.01, 0.05, 0.5)
 def test_guarantees_hold_under_random_faults_while_entries_are_half_applied(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    randomness, honest = Random(seed), Applier.turn
+    randomness = Random(seed)
+    honest = Applier.turn
     goes_on_at: dict[int, float] = {}
     of_leaders: list[tuple[float, float]] = []
 

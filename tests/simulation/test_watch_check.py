@@ -112,7 +112,8 @@ def test_each_violation_is_found(violate: Callable[[WatchRecord], None]) -> None
 
 def test_a_filter_leaves_out_what_it_says() -> None:
     server, record = scenario()
-    record.key, record.range_end = b"b", b""
+    record.key = b"b"
+    record.range_end = b""
     found = check_watches(server.history, server.model)
     assert any("events of revision 2" in what for what in found), found
     server, record = scenario()

@@ -140,7 +140,8 @@ def test_a_batched_read_finds_records_wherever_they_are_stored(medium: Medium, m
     assert store.flush_job(2) is not None
     fill(store, 57, 5)
     wanted = [(60, 0), (2, 0), (7, 0), (53, 0), (2, 0), (51, 0)]
-    engine, asked = store.engine, list[int]()
+    engine = store.engine
+    asked = list[int]()
     get_many = engine.get_many
 
     def counted(keys: Sequence[int]) -> list[bytes]:

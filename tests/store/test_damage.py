@@ -114,7 +114,8 @@ def test_a_page_that_has_lost_an_entry_is_damage(
     fill(store, 0)
     load(store)
     store.close()
-    data, size = bytearray((directory / "data.mdb").read_bytes()), resource.getpagesize()
+    data = bytearray((directory / "data.mdb").read_bytes())
+    size = resource.getpagesize()
     for start in range(0, len(data), size):
         if place in data[start : start + size]:
             harm(memoryview(data)[start : start + size])

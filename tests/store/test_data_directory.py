@@ -69,7 +69,9 @@ def test_a_boot_number_is_never_reused() -> None:
     """After a power loss at any point of the start, the next boot number is higher than all earlier ones."""
     for seed in range(60):
         rng = random.Random(seed)
-        disk, durable, incarnations = simulated(), 0, set()
+        disk = simulated()
+        durable = 0
+        incarnations = set()
         for _ in range(4):
             opened = start(disk, random64=numbers(seed))
             assert opened.identity.boot > durable
@@ -254,7 +256,8 @@ def test_remembered_peers_survive_any_crash() -> None:
     """S1: when the call returns, what it stored is durable and whole, whatever a crash leaves on the disk."""
     for seed in range(60):
         rng = random.Random(seed)
-        disk, durable = simulated(), {}
+        disk = simulated()
+        durable = {}
         opened = start(disk, member=0)
         opened.adopt(9)
         opened.decide(JoinMode.JOINED)

@@ -143,7 +143,8 @@ def test_the_question_for_readers_harms_neither_a_new_reader_nor_the_node(file: 
         with suppress(BlockingIOError):
             open_without_waiting()
 
-    real, signals = fcntl.fcntl, []
+    real = fcntl.fcntl
+    signals = []
     monkeypatch.setattr(fcntl, "fcntl", interrupted)
     handler = signal.signal(signal.SIGIO, lambda number, _: signals.append(number))
     try:

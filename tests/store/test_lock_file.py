@@ -53,7 +53,8 @@ def test_no_file_of_the_store_is_mapped_for_writing(open_lmdb: Open, directory: 
 
 def test_the_old_store_is_read_until_the_switch_and_closed_only_afterwards(open_lmdb: Open, directory: Path) -> None:
     store = make_sparse(open_lmdb())
-    old, count = store.engine._env, store.engine.record_count()
+    old = store.engine._env
+    count = store.engine.record_count()
     with closing(store.engine.stage()) as stage:
         stage.finish(9, 2)
     job = store.switch_job()
@@ -72,7 +73,8 @@ def test_the_old_store_is_read_until_the_switch_and_closed_only_afterwards(open_
 def test_links_that_a_crash_leaves_have_names_that_every_release_removes(
     open_lmdb: Open, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    links, open_env = [], lmdb.open
+    links = []
+    open_env = lmdb.open
 
     def note_links(*arguments: object, **options: object) -> object:
         links.extend(path.name for path in directory.iterdir() if path.is_symlink())

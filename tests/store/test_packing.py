@@ -161,7 +161,8 @@ def test_the_measure_ends_if_the_last_pairs_go_meanwhile(files) -> None:
 def test_only_the_step_after_a_commit_copies_as_much_more(files, segment: Segment) -> None:
     source, target = files
     source.fill(range(100))
-    copy, counts = copy_of(source, target), []
+    copy = copy_of(source, target)
+    counts = []
     for step in range(3):
         if step == 1:
             copy.committed(segment)

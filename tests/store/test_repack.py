@@ -97,7 +97,9 @@ def fresh_bytes(store: Store, directory: Path) -> int:
 def test_the_space_stays_within_its_bound_while_data_goes(
     open_lmdb: Open, tmp_path: Path, sizes: list[int], table: Table | None
 ) -> None:
-    store, rng, left = open_lmdb(), random.Random(1), list(range(3_000 if sizes == [20] else 600))
+    store = open_lmdb()
+    rng = random.Random(1)
+    left = list(range(3_000 if sizes == [20] else 600))
     for number in left:
         if table is None:
             store.append(1, number, bytes(rng.choice(sizes)))
@@ -120,7 +122,8 @@ def test_the_space_stays_within_its_bound_while_data_goes(
 
 @pytest.mark.parametrize("seed", range(3))
 def test_commits_between_the_steps_reach_the_copy(open_lmdb: Open, tmp_path: Path, seed: int) -> None:
-    store, switches = make_sparse(open_lmdb()), 0
+    store = make_sparse(open_lmdb())
+    switches = 0
     with other_store(tmp_path / "twin") as twin:
         make_sparse(twin)
         for step, has_switched in enumerate(steps(store)):
@@ -142,7 +145,8 @@ def test_commits_between_the_steps_reach_the_copy(open_lmdb: Open, tmp_path: Pat
 @pytest.mark.slow
 def test_a_start_after_a_kill_at_any_step_has_everything_and_repacks(directory: Path, tmp_path: Path) -> None:
     with other_store(tmp_path / "sparse") as store:
-        wanted, before = contents(make_sparse(store))[1], store.space().in_use_bytes
+        wanted = contents(make_sparse(store))[1]
+        before = store.space().in_use_bytes
     acknowledged = tmp_path / "acknowledged"
 
     def repack() -> None:
@@ -174,7 +178,10 @@ def test_the_copy_and_then_its_name_are_synced_before_it_is_used(
     open_lmdb: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """S4: in any other order, a power loss could leave a store that is older than the released log."""
-    store, calls, rename, open_env = make_sparse(open_lmdb()), [], RealDisk.rename, lmdb.open
+    store = make_sparse(open_lmdb())
+    calls = []
+    rename = RealDisk.rename
+    open_env = lmdb.open
 
     class Watched:
         def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -194,7 +201,8 @@ def test_the_copy_and_then_its_name_are_synced_before_it_is_used(
 
 def test_a_view_outlives_two_repacks_and_then_frees_its_file(open_lmdb: Open) -> None:
     store = make_sparse(open_lmdb())
-    wanted, old = contents(store)[1][RECORDS], store.engine._env
+    wanted = contents(store)[1][RECORDS]
+    old = store.engine._env
     with store.engine.view() as view:
         for sub in (0, 3):
             store.remove([(1, sub)])
@@ -208,7 +216,8 @@ def test_a_view_outlives_two_repacks_and_then_frees_its_file(open_lmdb: Open) ->
 @pytest.mark.parametrize("is_linked", [False, True])
 def test_the_old_file_stays_whole_for_a_reader_or_a_hard_link(open_lmdb, tmp_path, monkeypatch, is_linked) -> None:
     monkeypatch.setattr("coord.store.large_files._FREED_BYTES", 4096)
-    store, link = make_sparse(open_lmdb()), tmp_path / "link"
+    store = make_sparse(open_lmdb())
+    link = tmp_path / "link"
     data = store.directory / "data.mdb"
     wanted = data.read_bytes()
     if is_linked:
@@ -223,7 +232,8 @@ def test_the_old_file_stays_whole_for_a_reader_or_a_hard_link(open_lmdb, tmp_pat
 
 def test_the_old_file_is_freed_in_steps_if_nobody_else_has_it(open_lmdb: Open, monkeypatch) -> None:
     monkeypatch.setattr("coord.store.large_files._FREED_BYTES", 64 * 1024)
-    store, sizes = make_sparse(open_lmdb()), []
+    store = make_sparse(open_lmdb())
+    sizes = []
     monkeypatch.setattr(RealFile, "truncate", lambda file, size: sizes.append(size))
     assert any(list(steps(store)))
     assert len(sizes) > 2 or sys.platform != "linux"
@@ -256,7 +266,8 @@ def test_a_snapshot_replaces_the_store_at_any_step(tmp_path: Path) -> None:
 
 def test_half_an_entry_never_reaches_the_copy(open_lmdb: Open) -> None:
     store = make_sparse(open_lmdb())
-    wanted, rest = contents(store), copying(store)
+    wanted = contents(store)
+    rest = copying(store)
     store.engine.commit([Segment({2 << 32: b"half"}, index=2, term=1, is_spill=True)])
     with pytest.raises(DiskFullError, match="half written"):
         list(rest)
@@ -283,7 +294,8 @@ def test_a_copy_that_fails_is_removed_and_made_again(
     open_lmdb: Open, monkeypatch: pytest.MonkeyPatch, fault: tuple[type, str, object]
 ) -> None:
     store = make_sparse(open_lmdb())
-    wanted, rest = contents(store), copying(store)
+    wanted = contents(store)
+    rest = copying(store)
     with monkeypatch.context() as patch:
         patch.setattr(*fault)
         with pytest.raises(DiskFullError):

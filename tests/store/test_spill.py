@@ -87,7 +87,8 @@ def spills(store: Store, machine: StateMachine, entry: bytes) -> Iterator[Any]:
 @pytest.mark.parametrize("entry", ENTRIES.values(), ids=ENTRIES)
 def test_memory_and_transactions_stay_small(entry: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store, machine = opened(tmp_path)
-    sizes, honest = [], LmdbEngine.commit
+    sizes = []
+    honest = LmdbEngine.commit
 
     def measured(engine: LmdbEngine, segments: Any) -> None:
         sizes.append(sum(segment.size_bytes for segment in segments))
@@ -182,7 +183,8 @@ for directory in map(Path, sys.argv[1:]):
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_release_0_2_continues_after_a_kill_at_every_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    directory, honest = tmp_path / "store", LmdbEngine.commit
+    directory = tmp_path / "store"
+    honest = LmdbEngine.commit
 
     def commit_and_step(engine: LmdbEngine, segments: Any) -> None:
         honest(engine, segments)
@@ -195,7 +197,8 @@ def test_release_0_2_continues_after_a_kill_at_every_step(tmp_path: Path, monkey
         finish(store, 2)
 
     with_one_entry(directory).close()
-    killed, names = [], set()
+    killed = []
+    names = set()
     for step in kill_at_every_step(apply):
         names.update(copies_in(directory))
         killed.append(directory.rename(tmp_path / str(step)))

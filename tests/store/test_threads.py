@@ -57,7 +57,9 @@ def test_reads_are_right_while_the_store_thread_works(open_lmdb: Open) -> None:
     store = open_lmdb()
     # The cache would hide errors of the overlay and the disk.
     store._cache.capacity_bytes = 0
-    newest, oldest, reads = 1, 2, 0
+    newest = 1
+    oldest = 2
+    reads = 0
     for index in range(1, 31):
         for _ in range(400):
             newest += 1
@@ -85,7 +87,8 @@ def test_reads_are_right_while_the_store_thread_works(open_lmdb: Open) -> None:
 
 def test_a_snapshot_beside_flushes_is_one_of_the_commits(open_lmdb: Open) -> None:
     store = open_lmdb()
-    revision, jobs = 1, []
+    revision = 1
+    jobs = []
     for index in range(1, 16):
         snapshot = store.snapshot_job(store.directory / "snapshots")
         for _ in range(200):

@@ -72,7 +72,8 @@ def test_time_before_the_first_slice_causes_no_pause() -> None:
 
 
 def test_low_priority_work_pauses_long_only_while_others_make_progress() -> None:
-    machine, written = FakeClock(), 0
+    machine = FakeClock()
+    written = 0
     throttle = evolve(machine.throttle(1 / 2), busy_share=1 / 20, progress=lambda: written)
     throttle.pause()
     for writes, later_s in ((0, 0), (3, 0), (0, 0), (0, BUSY_S)):

@@ -16,7 +16,8 @@ from scripts.needs import DOWNLOAD
 
 ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build" / "systemd"
-DEBIAN, _BUILDER = BUILD / "host", BUILD / "builder"
+DEBIAN = BUILD / "host"
+_BUILDER = BUILD / "builder"
 """They are kept from run to run. Remove them to get new packages. A host has neither pip nor the tools of a build."""
 DISKS = BUILD / "root.img", BUILD / "hosts.img"
 _SUITE = "trixie"

@@ -85,7 +85,8 @@ class Host:
 
     def moved(self) -> Host:
         """Take the address away, and return the host with a new one."""
-        new, ip = evolve(self, moves=self.moves + 1), f"ip -n h{self.number} address"
+        new = evolve(self, moves=self.moves + 1)
+        ip = f"ip -n h{self.number} address"
         self.machine.run(f"{ip} del {self.address}/24 dev eth0; {ip} add {new.address}/24 dev eth0")
         return new
 

@@ -232,7 +232,8 @@ def apt(host: Host, words: str) -> None:
 
 def an_upgrade_restarts_no_node(hosts: list[Host]) -> None:
     host = hosts[0]
-    pid, copy = host.unit("MainPID"), host.run("realpath /usr/lib/coord/current")
+    pid = host.unit("MainPID")
+    copy = host.run("realpath /usr/lib/coord/current")
     apt(host, "install /next.deb")
     assert "+next" in host.run("coord --version")
     assert host.unit("MainPID") == pid

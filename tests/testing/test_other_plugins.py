@@ -52,12 +52,12 @@ async def test_both_loops(client):
     assert await client.get("k") is None
     await client.put("k", b"v")
 """
-TRIO, ANYIO, ASYNCIO = (
-    ("-p", "trio"),
-    ("-p", "anyio"),
-    ("-p", "asyncio", "-o", "asyncio_default_fixture_loop_scope=function"),
-)
-ALL_TRIO, ALL_ANYIO, ALL_ASYNCIO = ("-o", "trio_mode=true"), ("-o", "anyio_mode=auto"), ("-o", "asyncio_mode=auto")
+TRIO = ("-p", "trio")
+ANYIO = ("-p", "anyio")
+ASYNCIO = ("-p", "asyncio", "-o", "asyncio_default_fixture_loop_scope=function")
+ALL_TRIO = ("-o", "trio_mode=true")
+ALL_ANYIO = ("-o", "anyio_mode=auto")
+ALL_ASYNCIO = ("-o", "asyncio_mode=auto")
 
 
 def run(pytester: pytest.Pytester, test: str, *options: str) -> pytest.RunResult:

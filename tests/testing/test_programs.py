@@ -226,7 +226,8 @@ def test_a_paused_program_takes_no_step_and_resumes_on_the_same_links(pause_s: f
         # By then the client has found the leader, and stays connected to it.
         await cluster.advance(3.0)
         cluster.pause("ticker")
-        before, links = len(ticks), accepted(cluster)
+        before = len(ticks)
+        links = accepted(cluster)
         await cluster.advance(pause_s)
         assert len(ticks) <= before + 1, "one step may have been under way"
         cluster.resume("ticker")

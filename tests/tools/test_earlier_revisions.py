@@ -91,7 +91,8 @@ def test_a_whole_dir_that_was_moved_aside_counts(backup: Path, tmp_path: Path, g
 
 
 def test_a_recovery_goes_above_a_restore_and_leaves_its_floor_too(backup: Path, tmp_path: Path) -> None:
-    first, data = restored(backup, f"--bump-revision={AHEAD}"), tmp_path / "host" / "survivor"
+    first = restored(backup, f"--bump-revision={AHEAD}")
+    data = tmp_path / "host" / "survivor"
     make_directory(data)
     assert main(["recover", "--yes", "--force", f"--data-dir={data}"]) == 0
     assert revision_of(data) == first + JUMP

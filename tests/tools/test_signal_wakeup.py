@@ -39,7 +39,8 @@ def test_the_wakeup_does_not_repeat_itself():
 def test_the_block_leaves_nothing_behind(monkeypatch):
     pipe = os.pipe()
     monkeypatch.setattr(os, "pipe", lambda: pipe)
-    handler, threads = signal.getsignal(WAKE_SIGNAL), set(threading.enumerate())
+    handler = signal.getsignal(WAKE_SIGNAL)
+    threads = set(threading.enumerate())
     with waking_main_thread():
         (waker,) = (one for one in threading.enumerate() if one not in threads and one.name == "coord-wakeup")
     waker.join(10)

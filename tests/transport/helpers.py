@@ -20,7 +20,12 @@ from coord.transport.websocket.link import WebSocketLink
 from coord.transport.websocket.trio_handshake import trio_handshake
 
 MASK = b"\x01\x02\x03\x04"
-CONT, TEXT, BINARY, CLOSE, PING, PONG = 0, 1, 2, 8, 9, 10
+CONT = 0
+TEXT = 1
+BINARY = 2
+CLOSE = 8
+PING = 9
+PONG = 10
 
 open_link = partial(
     dial.open_link, timeout=HANDSHAKE_TIMEOUT_S, max_message_bytes=SERVER_MESSAGE_BYTES_MAX, handshake=trio_handshake
@@ -107,7 +112,9 @@ class _CancelAt(trio.abc.Instrument):
     """Cancels a scope when its task is about to take its n-th step."""
 
     def __init__(self, task: trio.lowlevel.Task, scope: trio.CancelScope, step: int) -> None:
-        self.task, self.scope, self.left = task, scope, step
+        self.task = task
+        self.scope = scope
+        self.left = step
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         if task is self.task:

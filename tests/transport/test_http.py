@@ -454,7 +454,8 @@ def test_a_client_that_hangs_up_after_its_refusal_is_refused_once() -> None:
 
 
 def test_a_page_is_sent_for_as_long_as_it_is_read() -> None:
-    clock, page = MockClock(), bytes(2_000_000)
+    clock = MockClock()
+    page = bytes(2_000_000)
 
     async def main() -> None:
         server, client = socket_pair()

@@ -126,7 +126,9 @@ def test_the_last_connection_of_a_large_burst_is_accepted_before_its_client_time
 
 def admitted(waiting: int, pass_s: float) -> list[float]:
     """Return when each connection is taken, if a pass of the loop takes so long."""
-    throttle, now, times = AcceptThrottle(), 0.0, list[float]()
+    throttle = AcceptThrottle()
+    now = 0.0
+    times = list[float]()
     while len(times) < waiting:
         now += max(pass_s, throttle.pause_s(waiting - len(times), now))
         times += [now] * throttle.due(now)

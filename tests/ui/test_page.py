@@ -111,7 +111,8 @@ def test_an_edit_meets_a_conflict(page: Page, client: coord.BlockingClient) -> N
 def test_versions_on_different_pages_are_compared_and_reverted(
     page: Page, client: coord.BlockingClient, count: int, padding: int
 ) -> None:
-    key, values = f"paged/{count}", [b"v%d\n\n\n\n" % number + b"x" * padding for number in range(count)]
+    key = f"paged/{count}"
+    values = [b"v%d\n\n\n\n" % number + b"x" * padding for number in range(count)]
     first, *_ = (client.put(key, value) for value in values)
     show(page, f"#/keys?key={key}&from={first}")
     changes = page.locator(".compared :is(del, ins)")

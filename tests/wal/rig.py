@@ -106,7 +106,8 @@ def _salts(seed: int) -> Callable[[], int]:
 def random_step(rig: Rig, rng: random.Random) -> None:
     """Do one thing that a member may do to its log. A full disk may stop it half way."""
     state = rig.model.acknowledged
-    hard, last = state.hard_state, state.last_index
+    hard = state.hard_state
+    last = state.last_index
     kind = rng.choices(
         ["append", "overwrite", "vote", "commit", "snapshot", "release", "prepare"], [8, 2, 1, 1, 1, 2, 2]
     )[0]
@@ -124,9 +125,11 @@ def random_step(rig: Rig, rng: random.Random) -> None:
         mark = SnapshotMark(index, term, rng.randbytes(rng.randrange(60)))
         rig.write((), HardState(max(hard.term, term), hard.vote, index), mark)
     else:
-        term, first = max(hard.term, 1), last + 1
+        term = max(hard.term, 1)
+        first = last + 1
         if kind == "overwrite" and last > max(hard.commit, state.start[0]):
-            term, first = term + 1, rng.randint(max(hard.commit, state.start[0]) + 1, last)
+            term = term + 1
+            first = rng.randint(max(hard.commit, state.start[0]) + 1, last)
         count = rng.choice([1, 1, 1, 2, 3, 9])
         entries = [(first + at, term, rng.randbytes(rng.choice([0, 1, 100, 400, 512, 1500]))) for at in range(count)]
         rig.write(entries, HardState(term, hard.vote, min(max(hard.commit, first - 1), first + count)))

@@ -19,7 +19,8 @@ WORDS = st.integers(0, 2**64 - 1)
 STATES = st.builds(HardState, WORDS, WORDS, WORDS)
 ENTRIES = st.lists(st.tuples(WORDS, WORDS, st.binary(max_size=1200)), max_size=5)
 MARKS = st.none() | st.builds(SnapshotMark, WORDS, WORDS, st.binary(max_size=700), st.booleans())
-SALT, SEGMENT = 0xC0FFEE, 9
+SALT = 0xC0FFEE
+SEGMENT = 9
 HEADER = Header(SEGMENT, 8192, 7, SALT, 0xABCD, 41, HardState(3, 7, 20), 22, 3)
 
 

@@ -91,7 +91,8 @@ def test_a_missing_segment(log: Rig) -> None:
 
 
 def test_a_header_that_disagrees_with_its_name(log: Rig) -> None:
-    first, last = log.segments()[0], log.segments()[-1]
+    first = log.segments()[0]
+    last = log.segments()[-1]
     log.disk.rename(first, last.with_name("0000000000000009.wal"))
     refuses(log, match="the file name to segment 9")
 

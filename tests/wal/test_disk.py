@@ -349,7 +349,8 @@ def test_directory_entries_are_lost_or_kept_independently(sim: SimDisk) -> None:
 def test_a_failed_sync_forgets_that_blocks_are_dirty(sim: SimDisk, style: SyncFailure) -> None:
     file = sim.open(DATA / "f")
     file.write(0, (b"b" * 2048,))
-    sim.fail_sync_at, sim.sync_failure = 1, style
+    sim.fail_sync_at = 1
+    sim.sync_failure = style
     with pytest.raises(DiskError):
         file.sync()
     seen = contents(sim)

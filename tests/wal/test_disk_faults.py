@@ -18,7 +18,8 @@ STYLES = list(SyncFailure)
 
 @pytest.mark.parametrize("style", STYLES)
 def test_after_a_failed_sync_the_log_never_syncs_again(rig: Rig, style: SyncFailure) -> None:
-    rig.disk.sync_failure, rig.disk.fail_sync_at = style, 1
+    rig.disk.sync_failure = style
+    rig.disk.fail_sync_at = 1
     job = rig.wal.plan([(1, 1, b"x")], HardState(1, 0, 0))
     with pytest.raises(DiskError, match="Input/output error"):
         job.run()
@@ -56,7 +57,8 @@ def test_any_failed_sync_then_restarts_lose_nothing_acknowledged(style: SyncFail
 def test_what_recovery_read_is_durable_when_it_returns(rig: Rig) -> None:
     """After a failed sync, the kernel still shows the data to the next process, but never writes it to the disk."""
     rig.append(100)
-    rig.disk.sync_failure, rig.disk.fail_sync_at = SyncFailure.KEEPS_CLEAN, 1
+    rig.disk.sync_failure = SyncFailure.KEEPS_CLEAN
+    rig.disk.fail_sync_at = 1
     with pytest.raises(DiskError):
         rig.issue([(2, 1, b"seen" * 300)])()
     rig.disk.restart()
@@ -85,7 +87,8 @@ def test_a_sync_that_fails_during_recovery(style: SyncFailure) -> None:
             job.run()
         rig.disk.observer = None
         rig.disk.crash()
-        rig.disk.sync_failure, rig.disk.fail_sync_at = style, rng.randrange(1, 4)
+        rig.disk.sync_failure = style
+        rig.disk.fail_sync_at = rng.randrange(1, 4)
         with pytest.raises(DiskError):
             rig.recover()
         rig.disk.fail_sync_at = None
@@ -106,7 +109,8 @@ def test_a_tail_that_a_failed_recovery_only_seems_to_have_zeroed(rig: Rig) -> No
     for seed in range(20):
         disk = SimDisk(seed)
         disk._directories = rig.disk.image()._directories
-        disk.fail_sync_at, disk.sync_failure = 3, SyncFailure.KEEPS_CLEAN
+        disk.fail_sync_at = 3
+        disk.sync_failure = SyncFailure.KEEPS_CLEAN
         with pytest.raises(DiskError):
             rig.recover_on(disk)
         stale += disk.durable_bytes(path)[1024:1536] != bytes(512)

@@ -156,7 +156,8 @@ def test_trusting_what_recovery_reads_is_caught(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(recovery, "clear_tail", only_sync)
     rig = Rig()
     rig.recover()
-    rig.disk.sync_failure, rig.disk.fail_sync_at = SyncFailure.KEEPS_CLEAN, 1
+    rig.disk.sync_failure = SyncFailure.KEEPS_CLEAN
+    rig.disk.fail_sync_at = 1
     with pytest.raises(DiskError):
         rig.issue([(1, 1, b"seen" * 300)])()
     rig.disk.restart()

@@ -29,7 +29,8 @@ STEPS = st.lists(
 
 @given(st.integers(0, 5), STEPS)
 def test_the_log_shape_agrees_with_a_list_of_terms(start: int, steps: list[tuple[str, int, int]]) -> None:
-    shape, naive = LogShape.starting_at(start, 1), NaiveShape(start, [1])
+    shape = LogShape.starting_at(start, 1)
+    naive = NaiveShape(start, [1])
     for kind, number, newer in steps:
         last = naive.start + len(naive.terms) - 1
         if kind in ("append", "replace"):

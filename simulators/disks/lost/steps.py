@@ -69,7 +69,8 @@ class World(NamedTuple):
 
     def having(self, *news: Host) -> World:
         """Return the world with these hosts."""
-        hosts, acknowledged = list(self.hosts), self.acknowledged
+        hosts = list(self.hosts)
+        acknowledged = self.acknowledged
         for host in news:
             hosts[host.place] = host
             if host.commit > len(acknowledged) and host.log[: len(acknowledged)] == acknowledged:
@@ -138,7 +139,8 @@ class LossProtocol:
 
     def _late_answers(self, world: World) -> Iterator[Step]:
         if world.late is not None:
-            (place, known, empty), world = world.late, world._replace(late=None)
+            (place, known, empty) = world.late
+            world = world._replace(late=None)
             if (leader := world.hosts[place]) in _able_to_change(world):
                 known = rows(leader).get(known.id, known) if self.fault is Fault.STALE_EVIDENCE else known
                 yield f"the answer of {empty.name} reaches {leader.name}", self._replace(world, leader, known, empty)
@@ -185,7 +187,8 @@ class LossProtocol:
         if not world.must_recover:
             return
         way.append("from now on, all hosts reach each other")
-        world, passed = World(world.hosts, world.acknowledged, late=world.late), []
+        world = World(world.hosts, world.acknowledged, late=world.late)
+        passed = []
         while world not in recovering and not _is_whole(world):
             passed.append(world)
             self.check(world)

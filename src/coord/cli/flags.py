@@ -294,7 +294,8 @@ class _Parser:
     def _parse_short(self, word: str) -> None:
         letters = word[1:]
         while letters:
-            letter, letters = letters[0], letters[1:]
+            letter = letters[0]
+            letters = letters[1:]
             flag = self._short.get(letter)
             if flag is None:
                 hint = (

@@ -205,7 +205,8 @@ class Settings:
             return None
         password = self.credentials[1]
         given = self.given if self.password is not None else evolve(self.given, password=password)
-        verify, follows = self.tls is None or self.tls.verify, self.follows_members and not given.endpoints
+        verify = self.tls is None or self.tls.verify
+        follows = self.follows_members and not given.endpoints
         return ProfileFile(evolve(self.profile, password=password), given, verify, follows)
 
     @property

@@ -30,7 +30,8 @@ def read_token(words: Sequence[str], prompt: str) -> Token | None:
     if list(words) in ([], ["-"]):
         text = _ask(prompt) if sys.stdin.isatty() else _read_up_to_token(is_typed=False)
     else:
-        text, parts = " ".join(words), [word for word in words if re.search("[A-Za-z0-9]", word)]
+        text = " ".join(words)
+        parts = [word for word in words if re.search("[A-Za-z0-9]", word)]
         # S42: a word that is no part of the token may be an address without its flag.
         if find_token(" ".join(parts[1:])) or find_token(" ".join(parts[:-1])):
             raise bad_arguments("coord join takes one token", "the address comes after --address")
@@ -44,7 +45,8 @@ def read_token(words: Sequence[str], prompt: str) -> Token | None:
 def find_token(text: str) -> Token | None:
     """Return the first token in a text. Only its letters and digits count, and its checksum tells where it ends."""
     pieces = re.findall("[a-z0-9]+", re.sub(_MARKUP, " ", text.lower()))
-    joined, ends = "".join(pieces), list(accumulate(map(len, pieces)))
+    joined = "".join(pieces)
+    ends = list(accumulate(map(len, pieces)))
     for found in re.finditer(f"(?=({TOKEN_PREFIX}[a-z2-7]{{64,{_TOKEN_CHARACTERS_MAX}}}))", joined):
         start, limit = found.span(1)
         for end in ends:

@@ -65,7 +65,8 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
 
 def get_page(settings: Settings, endpoint: str, path: str) -> tuple[int, str]:
     """Return the status and the text of a page. Raises `OSError`, `HTTPException`, `ValueError`."""
-    where, timeout_s = parse_endpoint(endpoint), settings.command_timeout_s
+    where = parse_endpoint(endpoint)
+    timeout_s = settings.command_timeout_s
     with closing(HTTPConnection(where.host, where.port)) as connection:
         connection.sock = socket.create_connection(where.address or (where.host, where.port), timeout_s)
         if where.is_tls or settings.tls is not None:

@@ -45,7 +45,8 @@ def recent_logins(settings: Settings, user: str = "") -> tuple[bool, list[Caller
         for client in answer.clients:
             if client.is_known:
                 users[client.address].add(client.user)
-    own, own_s = program_of(client_name()), time.monotonic() - began + 1
+    own = program_of(client_name())
+    own_s = time.monotonic() - began + 1
     found = [
         Caller(member, client, " ".join(sorted(users[client.address])))
         for member, answer in answers

@@ -43,7 +43,8 @@ def add_user(
     name = user.name
     if user.grants and not user.has_own_role:
         raise bad_arguments(f"the role {name} is built in", "choose another name for this user")
-    has_user, has_role = name in client.user_list().names, name in client.role_list().names
+    has_user = name in client.user_list().names
+    has_role = name in client.role_list().names
     path = Path(file) if file and not is_printed(file) else None
     if path and path.exists() and not has_user:
         # It may be for another cluster, or have the leaked password for which the user was deleted.

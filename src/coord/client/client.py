@@ -128,7 +128,8 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
         self._nursery_manager = loop.nursery()
         nursery = await self._nursery_manager.__aenter__()
         self._nursery = nursery
-        started, connected = loop.event(), loop.event()
+        started = loop.event()
+        connected = loop.event()
         try:
             nursery.start_soon(self._serve, started, connected)
             if self._is_lazy:
@@ -210,7 +211,8 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
         self._keepalive = keepalive
         self._sessions = SessionPool(driver, nursery, keepalive, clock)
         self._name = name
-        self._dial, self._profile = dial, profile
+        self._dial = dial
+        self._profile = profile
         self.clock = clock
         """The clock of sessions; it goes on while the machine is suspended (S24)."""
 
@@ -267,7 +269,8 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
     async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = self._driver.now()
-        error, opening = "", self._probe(endpoint, timeout)
+        error = ""
+        opening = self._probe(endpoint, timeout)
         try:
             async with opening as probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
@@ -361,9 +364,11 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
         return await run(self._driver, last_runs(name, timeout))
 
     def _probe(self, endpoint: str, timeout: float | None) -> connect:
-        seconds, dial = self._driver.seconds(timeout), dial_with(self._profile, self._dial)
+        seconds = self._driver.seconds(timeout)
+        dial = dial_with(self._profile, self._dial)
         opened = connect(
             endpoint, timeout=seconds, name=self._name, dial=dial, clock=self.clock, profile="", namespace=""
         )
-        opened._core.credentials, opened._core.namespace = self._core.credentials, self._core.namespace
+        opened._core.credentials = self._core.credentials
+        opened._core.namespace = self._core.namespace
         return opened

@@ -96,7 +96,8 @@ class Cursor:
                 if limit == 1 or not self.shrinks_on_timeout:
                     raise
                 # One key next, so that a cluster that is down costs only one more timeout.
-                self._keys, self.page = 1, max(limit // _SHRINK_FACTOR, 1)
+                self._keys = 1
+                self.page = max(limit // _SHRINK_FACTOR, 1)
         # The first page sets the revision. Otherwise a later page could miss or repeat a key.
         pinned: RangeOptions = {
             **self.options,
@@ -136,8 +137,10 @@ def read_all(key: Key, options: RangeOptions) -> Reader[RangeResponse]:
 
 def _read_all_once(key: Key, options: RangeOptions) -> Reader[RangeResponse]:
     cursor = Cursor.of(key, options)
-    limit, is_sorted = cursor.left, not is_in_key_order(options)
-    order, target = options.get("sort_order", SortOrder.NONE), options.get("sort_target", SortTarget.KEY)
+    limit = cursor.left
+    is_sorted = not is_in_key_order(options)
+    order = options.get("sort_order", SortOrder.NONE)
+    target = options.get("sort_target", SortTarget.KEY)
     is_by_hidden_value = target == SortTarget.VALUE and cursor.options.pop("keys_only", False)
     if is_sorted:
         # Do as the nodes do: without a sort order, they sort only the first keys, as many as the limit plus one.
@@ -223,7 +226,8 @@ class Pages:
         if self._position == len(self._kvs):
             if self.cursor.is_last:
                 raise StopAsyncIteration
-            self._kvs, self._position = (await read_async(self.cursor.next_page(), self.fetch)).kvs, 0
+            self._kvs = (await read_async(self.cursor.next_page(), self.fetch)).kvs
+            self._position = 0
             if not self._kvs:
                 raise StopAsyncIteration
         kv = self._kvs[self._position]

@@ -352,7 +352,8 @@ def contend(
     alone: list[bytes] = []
     newest: list[bytes] = []
     for start, end in rivals:
-        first, last = bytes_head(len(start)) + start, bytes_head(len(end)) + end
+        first = bytes_head(len(start)) + start
+        last = bytes_head(len(end)) + end
         alone += (_IS_ABSENT, first, b"\0", last)
         newest += (_NEWEST, first, last, uint(limit), _KEYS_ONLY)
     count = len(alone) // 4
@@ -632,7 +633,8 @@ _BY_OP: dict[int, Callable[[r.Header, Any], Any]] = {
 
 
 def _keep_alive(header: r.Header, wire: Any) -> r.LeaseKeepAliveResponse:
-    lease, ttl_s = wire[0][0], wire[0][1]
+    lease = wire[0][0]
+    ttl_s = wire[0][1]
     if ttl_s <= 0:
         raise lease_not_found()
     return r.LeaseKeepAliveResponse(header, lease, ttl_s)

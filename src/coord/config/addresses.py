@@ -83,7 +83,8 @@ def parse_url(text: str) -> Url:
     allowed = "URLs such as http://10.0.0.1:7379 or http://[::1]:7379"
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
     except ValueError:
         raise ValueError(allowed) from None
     beyond = parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc

@@ -102,7 +102,9 @@ class _JsonCalls(EtcdConnection):
         super().__init__(whole.link, whole.node, streams, JsonEncoding(whole.node), whole.metrics, whole.login)
         self._whole = whole
         self._streams = streams
-        self._calls, self._nursery, self.activity = whole._calls, whole._nursery, whole.activity
+        self._calls = whole._calls
+        self._nursery = whole._nursery
+        self.activity = whole.activity
 
     def take(self, event: Requested | Body | Cancelled) -> Steps:
         """Handle an event of a stream that is no gRPC call."""

@@ -199,7 +199,8 @@ class JsonGateway(ABC):
         self._incomplete_bytes -= call.incomplete_bytes
         rest = bytes(call.body) if call.splitter is None else call.splitter.rest()
         call.is_half_closed = call.splitter is None or not can_go_on
-        call.splitter, call.body = ObjectSplitter(), bytearray()
+        call.splitter = ObjectSplitter()
+        call.body = bytearray()
         if rest or (call.is_half_closed and not call.has_message):
             self._emit(stream, call, rest or b"{}")
         if call.is_half_closed:

@@ -33,7 +33,8 @@ _PREFIX: Final = re.compile(r"/v3(?:alpha|beta)?/")
 
 
 def _paths() -> dict[str, str]:
-    paths, service = {}, ""
+    paths = {}
+    service = ""
     for word in _TEXT.split():
         path, _, method = word.partition("=")
         if method:

@@ -100,7 +100,8 @@ class JsonServer(JsonGateway):
 
     def close(self) -> None:
         super().close()
-        self._websocket, self._is_closed = None, True
+        self._websocket = None
+        self._is_closed = True
 
     def _read_http(self, data: bytes) -> None:
         try:
@@ -199,6 +200,7 @@ class JsonServer(JsonGateway):
         """Get ready for the next request, after the last one is read and answered."""
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
-            self._is_head, self._is_next_waiting = False, bool(self._http.trailing_data[0])
+            self._is_head = False
+            self._is_next_waiting = bool(self._http.trailing_data[0])
         elif self._http.our_state in (h11.MUST_CLOSE, h11.CLOSED):
             self.abort()

@@ -76,12 +76,14 @@ class OpenCalls:
 
     def settle(self) -> None:
         """End the calls in `succeeded`."""
-        now, pop = perf_counter(), self._open.pop
+        now = perf_counter()
+        pop = self._open.pop
         for stream in self.succeeded:
             if (call := pop(stream, None)) is not None:
                 method, began_at, _ = call
                 method.handled[OK] += 1
-                took_s, durations = now - began_at, method.durations
+                took_s = now - began_at
+                durations = method.durations
                 durations.counts[bisect_left(GRPC_BUCKETS_S, took_s)] += 1
                 durations.sum += took_s
         self.succeeded.clear()
@@ -101,7 +103,9 @@ class OpenCalls:
         with self._sleep:
             await trio.sleep_forever()
         self.settle()
-        self._sleep, self._wake_at, now = trio.CancelScope(), inf, trio.current_time()
+        self._sleep = trio.CancelScope()
+        self._wake_at = inf
+        now = trio.current_time()
         if expired := [stream for stream, (_, _, deadline) in self._open.items() if deadline <= now]:
             self._on_expired(expired)
         earliest = min((deadline for _, _, deadline in self._open.values()), default=inf)

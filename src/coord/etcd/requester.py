@@ -111,7 +111,8 @@ class Requester(ClientSink, SlicedSink):
             self._send_frame(writes[: len(writes) // 2])
             self._send_frame(writes[len(writes) // 2 :])
             return
-        first, last = writes[0][0], writes[-1][0]
+        first = writes[0][0]
+        last = writes[-1][0]
         ids: Ids = [(request_id, 0) for request_id, _ in writes]
         if first < last and last - first + 1 == len(ids):
             ids = IdRun(range(first, last + 1), 0)

@@ -57,7 +57,8 @@ class ClusterState:
         for removed in sorted(self.members.keys() - {member.id for member in membership.members}):
             backend.put_row(Table.MEMBERS, ID_KEY.pack(removed), None)
         self.members = {member.id: member for member in membership.members}
-        self.outgoing, self.removed = membership.outgoing, membership.removed
+        self.outgoing = membership.outgoing
+        self.removed = membership.removed
         self.requires_keys = membership.requires_keys
         for key, row in membership_rows(membership):
             backend.put_row(Table.MEMBERS, key, row)
@@ -87,7 +88,9 @@ class ClusterState:
         for key, row in backend.rows(Table.MEMBERS):
             if key == _IDS_KEY:
                 rest = Membership.from_wire([(), *decode_trusted(row)])
-                self.outgoing, self.removed, self.requires_keys = rest.outgoing, rest.removed, rest.requires_keys
+                self.outgoing = rest.outgoing
+                self.removed = rest.removed
+                self.requires_keys = rest.requires_keys
             else:
                 self.members[ID_KEY.unpack(key)[0]] = Member.from_wire(decode_trusted(row))
         self.alarms = {_ALARM_KEY.unpack(key) for key, _ in backend.rows(Table.ALARMS)}

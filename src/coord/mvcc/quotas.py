@@ -98,7 +98,8 @@ class Quota:
 
     def to_row(self) -> list[Any]:
         """Return all its state but the prefix."""
-        size, keys = self.size, self.keys
+        size = self.size
+        keys = self.keys
         return [[size.limit, size.used, size.borrowed], [keys.limit, keys.used, keys.borrowed], self.cursor]
 
     def to_wire(self) -> list[Any]:
@@ -157,7 +158,8 @@ class Quotas:
             quota = self.by_prefix[prefix] = Quota(prefix)
             self._sort()
             self._count_step(quota)
-        quota.size, quota.keys = Measure(bytes_max, quota.size.used), Measure(keys_max, quota.keys.used)
+        quota.size = Measure(bytes_max, quota.size.used)
+        quota.keys = Measure(keys_max, quota.keys.used)
         self._dirty[prefix] = quota
 
     def remove(self, prefixes: Iterable[bytes]) -> None:
@@ -191,14 +193,16 @@ class Quotas:
         for prefix in (*sorted(self.by_prefix), _ABOVE_PREFIXES):
             outer = above[-1]
             while outer and not prefix.startswith(outer[-1].prefix):
-                end, outer = prefix_interval(outer[-1].prefix)[1], outer[:-1]
+                end = prefix_interval(outer[-1].prefix)[1]
+                outer = outer[:-1]
                 assert end is not None  # or this prefix would begin with that one
                 bounds.append(end)
                 above.append(outer)
             if prefix in self.by_prefix:
                 bounds.append(prefix)
                 above.append((*outer, self.by_prefix[prefix]))
-        self._bounds, self._above = bounds, above
+        self._bounds = bounds
+        self._above = above
         self.budget.work += len(bounds) >> 2
 
     def charge(self, writer: Writer, write: list[Any] | None, version: int) -> Steps[None]:
@@ -245,19 +249,23 @@ class Quotas:
     def reserve(self, run: Sequence[Any]) -> bool:
         """Return True if a run of puts (coord.cddl) certainly fits, after all that were reserved since `count_run`."""
         keys = run[1::2]
-        added_bytes, added_keys = self._reserved_bytes + sum(map(len, run[1:])), self._reserved_keys + len(keys)
+        added_bytes = self._reserved_bytes + sum(map(len, run[1:]))
+        added_keys = self._reserved_keys + len(keys)
         for place in map(bisect, repeat(self._bounds), keys):
             for quota in self._above[place]:
-                size, count = quota.size, quota.keys
+                size = quota.size
+                count = quota.keys
                 if 0 < size.limit < size.used + added_bytes or 0 < count.limit < count.used + added_keys:
                     return False
-        self._reserved_bytes, self._reserved_keys = added_bytes, added_keys
+        self._reserved_bytes = added_bytes
+        self._reserved_keys = added_keys
         return True
 
     def count_run(self, puts: PutRun) -> None:
         """Count puts that were reserved. Their quotas are below the limits, so nothing is borrowed."""
         self._reserved_bytes = self._reserved_keys = 0
-        keys, above = puts.keys, self._above
+        keys = puts.keys
+        above = self._above
         places = map(bisect, repeat(self._bounds), keys)
         sizes = map(add, map(len, keys), map(len, puts.values))
         # After a failed put there are fewer old states than puts.

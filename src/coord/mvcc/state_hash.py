@@ -115,7 +115,8 @@ def digest_steps(state: StateCopy) -> Steps[list[int]]:
 
 def hash_users(state: StateCopy) -> Steps[int]:
     """Return the hash of users and roles. Yields between slices."""
-    hasher, budget = _HASHER.copy(), SliceBudget()
+    hasher = _HASHER.copy()
+    budget = SliceBudget()
     for part in state.users.parts():
         hasher.update(part)
         if budget.should_yield(1 + (len(part) >> 7)):

@@ -165,7 +165,8 @@ class Dispatcher(Part):
         self._queue_range(request, asked, partial(self.reader.range, asked, is_page=True))
 
     def _queue_range(self, request: Request, asked: RangeRequest, serve: Serve) -> None:
-        request.min_revision, request.size_bytes = asked.min_revision, len(asked.key) + len(asked.range_end)
+        request.min_revision = asked.min_revision
+        request.size_bytes = len(asked.key) + len(asked.range_end)
         (self.reader.serializable if asked.serializable else self.reader.linearizable)(request, serve)
 
     def _get(self, key: bytes) -> bytes:
@@ -229,12 +230,15 @@ class Dispatcher(Part):
             if (took_s := self.clock() - began) >= LATE_S:
                 self.reader.slow.read_answered(cast("Sink", sink), _RANGE, keys, {"send": took_s}, error=view.error)
 
-        view.on_close, view.user = note_if_late, cast("Sink", sink).login.name
+        view.on_close = note_if_late
+        view.user = cast("Sink", sink).login.name
         view.on_spent = partial(self.context.client_times.add, cast("Sink", sink), _RANGE, keys)
         sink.reply_from(request_id, view)
 
     def _txn(self, request: Request) -> None:
-        sink, request_id, arguments = request.sink, request.request_id, request.arguments
+        sink = request.sink
+        request_id = request.request_id
+        arguments = request.arguments
         steps, is_serializable = self.machine.read_txn(arguments, self.options.max_txn_ops)
         size_bytes = request.size_bytes = size_of(arguments)
         if is_serializable:
@@ -248,7 +252,8 @@ class Dispatcher(Part):
 
     def _time_to_live(self, request: Request, lease: int, with_keys: bool = False) -> None:
         def serve() -> Steps[bytes | None]:
-            auth, sink = self.machine.auth, request.sink
+            auth = self.machine.auth
+            sink = request.sink
             if not self.leases.is_leading:
                 self.leader_proxy.forward(request)  # S9, as in `_renew`
                 return None
@@ -275,7 +280,8 @@ class Dispatcher(Part):
         sink = request.sink
 
         def serve() -> Steps[bytes | None]:
-            auth, order = self.machine.auth, self.leases.order()
+            auth = self.machine.auth
+            order = self.leases.order()
             leases = [lease for lease, *_ in auth.leases.copy()]
             budget = SliceBudget()
             for lease in leases if auth.is_enabled else ():
@@ -292,7 +298,8 @@ class Dispatcher(Part):
             sink.activity.note_leases(filter(self.machine.lease_ttl, ids))
         # Only the leader counts the time of leases.
         if self.leader_proxy.is_leader:
-            request.size_bytes, request.is_due = size_of(ids), self.lookahead.due_check(ids, sink.login.name)
+            request.size_bytes = size_of(ids)
+            request.is_due = self.lookahead.due_check(ids, sink.login.name)
             self.reader.linearizable(request, partial(self._renew, request, ids))
         else:
             self.leader_proxy.forward(request)
@@ -368,7 +375,8 @@ class Dispatcher(Part):
     def _lock_wait(self, request: Request, *arguments: Any) -> None:
         wait = LockWait(*arguments)
         check_lock(wait.key, wait.kind, wait.permits)
-        request.size_bytes, add = len(wait.key), partial(self.locks.add, request.sink, request.request_id, wait)
+        request.size_bytes = len(wait.key)
+        add = partial(self.locks.add, request.sink, request.request_id, wait)
         if wait.is_serializable:
             request.min_revision = wait.create_revision
             self.reader.serializable(request, add)

@@ -168,7 +168,8 @@ class Election(Part):
             transfer.ended(leader_id)
 
     def _step_down(self, term: _Term) -> None:
-        self.is_leading, self._term = False, None
+        self.is_leading = False
+        self._term = None
         self.leases.demote()
         if term.has_duties.is_set():
             term.duties.end()

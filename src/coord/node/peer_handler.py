@@ -36,7 +36,8 @@ class NodePeerHandler:
 
     def local_view(self) -> LocalView:
         node = self.node
-        options, machine = node.options, node.machine
+        options = node.options
+        machine = node.machine
         return LocalView(
             cluster_id=machine.cluster_id,
             bootstrap_id=options.bootstrap_id,
@@ -121,7 +122,8 @@ class NodePeerHandler:
         node.consensus.enqueue(node.rejoin.on_evidence, member, evidence)
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
-        soon, rejoin = self.node.consensus.enqueue, self.node.rejoin
+        soon = self.node.consensus.enqueue
+        rejoin = self.node.rejoin
         if refusal.code in ROLLBACK_DETECTED:
             soon(rejoin.on_peer_rollback, hello.member, hello.incarnation)
         elif refusal.code is RefusalCode.RETURNING:

@@ -26,10 +26,16 @@ class Service:
     """Implements `NodePort`."""
 
     def __init__(self, node: Node) -> None:
-        self.node, self.machine, self.logins, self.log = node, node.machine, node.logins, node.log
-        self.limiter, self._seen = node.limiter, node.reader.shares.seen
-        self.member_id, self.name = node.member_id, node.name
-        self.max_request_bytes, self.max_txn_ops = node.options.max_request_bytes, node.options.max_txn_ops
+        self.node = node
+        self.machine = node.machine
+        self.logins = node.logins
+        self.log = node.log
+        self.limiter = node.limiter
+        self._seen = node.reader.shares.seen
+        self.member_id = node.member_id
+        self.name = node.name
+        self.max_request_bytes = node.options.max_request_bytes
+        self.max_txn_ops = node.options.max_txn_ops
 
     @property
     def cluster_id(self) -> int:

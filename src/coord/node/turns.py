@@ -14,9 +14,13 @@ _APPLY_LATER_BYTES_MAX = 8192
 
 def steps(node: Node) -> Sequence[Step]:
     """Return the turns of a pass in order. What a client waits for is done and sent before the rest runs."""
-    ticker, consensus, log_writer, applier = node.ticker, node.consensus, node.log_writer, node.applier
+    ticker = node.ticker
+    consensus = node.consensus
+    log_writer = node.log_writer
+    applier = node.applier
 
-    to_peers, to_clients = (node.peers.touched, node.peers.turn), (node.outbox.touched, node.outbox.turn)
+    to_peers = (node.peers.touched, node.peers.turn)
+    to_clients = (node.outbox.touched, node.outbox.turn)
     return (
         (ticker.skipped, ticker.catch_up),
         # An acknowledgement leaves as soon as its write has ended, which was before this pass on the thread.

@@ -53,13 +53,16 @@ class Conditions:
 
     def begins(self, event: str, fields: Fields, now: float) -> bool:
         """Count an event of `CONDITIONS`. Return True if it is the first, which the caller must write next."""
-        condition, lasting = CONDITIONS[event], self._lasting.setdefault(event, {})
+        condition = CONDITIONS[event]
+        lasting = self._lasting.setdefault(event, {})
         key: Hashable = _key(condition, fields)
         if key not in lasting and len(lasting) >= CONDITIONS_PER_EVENT_MAX:
             key = None  # all others share one condition
-        took_ms, quiet_s = _took_ms(condition, fields), condition.quiet_s
+        took_ms = _took_ms(condition, fields)
+        quiet_s = condition.quiet_s
         if condition.is_stall and took_ms >= LONG_STALL_S * 1000:
-            key, quiet_s = "long", LONG_STALL_QUIET_S
+            key = "long"
+            quiet_s = LONG_STALL_QUIET_S
         if (known := lasting.get(key)) is not None:
             if now - known.last_at >= known.quiet_s:
                 self._end(event, key, "quiet", now)
@@ -97,7 +100,8 @@ class Conditions:
                 self._end(event, key, "shutdown", now)
 
     def _end(self, event: str, key: Hashable, ended_by: str, now: float) -> None:
-        condition, known = CONDITIONS[event], self._lasting[event].pop(key)
+        condition = CONDITIONS[event]
+        known = self._lasting[event].pop(key)
         if known.count == 1 and condition.is_decision:
             return
         counts = {

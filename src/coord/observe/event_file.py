@@ -89,7 +89,8 @@ class EventFile:
             if not self._has_failed:
                 text = str(error)
                 self.log.defer(lambda: self.log("log.file.failed", error=text))
-            self._has_failed, self._retry_at = True, self.clock() + _RETRY_S
+            self._has_failed = True
+            self._retry_at = self.clock() + _RETRY_S
         return min(max(self._paid_at - self.clock(), _PAUSE_S_MIN), ALIVE_S)
 
     def close(self) -> None:
@@ -140,7 +141,9 @@ class EventFile:
         if not self._is_read:
             self._is_read = True
             if any(one.boot >= self.boot for one in processes):
-                head, processes = [], []  # the directory was emptied around this file
+                # The directory was emptied around this file.
+                head = []
+                processes = []
             self.log.recent.earlier = processes
             if head and head[0] == self.boot - 1:
                 self.log.defer(lambda: self._log_downtime(*head[1:]))
@@ -181,7 +184,8 @@ class EventFile:
             file.write_synced(0, [data])
         self.disk.rename(part, self.path)
         self.close()
-        self._file, self._size_bytes = self.disk.open(self.path), len(data)
+        self._file = self.disk.open(self.path)
+        self._size_bytes = len(data)
         self.disk.sync_directory(self.path.parent)
 
 

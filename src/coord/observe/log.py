@@ -97,7 +97,8 @@ class Log:
         """Begin the log of a process, with its wall clock and its monotonic one. A simulated host has many."""
         self.context: Callable[[], LogContext] = LogContext
         self.recent = RecentEvents()
-        self._now_ns, self._clock = now_ns, clock
+        self._now_ns = now_ns
+        self._clock = clock
         self._seq = 0
         self._deferred: deque[Callable[[], None]] = deque()
         self._limits: dict[str, tuple[int, int, int]] = {}
@@ -177,7 +178,8 @@ class Log:
     def _limit_rate(self, _: object, __: str, record: EventDict) -> EventDict:
         """Drop a limited event that is too frequent. Its next line says how many were dropped."""
         if record["spec"] is not None and record["spec"].limited:
-            event, second = record["event"], self._now_ns() // 1_000_000_000
+            event = record["event"]
+            second = self._now_ns() // 1_000_000_000
             at, written, suppressed = self._limits.get(event, (second, 0, 0))
             if at == second and written >= LIMITED_PER_S:
                 self._limits[event] = (second, written, suppressed + 1)
@@ -202,7 +204,8 @@ class Log:
     def _add_context(self, _: object, __: str, record: EventDict) -> EventDict:
         """Make a line of the fields, the context, the time and the sequence number."""
         self._seq += 1
-        context, level = self.context(), _LEVEL_NAMES[record["level"]]
+        context = self.context()
+        level = _LEVEL_NAMES[record["level"]]
         line = {"ts": self._time(self._now_ns()), "level": level, "event": record["event"], **record["fields"]}
         line |= {"node": clip(context.node), "cluster": show_id(context.cluster)}
         line |= {"term": line.get("term", context.term), "role": line.get("role", context.role), "seq": self._seq}

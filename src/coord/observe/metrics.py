@@ -337,7 +337,8 @@ def _series(label: str, value: Any) -> Series:
 
 def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:
     """Return the gauges whose labels differ from those of coord's own."""
-    release, local = metrics.etcd_release, _escape("".join(metrics.server_id))
+    release = metrics.etcd_release
+    local = _escape("".join(metrics.server_id))
     peers = [(f'Local="{local}",{remote}', one) for remote, one in _series("Remote", metrics.network_active_peers)]
     meaning = "Always 1; the label is the release of etcd whose API is served."
     return {
@@ -373,7 +374,8 @@ def _lines(name: str, kind: str, meaning: str, series: Series) -> Iterator[str]:
     for labels, value in series:
         braces = f"{{{labels}}}" if labels else ""
         if isinstance(value, Histogram):
-            below, before = 0, f"{labels}," if labels else ""
+            below = 0
+            before = f"{labels}," if labels else ""
             for bound, count in zip((*map("{:g}".format, value.bounds), "+Inf"), value.counts, strict=True):
                 below += count
                 yield f'{name}_bucket{{{before}le="{bound}"}} {below}\n'

@@ -84,7 +84,8 @@ class CaState:
 def parse_ca_state(key_file: str, ca_file: str = "") -> CaState:
     """Return the state in the texts of a CA's files. `ca_file` counts only before a rotation. Raises `ValueError`."""
     head = _HEAD.match(key_file)
-    keys, certificates = _blocks(key_file, "PRIVATE KEY"), _blocks(key_file if head else ca_file, "CERTIFICATE")
+    keys = _blocks(key_file, "PRIVATE KEY")
+    certificates = _blocks(key_file if head else ca_file, "CERTIFICATE")
     cross = certificates.pop() if head and head[2] and certificates else ""
     if not keys or not certificates:
         raise ValueError(f"it has no {'certificate' if keys else 'key'} in PEM format")

@@ -75,7 +75,9 @@ def _check_guard(op: int, guard: Any) -> None:
 def _check_put(arguments: Any) -> None:
     if type(arguments) is list and 2 <= (count := len(arguments)) <= 3:
         # A fast path for most puts. The checks below would accept them too, in four times the time.
-        key, value, lease = arguments[0], arguments[1], arguments[2] if count == 3 else 0
+        key = arguments[0]
+        value = arguments[1]
+        lease = arguments[2] if count == 3 else 0
         if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
             return
     check_request(Op.PUT, arguments)

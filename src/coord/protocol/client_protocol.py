@@ -175,7 +175,8 @@ def writes_frame(
     """
     body = encode_body(writes)
     parts = [_WAITING_WRITES_HEAD if waits else _WRITES_HEAD, uint(client), uint(low)]
-    (first, timeout_ms), count = ids[0], len(ids)
+    (first, timeout_ms) = ids[0]
+    count = len(ids)
     if count > 1 and all(map(eq, ids, zip(range(first, first + count), repeat(timeout_ms)))):
         parts += (b"\x83", uint(first), uint(timeout_ms), uint(count))
     else:

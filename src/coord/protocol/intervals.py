@@ -134,7 +134,8 @@ def _changed(operations: list[Any], keys: list[bytes], positions: dict[bytes, in
         range_end = arguments[1] if op == _DELETE and len(arguments) > 1 else b""
         # As in etcd, a delete to the end of the keyspace is not checked. The order of the operations decides.
         if op == _DELETE and range_end != FROM_KEY:
-            first, end = bisect_left(keys, arguments[0]), range_end or arguments[0] + b"\0"
+            first = bisect_left(keys, arguments[0])
+            end = range_end or arguments[0] + b"\0"
             if first < len(keys) and keys[first] < end:
                 deletes |= ((1 << (bisect_left(keys, end, first) - first)) - 1) << first
     for op, arguments in operations:

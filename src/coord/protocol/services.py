@@ -54,7 +54,8 @@ def decode_document(value: bytes) -> tuple[str, dict[str, Any]] | None:
         return None
     try:
         document = json.loads(value)
-        address, metadata = document["address"], document.get("metadata") or {}
+        address = document["address"]
+        metadata = document.get("metadata") or {}
         _check_address(address)
     except (ValueError, TypeError, KeyError, RecursionError):
         return None

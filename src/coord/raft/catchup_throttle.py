@@ -38,7 +38,8 @@ class CatchupThrottle:
 
     def tick(self) -> None:
         """Renew the allowance. It depends on how much the log grew since the last heartbeat."""
-        log, options = self._state.log, self._state.options
+        log = self._state.log
+        options = self._state.options
         if self._state.ticks % options.heartbeat_ticks == 0:
             grown_bytes = log.end_bytes - self._heartbeat_bytes
             # If nothing was committed for a whole heartbeat, the quorum may need the lagging follower.
@@ -60,7 +61,8 @@ class CatchupThrottle:
 
     def _record_heartbeat(self) -> None:
         log = self._state.log
-        self._heartbeat_index, self._heartbeat_bytes = log.last_index, log.end_bytes
+        self._heartbeat_index = log.last_index
+        self._heartbeat_bytes = log.end_bytes
 
     def _record_tick(self) -> None:
         self._last_index = self._state.log.last_index

@@ -159,6 +159,8 @@ class FastElection:
         voters = sorted(state.configuration.all_voters - {self.unreachable})
         self._rank = voters.index(state.member_id)
         self.reason = reason
-        self._planned_term, self._is_lost, self._starts = state.term, False, 0
+        self._planned_term = state.term
+        self._is_lost = False
+        self._starts = 0
         self._due_in = self._rank * state.options.rank_ticks
         state.note("raft.campaign.planned", reason=reason, rank=self._rank, ticks=self._due_in)

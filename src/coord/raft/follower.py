@@ -24,7 +24,8 @@ class Follower:
 
     def append(self, message: Append) -> None:
         """Append entries that follow this log, or reject them with a hint where the logs may agree."""
-        state, log = self._state, self._state.log
+        state = self._state
+        log = self._state.log
         if state.is_installing:
             # A crash could still undo the snapshot that the log begins with. Promise nothing before it is installed.
             return
@@ -32,7 +33,8 @@ class Follower:
             # The log must not grow without end when the store stalls. The leader sends unanswered entries again.
             # This limit is higher than what a leader may have in flight, so no entry waits here for its own commit.
             return
-        previous, entries = message.previous_index, message.entries
+        previous = message.previous_index
+        entries = message.entries
         end = previous + len(entries)
         if previous < log.committed:
             # What is committed here agrees with the log of every later leader (Leader Completeness, §3.6.3).
@@ -67,8 +69,10 @@ class Follower:
 
         A snapshot has only committed entries, so one from an earlier leader is valid too.
         """
-        state, log = self._state, self._state.log
-        index, log_term = message.index, message.log_term
+        state = self._state
+        log = self._state.log
+        index = message.index
+        log_term = message.log_term
         if state.is_installing:
             return False
         if index <= log.committed or log.holds(index, log_term):
@@ -85,7 +89,8 @@ class Follower:
 
     def installed(self) -> None:
         """Resume after the snapshot, which is now safe in the log and the store, and acknowledge it."""
-        state, log = self._state, self._state.log
+        state = self._state
+        log = self._state.log
         assert state.is_installing
         state.is_installing = False
         log.applied = log.base_index
@@ -100,7 +105,8 @@ class Follower:
 
         I7: it promises that the entries, and the term in which they came, are on this disk.
         """
-        state, ack_due = self._state, self._ack_due
+        state = self._state
+        ack_due = self._ack_due
         if ack_due < 0 or not state.leader_id or state.durable_term < state.hard_state.term:
             return
         index = min(ack_due, state.log.persisted_index)
@@ -124,7 +130,8 @@ class Follower:
         self._ack_due = max(index, self._ack_due)
 
     def _reject(self, message: Append) -> None:
-        state, log = self._state, self._state.log
+        state = self._state
+        log = self._state.log
         # Terms never fall along a log, so the logs cannot agree above the hint. They agree on what is committed.
         hint = max(
             log.last_not_above(min(message.previous_index, log.last_index), message.previous_term), log.committed
@@ -144,7 +151,8 @@ class Follower:
 
     def _store(self, previous: int, entries: Sequence[Entry]) -> None:
         """Add what the log lacks. An entry that differs is replaced, with all that follow it (I3, thesis §3.5)."""
-        state, log = self._state, self._state.log
+        state = self._state
+        log = self._state.log
         known = min(len(entries), log.last_index - previous)
         for position in range(known):
             index, term, _ = entries[position]

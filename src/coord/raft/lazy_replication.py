@@ -47,7 +47,8 @@ class LazyReplication:
 
     def tick(self) -> None:
         """Choose again."""
-        state, log = self._state, self._state.log
+        state = self._state
+        log = self._state.log
         if log.committed < self._last_index:
             self.suspend()
         elif state.ticks >= self._suspended_until:
@@ -71,7 +72,8 @@ class LazyReplication:
     def _update_slow(self) -> None:
         """A member is slow if less than a quarter of its answers came in time. Without answers, nothing changes."""
         for member in self._in_time.keys() | self._late.keys():
-            in_time, late = self._in_time[member], self._late[member]
+            in_time = self._in_time[member]
+            late = self._late[member]
             if in_time * (_IN_TIME_PART - 1) < late:
                 self._slow.add(member)
             else:
@@ -85,7 +87,8 @@ class LazyReplication:
         Members that are sent each entry anyway are needed first. Among equals, the lowest id comes first. That member
         is the first to campaign when the leader dies (S10), so it should have all that is committed.
         """
-        state, progress = self._state, self._progress
+        state = self._state
+        progress = self._progress
         configuration = state.configuration
         heard_since = state.ticks - 2 * state.options.heartbeat_ticks
         able = [

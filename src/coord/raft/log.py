@@ -155,7 +155,8 @@ class RaftLog:
         self._origin = self._ends[count - 1]
         del self._entries[:count]
         del self._ends[:count]
-        self.base_index, self.base_term = index, term
+        self.base_index = index
+        self.base_term = term
 
     def restore(self, index: int, base_term: int, term: int) -> None:
         """Restart the log after a snapshot at `index`, whose entry had `base_term`. `term` is the current term.
@@ -167,6 +168,7 @@ class RaftLog:
         self._entries.clear()
         self._ends.clear()
         self._origin = 0
-        self.base_index, self.base_term = index, base_term
+        self.base_index = index
+        self.base_term = base_term
         self.last_index = self.committed = self.persisted_index = self.handed_index = index
         self.replaced_term = term

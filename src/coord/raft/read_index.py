@@ -119,7 +119,9 @@ class ReadIndex:
             return
         waiting, self._waiting = self._waiting, []
         self.number += 1
-        number, index, configuration = self.number, state.log.committed, state.configuration
+        number = self.number
+        index = state.log.committed
+        configuration = state.configuration
         order = self._whom_to_ask_first()
         asked: set[int] = set()
         for member, round_id in waiting:
@@ -138,7 +140,8 @@ class ReadIndex:
 
     def broadcast_heartbeat(self) -> None:
         """Send a heartbeat with the newest number to all members."""
-        self._broadcast_number, self._answered = self.number, 0
+        self._broadcast_number = self.number
+        self._answered = 0
         self._replication.broadcast_heartbeat(self.number)
 
     def broadcast_if_pending(self) -> None:
@@ -148,7 +151,8 @@ class ReadIndex:
 
     def on_heartbeat_reply(self, member: int, number: int) -> None:
         """Note that `member` has answered the heartbeat `number`."""
-        order, place = self._order, self._answered
+        order = self._order
+        place = self._answered
         if number >= self._broadcast_number and member not in order[:place]:
             if member in order:
                 order.remove(member)

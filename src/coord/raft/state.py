@@ -81,8 +81,11 @@ class State:
 
     def forget_effects(self) -> None:
         """Start the next `Ready`."""
-        self.messages, self.durable_messages = [], []
-        self.reads, self.lost_reads, self.snapshots_wanted = [], [], []
+        self.messages = []
+        self.durable_messages = []
+        self.reads = []
+        self.lost_reads = []
+        self.snapshots_wanted = []
         self.notes = []
 
     def note_configuration(self) -> None:

@@ -73,7 +73,8 @@ class Suspicion:
 
     def suspect_heard(self) -> None:
         """End the suspicion. If the election timeout would have kept the suspect in office, back off."""
-        state, timeout_ticks = self._state, self._state.options.election_ticks
+        state = self._state
+        timeout_ticks = self._state.options.election_ticks
         if (silent_ticks := state.ticks - self._silent_since) < timeout_ticks:
             self.heard_late(silent_ticks)
             if state.term > self._term:
@@ -83,12 +84,15 @@ class Suspicion:
 
     def tick(self, silent_ticks: int) -> None:
         """Ask the other voters once, if the leader has been silent for too long."""
-        state, options = self._state, self._state.options
+        state = self._state
+        options = self._state.options
         if not options.suspicion_ticks <= silent_ticks < options.election_ticks or self.is_raised:
             return
         since = state.ticks - silent_ticks
         if state.leader_id and state.is_voter and since >= self._begins_at and silent_ticks >= self.timeout_ticks:
-            self.suspect, self._silent_since, self._term = state.leader_id, since, state.term
+            self.suspect = state.leader_id
+            self._silent_since = since
+            self._term = state.term
             state.note("raft.leader.suspected", leader=self.suspect, ticks=silent_ticks)
             last = state.log.last_index, state.log.last_term
             for voter in sorted(state.configuration.all_voters - {state.member_id, self.suspect}):

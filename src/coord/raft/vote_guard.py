@@ -47,7 +47,8 @@ class VoteGuard:
         S34: members that were added since a rolled-back disk was copied cannot be asked. One of few voters gives them
         `listen_ticks` to dial.
         """
-        self.until, self._listen_ticks = max(self._state.options.election_ticks, listen_ticks), listen_ticks
+        self.until = max(self._state.options.election_ticks, listen_ticks)
+        self._listen_ticks = listen_ticks
 
     def listen_longer(self, ticks: int) -> None:
         """Let a single voter that still listens go on for `ticks` from now."""

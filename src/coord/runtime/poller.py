@@ -246,8 +246,10 @@ class Poller:
         return self._wait(wait_s, now) if wait_s > 0 else []
 
     def _wait(self, wait_s: float, began: float) -> list[tuple[int, int]]:
-        poll, busy_poll = self._poll.poll, self.busy_poll
-        now, shared = began, 0
+        poll = self._poll.poll
+        busy_poll = self.busy_poll
+        now = began
+        shared = 0
         # A worker thread of this process needs the interpreter when it is done.
         while busy_poll.is_active and not self.thread_jobs and now - began < min(wait_s, BUSY_POLL_S):
             found = poll(0, SOCKETS_PER_PASS)

@@ -21,7 +21,8 @@ def reporting_resumes(work: Awaitable[object], report: Callable[[object], None])
         try:
             resume, given = steps.send, (yield request)
         except BaseException as error:
-            resume, given = steps.throw, error
+            resume = steps.throw
+            given = error
         report(given)
 
 

@@ -127,7 +127,8 @@ class DataDirectory:
     _saving: threading.Lock = field(init=False, factory=threading.Lock, eq=False)
 
     def __attrs_post_init__(self) -> None:
-        self._saved_peers, self._saved_history = self._peers, self.history
+        self._saved_peers = self._peers
+        self._saved_history = self.history
 
     @property
     def peers(self) -> Mapping[int, tuple[int, int, int]]:
@@ -307,7 +308,8 @@ def open_data_directory(
             if not may_change_token:
                 _check_owner(path, found, token_sha256)
             identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
-        peers, history = _read_peers(disk, path), _read_history(disk, path)
+        peers = _read_peers(disk, path)
+        history = _read_history(disk, path)
         lineage = read_lineage(disk, path / LINEAGE_NAME)
         if identity.incarnation in history.former:
             identity = evolve(identity, incarnation=random64(), join_mode=JoinMode.JOINED)

@@ -102,7 +102,8 @@ def _free(file: File) -> None:
 
 def _read(source: int) -> list[bytes]:
     """Return the next chunk in the parts in which it came, or nothing at the end."""
-    parts, left = [], _CHUNK_BYTES
+    parts = []
+    left = _CHUNK_BYTES
     while left and (part := os.read(source, left)):
         parts.append(part)
         left -= len(part)

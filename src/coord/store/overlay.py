@@ -99,7 +99,8 @@ class Overlay:
         """Add records with one revision each, from `revision` on."""
         if not records:
             return
-        first, end = revision << 32, revision + len(records) << 32
+        first = revision << 32
+        end = revision + len(records) << 32
         if first <= self._last_key:
             raise ValueError(f"record {revision}.0 does not come after the last one")
         self._last_key = end - (1 << 32)
@@ -128,9 +129,11 @@ class Overlay:
         """Mark everything so far as the result of the entries up to `index`."""
         if index < self.index:
             raise ValueError(f"sealed at index {index}, but {self.index} was sealed already")
-        self.index, self.term = index, term
+        self.index = index
+        self.term = term
         segment = self.open
-        segment.index, segment.term = index, term
+        segment.index = index
+        segment.term = term
         self._sealed_key = self._last_key
 
     def cut(self) -> bool:
@@ -139,10 +142,12 @@ class Overlay:
         has_changes = segment.index > 0 or segment.size_bytes > 0
         if not has_changes or self._last_key > self._sealed_key:
             return False
-        segment.index, segment.term = self.index, self.term
+        segment.index = self.index
+        segment.term = self.term
         self.closed.append(segment)
         self._closed_bytes += segment.size_bytes
-        self.open, self._row_bytes = Segment(), 0
+        self.open = Segment()
+        self._row_bytes = 0
         return True
 
     def spill(self, stored: tuple[int, int]) -> None:
@@ -152,7 +157,8 @@ class Overlay:
         size_bytes = segment.size_bytes - self._row_bytes
         self.closed.append(Segment(segment.records, size_bytes=size_bytes, index=index, term=term, is_spill=True))
         self._closed_bytes += size_bytes
-        segment.records, segment.size_bytes = {}, self._row_bytes
+        segment.records = {}
+        segment.size_bytes = self._row_bytes
 
     def take(self, durable_index: int) -> tuple[Segment, ...]:
         """Return the closed segments that may be flushed. They stay in the queue.
@@ -194,7 +200,8 @@ class Overlay:
                 continue
             # S39: a segment can have millions of records, so its keys are not listed. The next key is nearly always the
             # next `sub`, or the first of the next revision.
-            key, last = max(low, next(iter(records))), min(high, next(reversed(records)))
+            key = max(low, next(iter(records)))
+            last = min(high, next(reversed(records)))
             while key <= last:
                 if key not in records:
                     key = _key_after(records, key)

@@ -43,13 +43,15 @@ class Throttle:
 
     def due_pause_s(self) -> float:
         """Return how long to pause after the slice that ends now, or 0 at the first call. The next slice begins."""
-        before, now = self._began, (self.clock(), self.cpu_clock())
+        before = self._began
+        now = (self.clock(), self.cpu_clock())
         self._began, seen, self._seen = now, self._seen, self.progress()
         if before is None:
             return 0.0
         if self._seen != seen:
             self._busy_until = now[0] + BUSY_S
-        took_s, used_s = now[0] - before[0], now[1] - before[1]
+        took_s = now[0] - before[0]
+        used_s = now[1] - before[1]
         waited_s = min(max(0.0, took_s - used_s), _WAIT_MAX * used_s)
         share = self.busy_share if now[0] < self._busy_until else self.share
         return min(waited_s + used_s * (1 / share - 1), PAUSE_S_MAX)

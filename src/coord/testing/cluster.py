@@ -138,7 +138,9 @@ class Cluster:
         self.ledger = Ledger()
         self.freezer = Freezer()
         self.durability = DurabilityChecker()
-        self.chance, self.witness = self.randomness, self.durability  # their names in 0.1 and 0.2
+        # Their names in 0.1 and 0.2.
+        self.chance = self.randomness
+        self.witness = self.durability
         self.network = SimNetwork(fork(self.randomness), PING_TIMEOUTS, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
         self.login = ANONYMOUS
@@ -198,7 +200,8 @@ class Cluster:
             raise ValueError(f"{name} is {member.state.value}")
         member.state = State.UP
         member.starts += 1
-        member.scope, member.ended = trio.CancelScope(), trio.Event()
+        member.scope = trio.CancelScope()
+        member.ended = trio.Event()
         self.trace("start", member=name)
         try:
             await self._nursery.start(self._run, member)
@@ -343,7 +346,8 @@ class Cluster:
         self.trace("silence", member=name)
         member = self.members[name]
         if not member.is_silenced:
-            member.is_silenced, member.unsilenced = True, trio.Event()
+            member.is_silenced = True
+            member.unsilenced = trio.Event()
             self.network.silence(client_url(name))
 
     def unsilence(self, name: str) -> None:

@@ -303,7 +303,8 @@ class MemoryWire:
     ) -> None:
         self.client = MemoryLink(client, server, subprotocol, ping_timeouts, loop)
         self.server = MemoryLink(server, client, subprotocol, ping_timeouts, loop)
-        self.client.other, self.server.other = self.server, self.client
+        self.client.other = self.server
+        self.server.other = self.client
         self.client.delay_s = self.server.delay_s = delay_s
 
     def hold(self) -> None:

@@ -22,7 +22,8 @@ def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> Non
 
 def with_values(toml: str, values: Mapping[str, str | Sequence[str]]) -> str:
     """Return valid TOML without tables, with these keys set."""
-    left, lines = dict(values), []
+    left = dict(values)
+    lines = []
     for text, table in _statements(toml):
         key = next(iter(table), "")
         new = f"{key} = {render_value(left.pop(key))}" if key in left else text
@@ -41,7 +42,8 @@ def _statements(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield each key with all its lines, and each other line. Only the parser knows where a value ends."""
     statement = ""
     for line in text.removesuffix("\n").split("\n"):
-        is_first, statement = not statement, f"{statement}{line}\n"
+        is_first = not statement
+        statement = f"{statement}{line}\n"
         if is_first or any(mark in line for mark in "\"']"):
             with suppress(tomllib.TOMLDecodeError):
                 yield statement, tomllib.loads(statement)

@@ -37,11 +37,14 @@ def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy,
     if quorum is None:
         return
     if quorum.is_other:
-        why, advice = "another cluster serves in place of this one", "start this node, and do what its log says"
+        why = "another cluster serves in place of this one"
+        advice = "start this node, and do what its log says"
     elif quorum.is_ahead:
-        why, advice = "a member with newer data is left", "run this command on its host"
+        why = "a member with newer data is left"
+        advice = "run this command on its host"
     elif policy.counts_own:
-        why, advice = "the cluster has a quorum when this node runs", "if it does not serve, 'coord explain' says why"
+        why = "the cluster has a quorum when this node runs"
+        advice = "if it does not serve, 'coord explain' says why"
     else:
         why = "the cluster still has a quorum"
         advice = "start this member again, or replace it with 'coord member remove' and 'coord member add'"

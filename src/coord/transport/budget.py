@@ -69,7 +69,8 @@ class BufferBudget:
         elif size_bytes:
             self._held[link] = _Held(size_bytes, timer.tick, True)
         self.total_bytes += size_bytes - before.size_bytes
-        self.is_tight, self.is_full = self.total_bytes > self.limit_bytes // 2, self.total_bytes > self.limit_bytes
+        self.is_tight = self.total_bytes > self.limit_bytes // 2
+        self.is_full = self.total_bytes > self.limit_bytes
         if self.is_tight:
             timer.add(self)
         # This cannot wait for the timer: a crowd sends hundreds of megabytes between two ticks.

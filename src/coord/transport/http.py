@@ -302,7 +302,8 @@ class Router:
         self, sock: socket.socket, received: bytes, refusal: RefusedError, has_pages: bool
     ) -> None:
         # A request that is too large would get that error, in place of the refusal.
-        server, is_answered = Http2Server(message_bytes_max=HTTP_HEAD_BYTES_MAX, streams_max=1), False
+        server = Http2Server(message_bytes_max=HTTP_HEAD_BYTES_MAX, streams_max=1)
+        is_answered = False
         while received:
             for event in server.receive(received):
                 if type(event) is Requested and server.is_open(event.stream):
@@ -470,12 +471,14 @@ def request_of(event: h11.Request) -> HttpRequest:
         raise RefusedError(505, "HTTP/1.1 is spoken here")
     headers: dict[str, str] = {}
     for raw_name, raw_value in event.headers:
-        name, value = raw_name.decode("ascii"), raw_value.decode("latin-1")
+        name = raw_name.decode("ascii")
+        value = raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     target = event.target.decode("ascii")
     if absolute := _ABSOLUTE.fullmatch(target):
         # RFC 9112 §3.2.2: the host in the target replaces the Host header.
-        headers["host"], target = absolute[1], absolute[2]
+        headers["host"] = absolute[1]
+        target = absolute[2]
         if not absolute[1] or "@" in absolute[1]:
             raise RefusedError(400, "the target of the request names no host, or a user")
     if event.http_version == b"1.0":

@@ -112,7 +112,8 @@ async def accept_all(
 
 async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
     """Accept connections until none waits. Raises `OSError`."""
-    count, throttle = 1, AcceptThrottle()
+    count = 1
+    throttle = AcceptThrottle()
     while True:
         for _ in range(count):
             try:
@@ -139,7 +140,8 @@ class AcceptThrottle:
     def pause_s(self, waiting: int, now: float) -> float:
         """Return how long to leave the loop to others, if so many connections wait."""
         if waiting < _CROWD:
-            self._longest, self._next_at = 0, now
+            self._longest = 0
+            self._next_at = now
             return 0.0
         if not self._longest:
             self._next_at = now

@@ -38,7 +38,9 @@ async def connect(host: str, port: int, *, may_block: bool = True, resolver: Res
     addresses = address_of(host, port) or await (resolver(host, port) if resolver else resolve(host, port, may_block))
     if len(addresses) == 1:
         return await _connect_to(addresses[0])
-    loop, found, failures = current_loop(), list[socket.socket](), list[OSError]()
+    loop = current_loop()
+    found = list[socket.socket]()
+    failures = list[OSError]()
 
     async def attempt(address: Address, failed: Event) -> None:
         try:
@@ -117,7 +119,8 @@ async def read_head(
     An empty line before it is ignored (RFC 9112 §2.2). An incomplete head is returned if the stream ended, or if it
     begins with one of `bad_prefixes`. Raises `HeadTooLargeError` and `OSError`.
     """
-    data, loop = bytearray(received), current_loop()
+    data = bytearray(received)
+    loop = current_loop()
     is_first = True
     while True:
         if is_first and data.startswith(b"\r\n"):
@@ -141,7 +144,8 @@ async def read_head(
 
 async def write_all(sock: socket.socket, data: bytes) -> None:
     """Write `data` to a non-blocking socket. Raises `OSError`."""
-    view, loop = memoryview(data), current_loop()
+    view = memoryview(data)
+    loop = current_loop()
     while view:
         try:
             view = view[sock.send(view) :]

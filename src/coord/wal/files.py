@@ -48,7 +48,9 @@ class SegmentFiles:
 
     def adopt(self, number: int, batch: int, file: File) -> None:
         """Continue in a segment that recovery has read."""
-        self.number, self.batch, self._file = number, batch, file
+        self.number = number
+        self.batch = batch
+        self._file = file
 
     def keep_spares(self, names: Sequence[str]) -> None:
         """Keep the spare files of the last process, and remove other temporary files. Nothing is synced.
@@ -57,7 +59,8 @@ class SegmentFiles:
         would wait.
         """
         for name in names:
-            path, number = self.directory / name, spare_number(name)
+            path = self.directory / name
+            number = spare_number(name)
             if number is not None and self.spares < SPARES_MAX and self._size(path) == self.segment_bytes:
                 self._spares.append(path)
                 self._serials = itertools.count(max(number + 1, next(self._serials)))
@@ -100,7 +103,8 @@ class SegmentFiles:
             raise
         if self._file is not None:
             self._file.close()
-        self._file, self.number = file, number
+        self._file = file
+        self.number = number
 
     def _activate(self, number: int, header: bytes) -> File:
         # S5: a file gets a segment's name only when its header is durable. So an invalid header in a segment is damage,

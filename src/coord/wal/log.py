@@ -195,11 +195,13 @@ class Wal:
                 grown = batch_bytes(entries[first : last + 1], snapshot)
                 if grown > bytes_max:
                     break
-                last, size = last + 1, grown
+                last = last + 1
+                size = grown
             if size > bytes_max or (last == first and snapshot is None):
                 raise ValueError(f"a record of the log is larger than a batch, {bytes_max} bytes, can hold")
             yield entries[first:last], snapshot, size
-            first, snapshot = last, None
+            first = last
+            snapshot = None
 
     def _plan_batch(
         self,

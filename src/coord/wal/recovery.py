@@ -285,7 +285,8 @@ class _Replay:
 
     def result(self) -> Recovery:
         """Return the contents of the log."""
-        state, last_index = self._hard_state, self.shape.last_index
+        state = self._hard_state
+        last_index = self.shape.last_index
         return Recovery(
             hard_state=HardState(state.term, state.vote, min(state.commit, last_index)),
             snapshot=self._snapshot,

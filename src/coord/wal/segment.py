@@ -183,7 +183,8 @@ def read_segment(path: object, data: bytes) -> Contents:
 
 def _end_before_zeros(data: bytes) -> int:
     """Return where the trailing zeros begin. `rstrip` alone takes 0.2 s for an empty segment."""
-    zeros, end = bytes(MIB), len(data)
+    zeros = bytes(MIB)
+    end = len(data)
     while data.endswith(zeros, 0, end):
         end -= MIB
     start = max(0, end - MIB)

@@ -88,6 +88,7 @@ class LogShape:
         term = self.term(index)
         if term is None:
             return
-        self.start_index, self.start_term = index, term
+        self.start_index = index
+        self.start_term = term
         keep = max(bisect_right(self._runs, index, key=lambda run: run[0]) - 1, 0)
         del self._runs[:keep]

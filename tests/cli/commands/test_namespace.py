@@ -75,7 +75,8 @@ def shop(host, capsys):
 
 @pytest.mark.slow
 def test_the_profile_keeps_its_namespace(host, shop, monkeypatch, capsys):
-    path, copy = host.place / "shop", host.place / "copy"
+    path = host.place / "shop"
+    copy = host.place / "copy"
     monkeypatch.setenv("COORD_NAMESPACE", "unrelated/")
     update_profile(path, {"endpoints": [f"https://localhost:{host.port}"]})
     shop("profile", "refresh")

@@ -156,7 +156,8 @@ def test_the_blocking_client_makes_no_change_twice(change: Callable[[BlockingCli
             assert client.get("k") is None
         with a_blocking_client(*listeners, timeout=0.3) as client:
             for node in nodes:
-                node.die, node.is_silent = bool, True
+                node.die = bool
+                node.is_silent = True
             with pytest.raises(OutcomeUnknown, match="no answer within"):
                 change(client)
     assert sum(len(node.changes) for node in nodes) == 2

@@ -52,7 +52,8 @@ class Load:
     """Counts up in a key, and watches that count. Any error ends the test."""
 
     def __init__(self, client: Client, key: str) -> None:
-        self.client, self.key = client, key
+        self.client = client
+        self.key = key
         self.written = 0
         self.seen: list[int] = []
         self.watches = trio.Event()

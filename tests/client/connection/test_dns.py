@@ -32,7 +32,8 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
 
     The thread of an earlier test's lookup may begin only now, so a test counts only its own port.
     """
-    real, is_over = socket.getaddrinfo, threading.Event()
+    real = socket.getaddrinfo
+    is_over = threading.Event()
     asked_ports: list[int] = []
 
     def look_up(host: object, *rest: int, **options: int) -> object:
@@ -112,7 +113,8 @@ def test_a_silent_dns_server_does_not_block_the_trio_client(asked: list[int]) ->
 @pytest.fixture
 def ports(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Let the name `all.example` stand for these ports on this machine, as if each were an address."""
-    real, found = socket.getaddrinfo, list[int]()
+    real = socket.getaddrinfo
+    found = list[int]()
 
     def look_up(host: str, port: int, **options: int) -> object:
         if host != "all.example":

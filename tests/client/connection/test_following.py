@@ -25,7 +25,10 @@ class App:
     """The program of ann, who has one prefix. `routes` has the member behind a name, or None for a black hole."""
 
     def __init__(self, cluster, path, *endpoints, routes=None):
-        self.cluster, self.path, self.routes, self.dialed = cluster, path, routes or {}, []
+        self.cluster = cluster
+        self.path = path
+        self.routes = routes or {}
+        self.dialed = []
         self.profile = Profile(endpoints, user="ann", password="old")
         self.save()
 

@@ -112,7 +112,8 @@ def test_a_call_waits_for_a_login_that_takes_seconds(password: str) -> None:
             for name in cluster.names:
                 worker = cluster.node(name).logins.throttle.worker
                 worker.delay_s_min = worker.delay_s_max = 1.5
-            began, before = trio.current_time(), hashes(cluster)
+            began = trio.current_time()
+            before = hashes(cluster)
             with nullcontext() if password == "old" else pytest.raises(Unauthenticated):
                 await client.put("k", b"2", timeout=20)
             assert 1.5 < trio.current_time() - began < 5

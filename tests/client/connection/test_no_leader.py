@@ -204,7 +204,8 @@ def test_why_a_node_was_not_ready_is_forgotten_once_it_is_gone() -> None:
 
 @pytest.mark.slow
 def test_a_blocking_watch_is_created_again_where_there_is_a_leader() -> None:
-    node, other = FakeNode(), FakeNode()
+    node = FakeNode()
+    other = FakeNode()
     with listening(node, other) as (one, two), test_blocking.a_client(one, two) as client:
         watch = client.watch("k", timeout=5)
         (session,) = [session for session in (*node.sessions, *other.sessions) if session.watches]

@@ -102,7 +102,8 @@ def test_an_inline_key_works_without_memory_files_and_is_never_shown(
 ) -> None:
     monkeypatch.delattr(os, "memfd_create", raising=False)
     files = Files(tmp_path)
-    cert, key = files.issue("a", "a")[0].read_text(), files.issue("b", "b")[1].read_text()
+    cert = files.issue("a", "a")[0].read_text()
+    key = files.issue("b", "b")[1].read_text()
     tls = Profile((), str(files.ca), cert, key, path="p").tls()
     assert tls is not None
     assert "PRIVATE" not in repr(tls)

@@ -87,7 +87,8 @@ def test_a_broken_profile_is_logged_once(tmp_path, caplog, text):
 
 def test_a_named_file_is_followed_and_outlasted(tmp_path, caplog):
     ca = Files(tmp_path).ca
-    file, text = opened(tmp_path / "p", evolve(ANN, cacert=str(ca))), ca.read_text()
+    file = opened(tmp_path / "p", evolve(ANN, cacert=str(ca)))
+    text = ca.read_text()
     first = file.tls_context().context()
     ca.write_text(text[:100])
     assert file.tls_context().context() is file.tls_context().context() is first
@@ -133,7 +134,8 @@ def test_a_wrong_variable_is_named(tmp_path, monkeypatch):
 @pytest.mark.parametrize(("other_id", "is_related"), [(3 << 32 | 7, True), (9 << 32 | 8, False)])
 def test_only_a_profile_that_is_saved_during_the_outage_leads_to_an_older_relative(tmp_path, other_id, is_related):
     async def test(nursery):
-        path, text = tmp_path / "p", 'endpoints = ["n1"]'
+        path = tmp_path / "p"
+        text = 'endpoints = ["n1"]'
         path.write_text(text)
         network = Network(nursery, {"n1:7379": FakeNode(cluster_id=5 << 32 | 7)})
         async with coord.connect(profile=path, dial=network.dial, random=Random(1), follow_members=False) as client:

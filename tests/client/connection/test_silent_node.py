@@ -142,7 +142,8 @@ def test_a_watch_resumes_elsewhere_when_its_node_falls_silent() -> None:
     """The calls use the connection to the leader, so only pings can detect that the watch's node is silent."""
 
     async def test(nursery: trio.Nursery) -> None:
-        one, other = FakeNode(member_id=7), FakeNode(member_id=8)
+        one = FakeNode(member_id=7)
+        other = FakeNode(member_id=8)
         network = Network(nursery, {"n1:1": one, "n2:2": other})
         network.ping_timeouts = CLIENT_PING_TIMEOUTS
         async with a_client(network) as client:
@@ -167,7 +168,8 @@ def test_a_watch_resumes_elsewhere_when_its_node_falls_silent() -> None:
 
 
 def test_the_blocking_client_retries_elsewhere_too() -> None:
-    one, other = FakeNode(), FakeNode()
+    one = FakeNode()
+    other = FakeNode()
     one.leases = other.leases = {9: 3}
     with listening(one, other) as listeners:
         endpoints = [listener.endpoint for listener in listeners]

@@ -46,7 +46,9 @@ def a_cluster(nursery: trio.Nursery, *names: str) -> tuple[FakeNode, Network]:
 
 def test_low_is_the_lowest_open_sequence_number() -> None:
     sequence = SequenceNumbers(client_id=9)
-    first, second, third = sequence.issue(), sequence.issue(), sequence.issue()
+    first = sequence.issue()
+    second = sequence.issue()
+    third = sequence.issue()
     assert (first, second, third) == (1, 2, 3)
     sequence.close(second)
     assert sequence.low == 1
@@ -340,7 +342,8 @@ def test_the_registration_gets_a_longer_timeout_than_a_short_first_write() -> No
 
         async with a_client(network) as client:
             session = state.sessions[0]
-            receive, given = session.receive, []
+            receive = session.receive
+            given = []
 
             def commit_in_a_tenth_of_a_second(data: bytes) -> None:
                 _, _, _, ids, writes = decode(data)

@@ -12,7 +12,8 @@ from coord.client.client import Client, connect
 from tests.client.recipes.machine_node import MachineNode
 from tests.client.trio_fakes import Network, run
 
-ONE, TWO = "n1:1", "n2:2"
+ONE = "n1:1"
+TWO = "n2:2"
 
 
 @asynccontextmanager

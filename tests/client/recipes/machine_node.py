@@ -96,9 +96,13 @@ class RecipeStepper:
         try:
             self.step = how()
         except StopIteration as end:
-            self.is_done, self.outcome, self.step = True, end.value, None
+            self.is_done = True
+            self.outcome = end.value
+            self.step = None
         except Exception as error:
-            self.is_done, self.error, self.step = True, error, None
+            self.is_done = True
+            self.error = error
+            self.step = None
 
     @property
     def is_blocked(self) -> bool:
@@ -122,7 +126,8 @@ class RecipeStepper:
             return
         assert isinstance(step, CallCluster)
         self.asked.append(step.request)
-        request, node = step.request, self.node
+        request = step.request
+        node = self.node
         try:
             if request.is_write:
                 result = node.guarded(guard_of(request.fence), request.code, request.arguments)

@@ -13,7 +13,8 @@ from tests.client.recipes.blocking_rig import ManualClock, a_client, ended, in_t
 
 def test_a_barrier_blocks_waiting_threads() -> None:
     with served() as (_, listener), a_client(listener) as client, a_client(listener, seed=2) as other:
-        barrier, their = client.barrier("maintenance"), other.barrier("maintenance")
+        barrier = client.barrier("maintenance")
+        their = other.barrier("maintenance")
         their.wait(0.1)
         assert barrier.hold(b"host 7")
         assert not their.hold()

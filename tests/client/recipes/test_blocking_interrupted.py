@@ -38,7 +38,8 @@ class Interrupter:
     """
 
     def __init__(self, at: int, files: tuple[str, ...] = (CLIENT,)) -> None:
-        self.left, self.files = at, files
+        self.left = at
+        self.files = files
         self.where = ""
 
     def __enter__(self) -> Interrupter:
@@ -87,7 +88,8 @@ def interrupted_everywhere(scenario: Callable[[BlockingClient], None], *, others
 
 def left_behind(node: MachineNode, keys_max: int, leases_max: int) -> tuple[int, int] | None:
     """Return the numbers of keys and leases if there are more than allowed."""
-    keys, leases = len(node.keys_below(b"a/")), len(node.leases_left)
+    keys = len(node.keys_below(b"a/"))
+    leases = len(node.leases_left)
     return (keys, leases) if keys > keys_max or leases > leases_max else None
 
 

@@ -17,7 +17,8 @@ RECIPES = [("lock",), ("read_lock",), ("write_lock",), ("lead",), ("semaphore", 
 
 def refuse_writes(node, error, seconds):
     """Refuse all writes but deletes for a time. Renewals go on."""
-    guarded, until = node.guarded, trio.current_time() + seconds
+    guarded = node.guarded
+    until = trio.current_time() + seconds
 
     def refusing(guard, op, arguments):
         if trio.current_time() < until and op != Op.DELETE_RANGE:

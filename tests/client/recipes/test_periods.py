@@ -74,7 +74,8 @@ def test_an_hourly_line_fires_in_the_repeated_hour():
 
 
 def test_an_uneven_line_has_a_period_for_each_firing():
-    schedule, noon = schedule_of(None, " 0  3 */2 * *"), start_of("2026-01-31T12:00")
+    schedule = schedule_of(None, " 0  3 */2 * *")
+    noon = start_of("2026-01-31T12:00")
     starts = [start_of(schedule.period_at(noon + days * 86400)) for days in range(4)]
     assert [time.localtime(one)[1:4] for one in starts] == [(1, 31, 3), (2, 1, 3), (2, 1, 3), (2, 3, 3)]
     assert [schedule.length_s(noon + days * 86400) for days in (-2, 0, 1, 5)] == [86400, 86400, 86400, 2 * 86400]

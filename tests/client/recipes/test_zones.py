@@ -11,7 +11,8 @@ import pytest
 from coord.client.recipes.workers.once.steps import job_of
 from coord.client.recipes.workers.once.zones import host_zone, offset_s, stored_zone, zone_of
 
-WINTER, SUMMER = 1_800_000_000, 1_815_000_000
+WINTER = 1_800_000_000
+SUMMER = 1_815_000_000
 BERLIN = "CET-1CEST,M3.5.0,M10.5.0/3"
 
 

@@ -52,7 +52,8 @@ def test_a_slow_endpoint_is_waited_for_while_the_others_refuse() -> None:
                 is_held.set()
                 until.wait(5)
 
-        is_held, until = threading.Event(), threading.Event()
+        is_held = threading.Event()
+        until = threading.Event()
         holder = threading.Thread(target=hold_up, args=(until,))
         holder.start()
         is_held.wait(5)

@@ -174,7 +174,9 @@ def test_workers_of_multiprocessing_may_be_given_a_client() -> None:
 
 def test_a_child_does_not_wait_for_a_dns_lookup_of_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
     with listening(FakeNode()) as (listener,):
-        real, is_slow, is_over = coord.transport.resolver.socket.getaddrinfo, True, threading.Event()
+        real = coord.transport.resolver.socket.getaddrinfo
+        is_slow = True
+        is_over = threading.Event()
 
         def look_up(host: str, port: int, **options: int) -> object:
             if is_slow:

@@ -19,6 +19,7 @@ def test_the_generated_methods_are_current() -> None:
 def test_each_blocking_method_has_the_signature_and_the_docstring_of_the_async_one() -> None:
     assert {"put", "member_add", "role_grant"} < set(CALLS)
     for name in CALLS:
-        original, blocking = getattr(coord.Client, name), getattr(coord.BlockingClient, name)
+        original = getattr(coord.Client, name)
+        blocking = getattr(coord.BlockingClient, name)
         assert not inspect.iscoroutinefunction(blocking), name
         assert (inspect.signature(blocking), blocking.__doc__) == (inspect.signature(original), original.__doc__)

@@ -35,7 +35,8 @@ def test_a_portal_that_fails_ends_all_waiting_callers_with_the_reason(monkeypatc
 
     with listening(FakeNode()) as (listener,), coord.connect_sync(listener.endpoint, timeout=60) as client:
         client.put("k", b"v")
-        portal, node = portal_of(client), listener.node
+        portal = portal_of(client)
+        node = listener.node
         node.is_silent = True
         frames = len(node.frames)
         waits: list[Callable[[], object]] = [

@@ -46,7 +46,10 @@ def test_pairs_that_are_encoded_from_the_sizes_in_the_index():
     rng = random.Random(1)
     lengths = (0, 1, 23, 24, 127, 128, 255, 256, 16_384, 65_535, 65_536, 300_000)
     for bits in range(1, 64):
-        backend, keys, states, records = MemoryBackend(), [], [], []
+        backend = MemoryBackend()
+        keys = []
+        states = []
+        records = []
         for sub, mod in enumerate(sorted(rng.getrandbits(bits) or 1 for _ in range(rng.choice((1, 9))))):
             numbers = [rng.randint(1, mod), rng.getrandbits(bits) or 1, rng.getrandbits(rng.choice((0, bits)))]
             keys.append(rng.randbytes(rng.choice(lengths[1:])))

@@ -20,13 +20,15 @@ from tests.integration.cluster import NodeProcess
 from tests.server.clients.test_intake import refuse
 
 NO_NODE: Any = None
-PROTOBUF, JSON = ProtobufEncoding(NO_NODE), JsonEncoding(NO_NODE)
+PROTOBUF = ProtobufEncoding(NO_NODE)
+JSON = JsonEncoding(NO_NODE)
 
 
 @pytest.mark.parametrize("path", ["kv/txn", "watch", "lease/keepalive", "lock/lock", "auth/authenticate"])
 def test_a_long_unauthenticated_request_is_refused_undecoded(path: str) -> None:
     rig = Rig()
-    rig.node.is_auth_on, rig.node.logins.admit = True, refuse
+    rig.node.is_auth_on = True
+    rig.node.logins.admit = refuse
     assert user_empty().text in rig.post(path, b"{" + b"?" * SHORT_MESSAGE_BYTES + b"}").answer
 
 

@@ -33,7 +33,9 @@ from tests.integration.mirrors import Side, sides
 from .files import opened
 from .test_round_trips import etcd_file, refused
 
-READ, WRITE, READWRITE = PermissionType.READ, PermissionType.WRITE, PermissionType.READWRITE
+READ = PermissionType.READ
+WRITE = PermissionType.WRITE
+READWRITE = PermissionType.READWRITE
 
 
 def test_the_permissions_of_one_interval_are_united() -> None:

@@ -72,7 +72,8 @@ def test_a_round_trip_gives_the_same_rows(file: Path, tmp_path: Path) -> None:
     source = snapshot(file)
     found, counts = write_etcd(source, "etcd", RealDisk().create(tmp_path / "back"))
     assert (found.keys, counts) == (503, source.view.counts)
-    before, after = contents(opened(file)), contents(opened(tmp_path / "back"))
+    before = contents(opened(file))
+    after = contents(opened(tmp_path / "back"))
     opened(tmp_path / "back").check()
     for name in MOVED:
         assert after[name] == before[name], name

@@ -22,7 +22,8 @@ from tests.integration.cluster import NodeProcess
 
 HASH = bcrypt.hashpw(b"hashed", bcrypt.gensalt(4))
 HASHED = b64encode(HASH).decode()
-FIRST, NONE = {"password": "first"}, {"options": {"no_password": True}}
+FIRST = {"password": "first"}
+NONE = {"options": {"no_password": True}}
 Fields = dict[str, Any]
 
 CASES: dict[str, tuple[Fields, list[Fields], list[str], list[str] | None]] = {

@@ -16,7 +16,8 @@ from coord.etcd.services.handler_table import HANDLERS
 from tests.etcd.conftest import Ask
 from tests.integration.cluster import NodeProcess
 
-LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
+LOCK = "/v3lockpb.Lock/"
+ELECTION = "/v3electionpb.Election/"
 TIMEOUT_S = 30
 
 
@@ -190,7 +191,8 @@ def test_error_texts_equal_etcds(begin: Begin, grant: Grant, ask: Ask) -> None:
     assert refusal(begin(LOCK + "Unlock", b"")) == (unknown, "etcdserver: key is not provided")
     for method in ("Proclaim", "Resign"):
         assert refusal(begin(ELECTION + method)) == (unknown, '"leader" field must be provided')
-    owner, lease = grant(), grant()
+    owner = grant()
+    lease = grant()
     begin(LOCK + "Lock", b"expired", owner).result()
     waiting = begin(LOCK + "Lock", b"expired", lease)
     wait_until(lambda: len(keys(ask, b"expired/")) == 2)

@@ -25,7 +25,8 @@ class Call:
     """A call at a member of its own, which hands each request to the model when the test says so."""
 
     def __init__(self, model: Model, kind: type, *, gives_up: bool) -> None:
-        self.model, self.node = model, ManualNode()
+        self.model = model
+        self.node = ManualNode()
         self.call = begin(self.node, kind, b"lock", LEASE)
         self.gives_up = gives_up
         self.has_written = self.was_late = False
@@ -58,12 +59,15 @@ class Call:
 
     def _wake(self) -> None:
         assert self.wait is not None
-        state, self.wait = self._state(self.wait), None
+        state = self._state(self.wait)
+        self.wait = None
         self.node.last.reply(reply_value(1, self.model.revision, [state, 0]))
         self.node.last.flush()
 
     def _give_up(self) -> None:
-        self.gives_up, self.wait, self.was_late = False, None, not self.has_written
+        self.gives_up = False
+        self.wait = None
+        self.was_late = not self.has_written
         self.call.end()
 
 

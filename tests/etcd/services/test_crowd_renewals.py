@@ -27,7 +27,8 @@ def test_only_a_renewal_with_time_to_spare_waits_for_the_tick(is_crowd, pause_s,
         monkeypatch.setattr("coord.etcd.services.lease.CROWD_CONNECTIONS", 0)
 
     async def scenario(host, node):
-        granter, client = SimClient(node), GrpcClient(node)
+        granter = SimClient(node)
+        client = GrpcClient(node)
         for lease in (1, 2):
             await granter.write(Op.LEASE_GRANT, [30, lease])
         stream = client.open("/etcdserverpb.Lease/LeaseKeepAlive", "LeaseKeepAliveRequest", 1)

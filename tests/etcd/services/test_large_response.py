@@ -78,14 +78,16 @@ def test_the_chunks_of_a_response_are_its_plain_encoding(encoding: Encoding, met
 
 @pytest.mark.parametrize("encoding", [ProtobufEncoding(FakeNode()), JsonEncoding(FakeNode())], ids=["gRPC", "JSON"])
 def test_nested_reads_from_a_view_are_the_same_as_through_the_log(encoding: Encoding) -> None:
-    rig, call = Rig(), UNARY_CALLS["/etcdserverpb.KV/Txn"]
+    rig = Rig()
+    call = UNARY_CALLS["/etcdserverpb.KV/Txn"]
     for key in b"a", b"b", b"c", b"a":
         rig.put(key, key)
     fails = [[0, 0, b"a", 7]]
     innermost = [fails, [[Op.RANGE, [b"c"]]], [[Op.RANGE, [b"a", b"z", 0, 3]], [Op.TXN, [[], [], []]]]]
     inner = [[], [[Op.RANGE, [b"x", b"z"]], [Op.TXN, innermost], [Op.RANGE, [b"a", b"z", 2]]], []]
     arguments = [[], [[Op.RANGE, [b"a"]], [Op.TXN, inner], [Op.RANGE, [b"b"]]], []]
-    revision, header = rig.machine.revision, encoding.header(rig.machine.revision)
+    revision = rig.machine.revision
+    header = encoding.header(rig.machine.revision)
     assert call.answer is not None
     whole = encoding.write("TxnResponse", [header, *call.answer(rig.txn(*arguments).result)])
     plan, ranges = run(rig.machine.read_branch(arguments))
@@ -110,7 +112,8 @@ def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypa
 
     async def scenario(host: SimHost, node: Node) -> None:
         await fill(SimClient(node), keys)
-        client, ranged = GrpcClient(node), [[b"k", b"l", 0, 0, 1, 1]]  # a sorted range
+        client = GrpcClient(node)
+        ranged = [[b"k", b"l", 0, 0, 1, 1]]  # a sorted range
         stream = client.open("/etcdserverpb.KV/Txn", "TxnRequest", [], [ranged, ranged], end=True)
         await client.run(0.1)
         ((_, _, responses),) = client.messages(stream, "TxnResponse")
@@ -127,7 +130,8 @@ def test_only_what_the_cache_has_dropped_is_read_again(kept_bytes: int, monkeypa
 def test_a_second_run_has_the_bytes_of_the_first_whatever_was_written(keys_only, monkeypatch):
     for module in ("mvcc.reads.ranges", "etcd.encoding.chunked"):
         monkeypatch.setattr(f"coord.{module}.RANGE_SLICE_KEYS", 7)
-    rig, encoding = Rig(), ProtobufEncoding(FakeNode())
+    rig = Rig()
+    encoding = ProtobufEncoding(FakeNode())
     rig.write(Op.LEASE_GRANT, 60, 1 << 60)
     rig.txn([], [[Op.PUT, [b"k%02d" % number, bytes(number * 9), (number == 5) << 60]] for number in range(40)], [])
     view = Views(rig.machine, float, shares_of(float)).open(
@@ -148,7 +152,8 @@ def test_the_values_of_a_range_in_key_order_are_read_once(kept_bytes, monkeypatc
     monkeypatch.setattr("coord.etcd.services.large_response.LARGE_ANSWERS_KEPT_BYTES", kept_bytes)
     for name in ("encoding.pairs.VALUES_SLICE_BYTES", "services.large_response.RANGE_SLICE_BYTES"):
         monkeypatch.setattr(f"coord.etcd.{name}", 2000)
-    positions, join = [], UnreadPairs.__bytes__
+    positions = []
+    join = UnreadPairs.__bytes__
     monkeypatch.setattr(UnreadPairs, "__bytes__", lambda pairs: positions.extend(pairs.positions) or join(pairs))
     monkeypatch.setattr("coord.node.dispatch._VIEW_KEYS", 5)
     keys = [b"k%03d" % number for number in range(25)]
@@ -172,7 +177,8 @@ def slices(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     for name in ("encoding.pairs.VALUES_SLICE_BYTES", "services.large_response.RANGE_SLICE_BYTES"):
         monkeypatch.setattr(f"coord.etcd.{name}", 2000)
     monkeypatch.setattr("coord.node.dispatch._VIEW_KEYS", 5)
-    sizes, join = list[int](), UnreadPairs.__bytes__
+    sizes = list[int]()
+    join = UnreadPairs.__bytes__
     monkeypatch.setattr(UnreadPairs, "__bytes__", lambda pairs: sizes.append(len(pairs)) or join(pairs))
     return sizes
 
@@ -188,7 +194,8 @@ async def open_list(node: Node, count: int = 1) -> GrpcClient:
 @pytest.mark.parametrize(("count", "slice_s", "per_turn"), [(1, 0, 4), (3, 0, 4), (1, 0.0011, 2), (1, 0.0021, 1)])
 def test_other_tasks_run_after_four_slices_or_two_milliseconds(count, slice_s, per_turn, slices):
     async def scenario(host, node):
-        client, seen = await open_list(node, count), [0]
+        client = await open_list(node, count)
+        seen = [0]
         node.reader.shares.clock = lambda: len(slices) * slice_s
         client.socket.take([client.machine.data_to_send()])
         for _ in range(300):
@@ -240,7 +247,8 @@ def test_a_client_that_does_not_read_gets_one_slice_above_its_buffer(slices, mon
 
 
 def test_slices_that_are_too_short_to_count_alone_are_charged_together(slices, monkeypatch):
-    took_s, charged = SHORT_READ_S * 0.15, []
+    took_s = SHORT_READ_S * 0.15
+    charged = []
     monkeypatch.setattr(Shares, "charge", lambda _, user, spent_s: charged.append(spent_s))
 
     async def scenario(host, node):

@@ -109,7 +109,8 @@ async def read_slowly() -> None:
     connection = SlowReader(node)
     connection.call = Snapshot(connection, 1, {})  # type: ignore[arg-type]
     connection.call.on_message(b"")
-    size, kept = BACKUP_FRAGMENT_BYTES + 32, 0
+    size = BACKUP_FRAGMENT_BYTES + 32
+    kept = 0
     assert node.answer(Method.SNAPSHOT, [7, 0, b""]) == [0, 0, False, True]
     await trio.sleep(1)
     node.answer(Method.SNAPSHOT, [7, 0, b""])

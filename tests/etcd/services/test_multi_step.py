@@ -38,7 +38,8 @@ class ManualNode(FakeNode):
         self.asked: list[tuple[Sink, int, int, list[Any]]] = []
 
     def writes(self, sink: Sink, client: int, low: int, ids: Any, body: bytes, decoded: list[Any]) -> None:
-        ((request_id, _),), ((_, op, _, arguments),) = ids, decoded
+        ((request_id, _),) = ids
+        ((_, op, _, arguments),) = decoded
         self.asked.append((sink, request_id, op, arguments))
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
@@ -61,7 +62,9 @@ class Connection:
     """The part of a connection that a call uses."""
 
     def __init__(self, node: FakeNode) -> None:
-        self.node, self.metrics, self.encoding = node, Metrics(), ProtobufEncoding(node)
+        self.node = node
+        self.metrics = Metrics()
+        self.encoding = ProtobufEncoding(node)
         self.received: list[Any] = []
         self.call: Any = None
         self.login = ANONYMOUS

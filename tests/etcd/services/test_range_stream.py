@@ -41,7 +41,8 @@ def chunks(client: GrpcClient, stream: int) -> list[Any]:
 
 async def stalled(node: Node) -> tuple[SimClient, GrpcClient, int]:
     """Begin a stream whose client has stopped reading."""
-    writer, client = SimClient(node), GrpcClient(node)
+    writer = SimClient(node)
+    client = GrpcClient(node)
     await fill(writer, KEYS)
     stream = ask(client, *ALL)
     client.unread.add(stream)
@@ -57,7 +58,8 @@ async def read_on(client: GrpcClient, stream: int) -> None:
 
 def test_the_merged_chunks_are_the_response_of_a_range() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         await fill(writer, KEYS[:150], 40)
         past = node.revision
         await writer.write(Op.DELETE_RANGE, [b"k010", b"k020"])
@@ -76,7 +78,8 @@ def test_the_merged_chunks_are_the_response_of_a_range() -> None:
             (*ALL, 120, past, 0, 0, False, True),
             (*ALL, 5, 0, 0, 0, False, False, True),
         ):
-            stream, unary = ask(client, *fields), client.open("/etcdserverpb.KV/Range", "RangeRequest", *fields)
+            stream = ask(client, *fields)
+            unary = client.open("/etcdserverpb.KV/Range", "RangeRequest", *fields)
             await client.run(0.06)
             *first, last = found = chunks(client, stream)
             merged = [last[0], [pair for chunk in found for pair in chunk[1]], *last[2:]]
@@ -91,7 +94,8 @@ def test_the_merged_chunks_are_the_response_of_a_range() -> None:
 
 def test_wrong_requests_get_the_errors_of_etcd() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, client = SimClient(node), GrpcClient(node)
+        writer = SimClient(node)
+        client = GrpcClient(node)
         await fill(writer, KEYS[:3])
         await writer.write(Op.COMPACT, [3])
         expected = {
@@ -162,7 +166,8 @@ def test_a_stream_that_is_cancelled_while_it_waits_is_not_read() -> None:
         assert client.connection.requester.open
         client.machine.reset_stream(stream)
         await client.run(0.1)
-        node.reader.is_paused, served = False, node.reader.ranges_served
+        node.reader.is_paused = False
+        served = node.reader.ranges_served
         node.reader.wake()
         await client.run(0.1)
         assert not client.connection.requester.open
@@ -176,7 +181,8 @@ def test_a_short_list_does_not_wait_for_slow_clients(monkeypatch: pytest.MonkeyP
 
     async def scenario(host: SimHost, node: Node) -> None:
         await stalled(node)
-        client, keys_only = GrpcClient(node), (*ALL, 0, 0, 0, 0, False, True)
+        client = GrpcClient(node)
+        keys_only = (*ALL, 0, 0, 0, 0, False, True)
         long = ask(client, *ALL)
         short = [ask(client, *keys_only), client.open("/etcdserverpb.KV/Range", "RangeRequest", *keys_only)]
         await client.run(0.2)

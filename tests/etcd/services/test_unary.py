@@ -149,7 +149,8 @@ def test_a_range_of_any_size_equals_its_pages(channel: grpc.Channel, ask: Ask) -
             [None, [b"many/%04d" % key, b"v" * 200, 0, False, False, False], None, None] for key in range(at, at + 100)
         ]
         ask("KV/Txn", [], puts, [])
-    pages, key = [], b"many/"
+    pages = []
+    key = b"many/"
     while key:
         _, pairs, more, _ = ask("KV/Range", key, b"many0", 100)
         pages += pairs

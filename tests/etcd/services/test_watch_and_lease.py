@@ -19,7 +19,8 @@ class Stream:
     """A bidirectional stream."""
 
     def __init__(self, channel: grpc.Channel, path: str, request_type: str, response_type: str) -> None:
-        self._takes, self._gives = request_type, response_type
+        self._takes = request_type
+        self._gives = response_type
         self._sent: queue.Queue[bytes | None] = queue.Queue()
         self.answers = channel.stream_stream(path)(iter(self._sent.get, None), timeout=TIMEOUT_S)
 

@@ -84,7 +84,8 @@ class EtcdApi:
     def __init__(self, cluster: ProcessCluster, user: str, randomness: random.Random) -> None:
         self._endpoints = [node.endpoint for node in cluster.nodes.values()]
         self._files = cluster.credentials[:3]
-        self._user, self._randomness = user, randomness
+        self._user = user
+        self._randomness = randomness
         self._token = ""
         self._links: dict[str, Any] = {}
         self.move()

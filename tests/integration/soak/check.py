@@ -56,7 +56,8 @@ class RoundChecker:
             f"all entries up to {last_index} in the archives",
         )
         ledger = self._take(last_index)
-        self.model.past, self.model.events = {self.model.revision: self.model.now}, {}
+        self.model.past = {self.model.revision: self.model.now}
+        self.model.events = {}
         played = replay(ledger, self.model)
         history = round_.history
         found = check_history(history, evolve(played, writes=_without_numbers(played.writes)))
@@ -74,7 +75,9 @@ class RoundChecker:
         """Go on with a cluster that is restored from the present state, and begins at `revision`. No node may run."""
         self.archive.rename(self.archive.with_name(f"archive-until-{self.model.revision}"))
         self.model.restore(revision - self.model.revision, is_point_in_time=False)
-        self._next_index, self._ledger, self._read_bytes = 0, Ledger(), {}
+        self._next_index = 0
+        self._ledger = Ledger()
+        self._read_bytes = {}
 
     def _has(self, last_index: int) -> bool:
         for path in self.archive.glob("*.archive"):
@@ -97,8 +100,10 @@ class RoundChecker:
                     self._ledger.commit(path.name, index, term, data, _proposed_at(data) or stretch.time_ms / 1000)
 
     def _take(self, last_index: int) -> Ledger:
-        known, first_index = self._ledger, self._next_index or min(self._ledger.entries)
-        taken, self._ledger = Ledger(first_index=first_index), Ledger()
+        known = self._ledger
+        first_index = self._next_index or min(self._ledger.entries)
+        taken = Ledger(first_index=first_index)
+        self._ledger = Ledger()
         for index, entry in known.entries.items():
             if index >= first_index:
                 self._ledger.commit("", index, *entry, known.committed_at[index])

@@ -153,7 +153,8 @@ class Client:
         return lease if self.write(Op.LEASE_GRANT, TTL_S, lease).is_done else 0
 
     def _call(self, kind: Kind, request: list[Any], code: int, arguments: list[Any], counted: str) -> Operation:
-        history, mutex = self.round.history, self.round.mutex
+        history = self.round.history
+        mutex = self.round.mutex
         with mutex:
             operation = history.call(self.name, kind, request, time.time())
         try:
@@ -173,7 +174,8 @@ class Client:
 
 def use_keys(client: Client) -> None:
     """Put, delete, swap and read a few keys that the other clients use too."""
-    randomness, prefix = client.randomness, client.round.prefix
+    randomness = client.randomness
+    prefix = client.round.prefix
     while client.goes_on():
         key = prefix + b"%d/%c" % (next(client.round.calls) // EPOCH_CALLS, randomness.choice(b"abc"))
         match randomness.randrange(10):
@@ -209,7 +211,8 @@ def hold_leases(client: Client) -> None:
 
 def watch(client: Client) -> None:
     """Watch all keys of the round from its beginning. A watch that breaks is resumed."""
-    round_, following = client.round, client.round.revision + 1
+    round_ = client.round
+    following = client.round.revision + 1
     while following <= round_.last_revision:
         record = WatchRecord(client.name, *round_.everything, following, 0, prev_kv=True)
         round_.history.watch(record)

@@ -55,7 +55,8 @@ class PartialFaults:
 
     def _disk(self, fault: str) -> str:
         victim = self.injector.victim()
-        flag, noticed = victim.directory / fault, victim.directory / "noticed"
+        flag = victim.directory / fault
+        noticed = victim.directory / "noticed"
         noticed.unlink(missing_ok=True)
         flag.touch()
         victim.note("fill disk" if fault == "full" else "hang disk")
@@ -68,7 +69,8 @@ class PartialFaults:
     def long_round_trips(self) -> str:
         """The nodes have the default timers. So only one member is as far away as an election timeout."""
         cluster = self.injector.cluster
-        one, everybody = [self.injector.victim().name], list(cluster.nodes)
+        one = [self.injector.victim().name]
+        everybody = list(cluster.nodes)
         names, round_trip_s = self.injector.randomness.choice(((one, 0.6), (one, 1.0), (everybody, 0.3)))
         for name in names:
             cluster.proxies.isolate(name, LinkFault(delay_s=round_trip_s / 2))
@@ -78,7 +80,8 @@ class PartialFaults:
 
     def narrow_links(self) -> str:
         """The clients' values are small, so a large one occupies the links for some seconds."""
-        victim, bytes_per_s = self.injector.victim().name, self.injector.randomness.choice((64_000, 250_000))
+        victim = self.injector.victim().name
+        bytes_per_s = self.injector.randomness.choice((64_000, 250_000))
         self.injector.cluster.proxies.isolate(victim, LinkFault(bytes_per_s=bytes_per_s))
         with self.root() as root:
             root.put(FILLER_KEY, bytes(3 * bytes_per_s))

@@ -142,7 +142,8 @@ class Soak:
 
     def upgrade(self) -> None:
         """Replace one node after the other, with a fault after each. Only faults that earlier releases survive."""
-        injector, randomness = self.injector, self.injector.randomness
+        injector = self.injector
+        randomness = self.injector.randomness
         faults = randomness.sample((injector.kill, injector.pause, injector.isolate, injector.one_way), 2)
         first, second, third = (
             partial(self.replace, name) for name in randomness.sample(sorted(self.cluster.nodes), 3)

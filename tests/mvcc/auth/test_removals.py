@@ -96,7 +96,8 @@ def test_a_removal_ends_the_invitations_that_its_host_may_know(rig, version, mak
     rig.apply(encode_version(version))
     token = Token("n3", 1, bytes(16), bytes(32), ["n1:1"], replaces, maker)
     assert parse_token(token.text()) == token
-    record, auth = token.record(99), rig.machine.auth
+    record = token.record(99)
+    auth = rig.machine.auth
     write(rig, Op.ROLE_ADD, "invite:others")
     write(rig, Op.ROLE_ADD, record)
     if used_at:

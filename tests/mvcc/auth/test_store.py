@@ -15,7 +15,9 @@ from coord.protocol.passwords import SALT_BYTES, hash_password
 from simulators.model.store import Answer
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, RANGE, REVOKE, TXN, Rig, frame
 
-READ, WRITE, BOTH = 0, 1, 2
+READ = 0
+WRITE = 1
+BOTH = 2
 KEY = {0: (2, b"a key for tokens")}
 
 

@@ -122,7 +122,8 @@ def test_plain_leases_keep_the_rules_of_etcd(lease: int, how: str) -> None:
 
 
 def test_a_lower_version_leaves_no_trace_of_limits_and_sessions_and_takes_none() -> None:
-    rig, old = secured(), secured(SESSION_OWNERS.since - 1)
+    rig = secured()
+    old = secured(SESSION_OWNERS.since - 1)
     for one in (rig, old):
         grant(one, "ann", SESSION)
     assert hashes(rig)[0] != hashes(old)[0]

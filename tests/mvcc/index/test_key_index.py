@@ -28,7 +28,8 @@ steps = st.lists(
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(script=steps, start=st.integers(0, 1200))
 def test_ordered_keys_are_a_sorted_set(script: list[tuple[str, Any]], start: int) -> None:
-    keys, model = SortedKeys(), set[bytes]()
+    keys = SortedKeys()
+    model = set[bytes]()
     for number in range(start):
         name = (number * 7919 % 65536).to_bytes(2, "big")
         keys.add(name, 1)
@@ -125,11 +126,14 @@ class History:
     prunes=st.lists(st.integers(0, 40), max_size=3),
 )
 def test_key_history_matches_a_list_model(changes: list[tuple[int, bool, int]], prunes: list[int]) -> None:
-    index, models = KeyIndex(), [History() for _ in range(3)]
-    mod, sub = 2, 0
+    index = KeyIndex()
+    models = [History() for _ in range(3)]
+    mod = 2
+    sub = 0
     for which, deletes, step in changes:
         mod, sub = (mod + step, 0) if step else (mod, sub + 1)
-        key, model = b"k%d" % which, models[which]
+        key = b"k%d" % which
+        model = models[which]
         is_delete = deletes and bool(model.positions) and not model.positions[-1][2]
         (index.delete if is_delete else index.put)(key, mod, sub)
         model.positions.append((mod, sub, is_delete))
@@ -154,7 +158,8 @@ def test_key_history_matches_a_list_model(changes: list[tuple[int, bool, int]], 
                 assert index.newest_at(key, revision) == model.newest_at(revision)
                 if index.position_at(key, revision) is not None:
                     assert key in index.slice(b"", None, 99, revision)
-                position, asked = index.position_at(key, revision), [key, b"unknown"]
+                position = index.position_at(key, revision)
+                asked = [key, b"unknown"]
                 assert index.positions_at(asked, revision) == ([] if position is None else [position])
                 found = [one[:2] for one in index.found_at(asked, revision)]
                 assert found == ([] if position is None else [(key, position)])
@@ -168,7 +173,8 @@ def test_key_history_matches_a_list_model(changes: list[tuple[int, bool, int]], 
 
 def test_compaction_of_a_long_history_drops_only_older_revisions() -> None:
     """The index keeps the positions of a key with many changes in two places. Pruning must treat both alike."""
-    index, model = KeyIndex(), History()
+    index = KeyIndex()
+    model = History()
     for mod in range(2, 102):
         is_delete = mod % 10 == 0
         (index.delete if is_delete else index.put)(b"k", mod)
@@ -224,7 +230,8 @@ def test_a_compaction_forgets_the_names_of_keys_that_are_gone() -> None:
 
 def test_restore_undoes_a_delete_and_a_recreation() -> None:
     index = KeyIndex()
-    first, dead = (2, 0, 2, 1, 0), (3, 0, 0, 0, 0)
+    first = (2, 0, 2, 1, 0)
+    dead = (3, 0, 0, 0, 0)
     index.put(b"k", 2)
     index.delete(b"k", 3)
     index.restore(b"k", first)
@@ -242,7 +249,8 @@ def test_a_change_sets_the_new_state_and_returns_the_old_one() -> None:
     assert index.put(b"k", 2) == (2, 1, 0, None)
     was = (2, 0, 2, 1, 0)
     for mod in range(3, 40):
-        sub, lease = mod % 3, mod % 4
+        sub = mod % 3
+        lease = mod % 4
         if mod % 7:
             state = (mod, sub, was[2] or mod, was[3] + 1, lease)
             create, version, old_lease, packed = index.put(b"k", mod, sub, lease)
@@ -282,7 +290,8 @@ def test_restore_undoes_the_last_of_many_changes() -> None:
 
 def test_restore_undoes_one_change() -> None:
     index = KeyIndex()
-    first, second = (2, 0, 2, 1, 0), (3, 0, 2, 2, 0)
+    first = (2, 0, 2, 1, 0)
+    second = (3, 0, 2, 2, 0)
     for mod in (2, 3, 4):
         index.put(b"k", mod)
     index.restore(b"k", second)

@@ -61,7 +61,8 @@ def test_count_matches_the_keys_in_the_interval(names: set[bytes], intervals: li
 )
 def test_slices_stay_correct_between_changes(names: set[int], steps: list[tuple[int, int, int]]) -> None:
     """This covers blocks that are still sorted, and the shortcut for a block whose keys are all below the start."""
-    keys, expected = SortedKeys(), set()
+    keys = SortedKeys()
+    expected = set()
     for name in sorted(names):
         keys.add(b"%03d" % name, 1)
         expected.add(b"%03d" % name)

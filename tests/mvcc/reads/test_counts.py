@@ -17,7 +17,8 @@ from tests.mvcc.rig import DELETE, Rig
 @pytest.fixture
 def visited(monkeypatch):
     """The keys that were taken from the index."""
-    keys, take = [], SortedKeys.slice
+    keys = []
+    take = SortedKeys.slice
 
     def noting(*arguments):
         keys.extend(found := take(*arguments))
@@ -31,13 +32,19 @@ def visited(monkeypatch):
 def test_counts_and_slices_are_exact_beside_writes_rollbacks_and_restarts(seed, monkeypatch):
     monkeypatch.setattr("coord.mvcc.index.sorted_keys.BLOCK_KEYS_MAX", 16)
     monkeypatch.setattr("coord.mvcc.slicing.SLICE_WORK", 20)
-    rng, index, past, records = random.Random(seed), KeyIndex(), [set()], []
+    rng = random.Random(seed)
+    index = KeyIndex()
+    past = [set()]
+    records = []
 
     def name():
         return b"%03d" % rng.randrange(300)
 
     def change():
-        first, revision, deletes, undo = rng.randrange(300), len(past), rng.random() < 0.4, []
+        first = rng.randrange(300)
+        revision = len(past)
+        deletes = rng.random() < 0.4
+        undo = []
         keys = {b"%03d" % (first + step) for step in range(rng.choice((1, 1, 15)))}
         for sub, key in enumerate(sorted(keys & past[-1] if deletes else keys)):
             undo.append((key, index.latest(key)))
@@ -65,7 +72,8 @@ def test_counts_and_slices_are_exact_beside_writes_rollbacks_and_restarts(seed, 
             index = KeyIndex()
             index.load(records)
             index.finish_load(len(past) - 1)
-        revision, end = max(0, len(past) - rng.randint(1, 9)), rng.choice((None, name()))
+        revision = max(0, len(past) - rng.randint(1, 9))
+        end = rng.choice((None, name()))
         for start in (name(), name()):
             wanted = sorted(key for key in past[revision] if start <= key < (end or b"z"))
             assert beside_writes(count_keys(index, start, end, revision)) == len(wanted)
@@ -101,7 +109,8 @@ def test_the_time_of_a_holder_costs_nothing_for_earlier_contenders(visited):
     rig.write(Op.LEASE_GRANT, 60, 5)
     rig.put(b"job/5", b"", 5)
     rig.put(b"later")
-    locks, budget = rig.machine.locks, SliceBudget()
+    locks = rig.machine.locks
+    budget = SliceBudget()
     queue = run(locks.queue((b"job", False), budget))
     visited.clear()
     run(locks.since_ms(queue, 1, 0, budget))

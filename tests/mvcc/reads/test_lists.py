@@ -44,7 +44,8 @@ def drawn_write(rng: random.Random) -> tuple[int, list[Any]]:
     def put() -> list[Any]:
         return [drawn_key(rng), rng.randbytes(rng.choice((0, 3, 200))), rng.choice((0, 0, 5))]
 
-    key, chance = drawn_key(rng), rng.random()
+    key = drawn_key(rng)
+    chance = rng.random()
     if chance < 0.2:
         return DELETE, [key, b"%03d" % (int(key) + 30) if chance < 0.01 else b""]
     if chance < 0.3:  # the range sees the put before that is committed
@@ -65,7 +66,8 @@ def listing(rig: Rig, model: Model, rng: random.Random, open_at: list[int]) -> I
     arguments.append(rng.choice((0, 0, 0, revision // 2)))
     pairs, *ending = model.read(arguments).result
     view = Views(rig.machine, float, shares_of(float)).open(rig.machine.revision, [RangeRequest(*arguments)])
-    encoding, chunks = ProtobufEncoding(FakeNode()), []
+    encoding = ProtobufEncoding(FakeNode())
+    chunks = []
     encoder = ChunkedEncoder(encoding, "RangeResponse", None, lambda: values_of_view(view, is_measured=True))
     open_at.append(revision)
     for chunk in encoder.chunks():
@@ -80,7 +82,9 @@ def listing(rig: Rig, model: Model, rng: random.Random, open_at: list[int]) -> I
 @pytest.mark.parametrize("seed", range(2))
 def test_lists_beside_writes_and_compactions_are_those_of_the_model(seed: int) -> None:
     """Each member reads other ranges, and one restarts. So they have other runs and other blocks."""
-    rng, model, rigs = random.Random(seed), Model(), [Rig(), Rig()]
+    rng = random.Random(seed)
+    model = Model()
+    rigs = [Rig(), Rig()]
     open_at: list[int] = []
 
     def write(op: int, arguments: list[Any]) -> None:
@@ -123,7 +127,9 @@ class Listed:
     """An index with keys of which a list counts those that it looks up."""
 
     def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.index, self.revision, self._looked_up = KeyIndex(), 1, 0
+        self.index = KeyIndex()
+        self.revision = 1
+        self._looked_up = 0
         for number in range(count):
             self.put(b"%03d" % number)
         monkeypatch.setattr(key_index, "getitem", self._getitem)
@@ -158,7 +164,8 @@ def test_a_list_looks_up_only_the_runs_that_have_changed(monkeypatch: pytest.Mon
 def test_runs_and_the_gaps_between_them_share_the_bound_of_a_step(monkeypatch: pytest.MonkeyPatch) -> None:
     listed = Listed(80, monkeypatch)
     listed.lookups()
-    index, revision = listed.index, listed.revision
+    index = listed.index
+    revision = listed.revision
     listed.put(b"010")
     found, changed, stop = index.list_at(b"003", None, 20, revision)
     assert (found.keys, changed, stop) == ([b"%03d" % number for number in range(3, 23)], [7], b"023")
@@ -174,7 +181,9 @@ def test_runs_and_the_gaps_between_them_share_the_bound_of_a_step(monkeypatch: p
 def test_a_short_list_takes_few_keys_from_the_index(
     limit: int, counts: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listed, asked, list_at = Listed(30, monkeypatch), list[int](), KeyIndex.list_at
+    listed = Listed(30, monkeypatch)
+    asked = list[int]()
+    list_at = KeyIndex.list_at
     monkeypatch.setattr(KeyIndex, "list_at", lambda *arguments: asked.append(arguments[3]) or list_at(*arguments))
     list(RangeReader(listed.index, list, int).slices(RangeRequest(*ALL, limit, keys_only=True), listed.revision))
     assert asked == counts
@@ -200,7 +209,8 @@ def test_a_run_can_reach_to_the_end_of_the_keyspace(monkeypatch: pytest.MonkeyPa
 
 
 def test_few_keys_and_long_keys_are_not_cached(monkeypatch: pytest.MonkeyPatch) -> None:
-    listed, long = Listed(6, monkeypatch), bytes(list_cache.RUN_KEY_BYTES_MAX)
+    listed = Listed(6, monkeypatch)
+    long = bytes(list_cache.RUN_KEY_BYTES_MAX)
     for _ in range(2):
         assert [listed.lookups(end=b"001"), listed.lookups(b"003" + long), listed.lookups(end=b"001" + long)] == [
             1,
@@ -216,7 +226,8 @@ def test_few_keys_and_long_keys_are_not_cached(monkeypatch: pytest.MonkeyPatch) 
 def test_the_memory_of_the_runs_is_bounded(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(list_cache, "RUN_KEYS", 128)
     monkeypatch.setattr(list_cache, "CACHE_BYTES_MAX", 100_000)
-    listed, held = Listed(0, monkeypatch), []
+    listed = Listed(0, monkeypatch)
+    held = []
     for number in range(4000):
         listed.put(b"%040d" % number)
     tracemalloc.start()
@@ -255,7 +266,9 @@ def test_writes_stop_paying_for_a_list_that_is_not_repeated(monkeypatch: pytest.
 
 @pytest.mark.parametrize("deleted", [range(0), range(0, 100, 2), range(100)], ids=["none", "half", "all"])
 def test_a_step_looks_at_few_keys_however_many_have_changed(deleted: range, monkeypatch: pytest.MonkeyPatch) -> None:
-    rig, looked_at, keys_at = Rig(), list[int](), KeyIndex.keys_at
+    rig = Rig()
+    looked_at = list[int]()
+    keys_at = KeyIndex.keys_at
     keys = [b"%03d" % number for number in range(100)]
     revision = [rig.put(key).revision for key in keys][-1]
     for number in deleted:

@@ -30,7 +30,9 @@ def small_blocks(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_answer_is_that_of_a_stable_sort_beside_writes_rollbacks_and_restarts(seed, small_blocks):
-    rng, rig, live = random.Random(seed), Rig(), {}
+    rng = random.Random(seed)
+    rig = Rig()
+    live = {}
     past = {1: {}}
 
     def name():
@@ -71,8 +73,10 @@ def test_the_answer_is_that_of_a_stable_sort_beside_writes_rollbacks_and_restart
         if rng.random() < 0.1:
             rig.range(name(), b"9", 100)
         revision = max(1, rig.machine.revision - rng.choice((0, 0, 1, 5, 50)))
-        start, end = rng.choice((b"0", name())), rng.choice((b"\0", name()))
-        limit, order = rng.choice((1, 3, 8, 100)), rng.choice((SortOrder.ASCEND, SortOrder.DESCEND))
+        start = rng.choice((b"0", name()))
+        end = rng.choice((b"\0", name()))
+        limit = rng.choice((1, 3, 8, 100))
+        order = rng.choice((SortOrder.ASCEND, SortOrder.DESCEND))
         inside = sorted(one for one in past[revision].items() if start <= one[0] < (end.strip(b"\0") or b"z"))
         inside.sort(key=lambda one: one[1], reverse=order == SortOrder.DESCEND)
         request = by_age(start, end, limit, order, revision, rng.random() < 0.5)
@@ -85,7 +89,9 @@ class Backlog:
     """Random keys, of which as many again were deleted."""
 
     def __init__(self, size):
-        self.index, self.revision, self._rng = KeyIndex(), 1, random.Random(1)
+        self.index = KeyIndex()
+        self.revision = 1
+        self._rng = random.Random(1)
         for key in [self.put() for _ in range(2 * size)][:size]:
             self.delete(key)
 
@@ -118,7 +124,8 @@ def calls_of(work):
 @pytest.mark.slow
 @pytest.mark.parametrize("order", [SortOrder.ASCEND, SortOrder.DESCEND])
 def test_the_first_keys_cost_the_same_before_many_others_and_their_tombstones(order):
-    short, long = Backlog(100), Backlog(30_000)
+    short = Backlog(100)
+    long = Backlog(30_000)
     first = calls_of(lambda: long.take(order, 0))
     assert first < 30_000 * 2, "not even the first search looks at each key"
     assert calls_of(lambda: long.take(order, 0)) < 2 * calls_of(lambda: short.take(order, 0))
@@ -145,7 +152,8 @@ def test_a_count_and_a_read_of_the_past_skip_whole_groups_of_blocks(monkeypatch)
     monkeypatch.setattr("coord.mvcc.index.sorted_keys.BLOCK_KEYS_MAX", 2)
     keys = SortedKeys.of([b"%05d" % number for number in range(5_000)], lambda _: (1, 1))
     keys.count(b"", None)
-    keys._blocks, keys._added_at = Counted(keys._blocks), Counted(keys._added_at)
+    keys._blocks = Counted(keys._blocks)
+    keys._added_at = Counted(keys._added_at)
     keys.add(b"02500+", 2)
     assert keys.count(b"", None) == 5_001
     assert keys.slice(b"", None, 9, 1) == [b"02500", b"02500+"]

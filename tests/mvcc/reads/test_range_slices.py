@@ -40,7 +40,8 @@ def sliced(rig: Rig, request: RangeRequest, revision: int) -> tuple[list[Any], i
             return [pairs, *stop.value], max(most, read_bytes)
         pairs += map(decode, batch)
         if not batch:
-            most, read_bytes = max(most, read_bytes), 0
+            most = max(most, read_bytes)
+            read_bytes = 0
 
 
 def plainly(pairs: list[Any], request: RangeRequest) -> list[Any]:
@@ -58,7 +59,8 @@ def test_every_order_is_that_of_a_stable_sort(target: SortTarget, monkeypatch: p
         monkeypatch.setattr(f"coord.mvcc.reads.{name}", 7)
     monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_BYTES", 70)
     monkeypatch.setattr("coord.mvcc.reads.sorting._PREFIX_BYTES", 2)
-    rng, rig = random.Random(1), Rig()
+    rng = random.Random(1)
+    rig = Rig()
 
     def change(count: int) -> None:
         for _ in range(count):
@@ -69,7 +71,8 @@ def test_every_order_is_that_of_a_stable_sort(target: SortTarget, monkeypatch: p
                 rig.put(key, bytes(rng.choices(b"ab", k=rng.randrange(5))))
 
     change(150)
-    revision, pairs = rig.machine.revision, rig.range(*ALL)[0]
+    revision = rig.machine.revision
+    pairs = rig.range(*ALL)[0]
     change(40)
     for order, limit, least in product(SortOrder, (0, 1, 9, len(pairs), 99), (0, 40)):
         request = RangeRequest(*ALL, limit, 0, order, target, min_create_revision=least)
@@ -86,7 +89,8 @@ def test_a_step_reads_a_bounded_number_of_bytes(options: dict[str, Any]) -> None
     rig = Rig()
     for number in range(200):
         rig.put(b"%03d" % number, bytes(100 * KIB) + b"%d" % (number % 7))
-    revision, pairs = rig.machine.revision, rig.range(*ALL)[0]
+    revision = rig.machine.revision
+    pairs = rig.range(*ALL)[0]
     rig.write(DELETE, *ALL)
     request = RangeRequest(*ALL, sort_order=SortOrder.DESCEND if "sort_target" in options else 0, **options)
     result, most = sliced(rig, request, revision)
@@ -102,7 +106,8 @@ def test_keys_only_and_count_only_read_no_record_of_an_unchanged_key(monkeypatch
     for number in range(50):
         rig.put(b"%02d" % (number * 7 % 30), b"value", 5 * (number % 2))
     rig.write(DELETE, b"11")
-    revision, pairs = rig.machine.revision, [[*pair[:5], b""] for pair in rig.range(*ALL)[0]]
+    revision = rig.machine.revision
+    pairs = [[*pair[:5], b""] for pair in rig.range(*ALL)[0]]
 
     def most_bytes_read() -> int:
         most = 0

@@ -104,7 +104,8 @@ def test_a_page_reads_no_key_beyond_its_limit(filled: Rig, monkeypatch: pytest.M
 
 def test_a_count_reflects_the_requested_revision() -> None:
     rig = fill()
-    page, count_only = [*ALL, 10], [*ALL, 0, 0, 0, 0, False, False, True]
+    page = [*ALL, 10]
+    count_only = [*ALL, 0, 0, 0, 0, False, False, True]
     paging = rig.machine.range(parse_range(page))
     counting = rig.machine.range(parse_range(count_only))
     rig.write(DELETE, b"000000")

@@ -19,7 +19,8 @@ ALL = IntervalSet([b""], [None])
 
 
 def counting(rig: Rig, rows: Usages, readable: IntervalSet = ALL) -> Any:
-    machine, intervals = rig.machine, readable.within(*prefix_interval(rows.prefix))
+    machine = rig.machine
+    intervals = readable.within(*prefix_interval(rows.prefix))
     return sum_usage(machine.index, rig.backend, intervals, machine.compact_revision, machine.revision, rows)
 
 
@@ -61,7 +62,8 @@ def test_rows_are_folders_or_what_names_have_in_common() -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_sums_are_those_of_the_readable_records_at_the_start(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slicing, "SLICE_WORK", 7)
-    rig, random = Rig(), Random(seed)
+    rig = Rig()
+    random = Random(seed)
     churn(rig, random, 300)
     rig.write(COMPACT, 150)
     readable = some_permissions(random) if seed % 2 else ALL
@@ -81,7 +83,8 @@ def test_sums_are_those_of_the_readable_records_at_the_start(seed: int, monkeypa
 
 
 def paged(rig: Rig, readable: IntervalSet, prefix: bytes, text: bytes) -> list[Any]:
-    items, start = list[Any](), b""
+    items = list[Any]()
+    start = b""
     while True:
         page = KeyPage(rig.machine.index, rig.backend, readable, prefix, 3)
         run(page.search(start, text) if text else page.list_level(start))
@@ -95,7 +98,8 @@ def paged(rig: Rig, readable: IntervalSet, prefix: bytes, text: bytes) -> list[A
 def test_pages_have_all_readable_keys_and_no_other(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slicing, "SLICE_WORK", 7)
     monkeypatch.setattr(key_list, "SEARCHED_KEYS_MAX", 10)
-    rig, random = Rig(), Random(seed)
+    rig = Rig()
+    random = Random(seed)
     churn(rig, random, 400)
     readable = some_permissions(random) if seed % 2 else ALL
     for prefix in (b"", b"a", b"/", b"\xff"):
@@ -115,7 +119,8 @@ def test_a_level_skips_the_keys_of_its_folders_and_a_long_history_is_sliced(monk
 
 def test_markers_are_found_without_a_look_at_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_list, "SEARCHED_KEYS_MAX", 10)
-    rig, markers = Rig(), [b"a~coord-queue", b"z/once/~coord-job"]
+    rig = Rig()
+    markers = [b"a~coord-queue", b"z/once/~coord-job"]
     for key in (*markers, b"gone~coord-queue", b"back~coord-queue", *(b"m~%d" % number for number in range(2000))):
         rig.put(key)
     rig.write(DELETE, b"b", b"h")

@@ -80,7 +80,8 @@ def test_a_retained_tombstone_is_removed_by_the_next_compaction() -> None:
 
 def test_entries_may_be_applied_between_two_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compaction, "COMPACTION_SLICE_KEYS", 1)
-    rig, other = Rig(), Rig()
+    rig = Rig()
+    other = Rig()
     for number in range(100):
         for each in (rig, other):
             each.put(b"k%d" % (number % 20), b"%d" % number)

@@ -34,7 +34,8 @@ class Member(Rig):
         self.backend = self.store = store  # type: ignore[assignment]
         self.machine = StateMachine(store)
         run(self.machine.load())
-        self.term, self.entries = 1, []
+        self.term = 1
+        self.entries = []
         self.flushing: list[Callable[[], None]] = []
         self.compactor = Compactor(
             fake_context(

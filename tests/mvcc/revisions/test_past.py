@@ -90,7 +90,9 @@ def test_times_outlive_a_restore(rig: Rig) -> None:
 def test_the_table_is_bounded_compacted_and_the_same_after_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(times, "SPANS_MAX", 9)
     monkeypatch.setattr(times, "_ROW_SPANS", 4)
-    randomness, rigs, now = random.Random(1), [Rig(), Rig()], T
+    randomness = random.Random(1)
+    rigs = [Rig(), Rig()]
+    now = T
     for one in rigs:
         one.apply(encode_version(3))
     for _ in range(300):
@@ -136,7 +138,8 @@ def test_a_diff_comes_in_slices_and_pages_and_fails_if_a_compaction_passes_it(
         rig.put(b"%03d" % number, b"old")
     before = rig.machine.revision
     rig.txn([], [[PUT, [b"007", b"old"]], [PUT, [b"100", b"new"]], [DELETE, [b"199"]], [PUT, [b"z", b""]]])
-    start, pages = b"\0", []
+    start = b"\0"
+    pages = []
     while start:
         changes, _, start = decode(run(past.diff(rig.machine, start, b"\0", before)))
         pages.append([(then and then[5], now and now[5]) for then, now in changes])
@@ -155,7 +158,8 @@ def test_a_revert_is_refused_after_any_write_in_its_interval(rig: Rig, meanwhile
     written = rig.write(*meanwhile).revision
     for _ in range(1 + elsewhere):
         rig.put(b"cfg0")
-    changes, revision = [[b"cfg/0"], [b"cfg/1", b"back"]], rig.machine.revision
+    changes = [[b"cfg/0"], [b"cfg/1", b"back"]]
+    revision = rig.machine.revision
     assert rig.write(Op.REVERT, *CFG, seen, changes)[:2] == (revision, False)
     assert rig.write(Op.REVERT, *CFG, written, changes) == (revision + 1, True, None)
     assert (rig.get(b"cfg/0"), rig.get(b"cfg/1")[5]) == (None, b"back")

@@ -42,8 +42,11 @@ def holding(queue: list[bytes], kind: str) -> list[bytes]:
 
 @pytest.mark.parametrize("kind", ["lock", "semaphore", "read_write"])
 def test_each_holder_holds_since_the_revision_at_which_it_got_the_lock(kind: str) -> None:
-    rig, random = new_rig(), Random(1)
-    machine, queue, since = rig.machine, list[bytes](), dict[bytes, int]()
+    rig = new_rig()
+    random = Random(1)
+    machine = rig.machine
+    queue = list[bytes]()
+    since = dict[bytes, int]()
     for step in range(300):
         lease = random.choice(LEASES)
         key = b"a/%s%x" % ((b"read/" if lease > 2 else b"write/") * (kind == "read_write"), lease)

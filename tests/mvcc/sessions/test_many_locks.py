@@ -46,10 +46,13 @@ def with_leases(count: int) -> Rig:
 
 
 def drawn_log(seed: int) -> list[bytes]:
-    random, count = Random(seed), 1 + seed % 4
-    rig, names = with_leases(count), random.sample(NAMES, random.randint(3, len(NAMES)))
+    random = Random(seed)
+    count = 1 + seed % 4
+    rig = with_leases(count)
+    names = random.sample(NAMES, random.randint(3, len(NAMES)))
     for _ in range(300):
-        lease, draw = random.randint(1, count), random.random()
+        lease = random.randint(1, count)
+        draw = random.random()
         key = b"%s/%x" % (random.choice(names), lease)
         if draw < 0.45:
             resolved = {0: (Resolved.PERMITS, random.randint(1, 3))} if draw < 0.08 else None
@@ -84,7 +87,8 @@ def test_no_slice_grows_much_with_the_number_of_locks(key: str, monkeypatch: pyt
     for number in range(1, count + 1):
         name = key.format(number=number)
         write(rig, PUT, name.encode(), b"", int(name.rpartition("/")[2], 16))
-    found, revision = rig.machine.locks, rig.machine.revision + 1
+    found = rig.machine.locks
+    revision = rig.machine.revision + 1
     assert most_calls(found.of_lease(1, SliceBudget())) < 2 * count
     for _ in range(2):
         assert most_calls(found.save_times(0, revision, SliceBudget())) < 2 * count

@@ -101,7 +101,8 @@ ENDS: dict[str, Callable[[Rig], object]] = {
 
 @pytest.mark.parametrize("end", ENDS.values(), ids=ENDS)
 def test_nothing_is_left_that_version_5_would_not_have(end: Callable[[Rig], object]) -> None:
-    old, new = with_full_row(5), with_full_row()
+    old = with_full_row(5)
+    new = with_full_row()
     contend(old, b"a/1")
     contend(new, b"a/1")
     assert not old.rows()["kinds"]
@@ -114,7 +115,8 @@ def test_nothing_is_left_that_version_5_would_not_have(end: Callable[[Rig], obje
 
 
 def test_kinds_are_hashed_alike_after_a_restart() -> None:
-    one, other = with_full_row(), with_full_row()
+    one = with_full_row()
+    other = with_full_row()
     contend(one, b"a/1", 2)
     contend(other, b"a/1", 3)
     before = hashes(one)
@@ -130,7 +132,8 @@ def test_kinds_are_hashed_alike_after_a_restart() -> None:
 )
 def test_many_kinds_are_listed_and_dropped_in_slices(entry: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slicing, "SLICE_WORK", 10)
-    rig, left = with_full_row(), 300
+    rig = with_full_row()
+    left = 300
     for number in range(left):
         contend(rig, b"%d/read/1" % number)
     assert most_calls(rig.machine.locks.names([b"0/read/"], SliceBudget())) < left

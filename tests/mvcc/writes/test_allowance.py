@@ -51,7 +51,8 @@ REFUSED = {
 
 def in_full_store(write, *, version=ALLOWANCE.since, is_numbered=True):
     """Return the answer, which is also the model's."""
-    rig, model = Rig(), Model()
+    rig = Rig()
+    model = Model()
     rig.apply(encode_version(version))
     for op, *arguments in (
         (GRANT, 60, 1),
@@ -62,9 +63,11 @@ def in_full_store(write, *, version=ALLOWANCE.since, is_numbered=True):
     ):
         assert rig.write(op, *arguments) == model.write(op, None, arguments)
     rig.write(ALARM, 1, 7, 1)
-    model.version, model.no_space = version, True
+    model.version = version
+    model.no_space = True
     client = model.register(rig.register()).result if is_numbered else 0
-    before, numbered = rig.range(*ALL), [int(is_numbered), *write]
+    before = rig.range(*ALL)
+    numbered = [int(is_numbered), *write]
     (answer,) = rig.entry(numbered, client=client)
     assert [answer] == model.frame(client, 0, [numbered])
     assert answer.ok or rig.range(*ALL) == before

@@ -210,7 +210,8 @@ def test_writes_of_one_entry_succeed_or_fail_independently() -> None:
 )
 def test_bodies_that_cannot_be_read_change_nothing(body: bytes) -> None:
     rig = Rig()
-    good, bad = frame([0, PUT, None, [b"a", b"1"]]), Frame(0, 0, "", NOTHING, body)
+    good = frame([0, PUT, None, [b"a", b"1"]])
+    bad = Frame(0, 0, "", NOTHING, body)
     *refused, last = rig.frames(good, bad, good)[1:]
     assert all(not answer.ok and answer.revision == 2 for answer in refused)
     assert last.revision == 3
@@ -236,7 +237,8 @@ def test_unknown_kinds_and_formats_stop_the_node() -> None:
 
 def test_apply_does_not_depend_on_restarts_compaction_or_reads() -> None:
     """Two members end in the same state, although one of them restarts, compacts at once and serves reads."""
-    rig, other = filled(), None
+    rig = filled()
+    other = None
     client = rig.register()
     for number in range(1, 30):
         rig.entry([number, PUT, None, [b"c%d" % (number % 7), b"%d" % number]], client=client, low=max(1, number - 3))
@@ -260,7 +262,8 @@ def test_apply_does_not_depend_on_restarts_compaction_or_reads() -> None:
 
 
 def test_applying_an_already_decoded_entry_gives_the_same_state() -> None:
-    rig, other = filled(), Rig()
+    rig = filled()
+    other = Rig()
     for index, term, data in rig.entries[1:]:
         kind, header, body = decode_entry(data)
         if kind == EntryKind.WRITES:
@@ -306,7 +309,8 @@ def test_metadata_rows_survive_a_restart() -> None:
 def test_a_membership_change_replaces_the_whole_member_list() -> None:
     """S15: a change replaces the whole list, so that it gives the same result on every member."""
     rig = Rig()
-    old, new = Member(8, "n2", ("http://n2:7380",), ()), Member(9, "", ("http://n3:7380",), (), True)
+    old = Member(8, "n2", ("http://n2:7380",), ())
+    new = Member(9, "", ("http://n3:7380",), (), True)
     for membership in (Membership((old, new), frozenset({7}), frozenset({7})), Membership((new,))):
         rig.apply(encode_members(membership))
         for _ in range(2):

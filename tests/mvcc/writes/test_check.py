@@ -13,7 +13,8 @@ from coord.protocol.check import check_write
 from coord.protocol.ranges import RangeRequest, parse_range
 from simulators.stores import operations as ops
 
-K, V = b"k", b"v"
+K = b"k"
+V = b"v"
 
 
 def refusal(op: Any, arguments: Any, guard: Any = None, max_txn_ops: int = 128) -> tuple[str, str] | None:

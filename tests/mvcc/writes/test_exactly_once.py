@@ -284,7 +284,8 @@ def test_whatever_a_client_sends_has_a_digest(arguments: str) -> None:
 
 
 def test_eviction_order_survives_a_restart() -> None:
-    rig, other = Rig(max_clients=3), Rig(max_clients=3)
+    rig = Rig(max_clients=3)
+    other = Rig(max_clients=3)
     for each in (rig, other):
         clients_ = [each.register() for _ in range(3)]
         each.entry(numbered(1), client=clients_[0], low=1)
@@ -296,9 +297,11 @@ def test_eviction_order_survives_a_restart() -> None:
 
 def test_eviction_order_within_an_entry_survives_a_restart() -> None:
     """If the last frames of two clients share an entry, every member evicts the first of them first."""
-    rig, other = Rig(max_clients=2), Rig(max_clients=2)
+    rig = Rig(max_clients=2)
+    other = Rig(max_clients=2)
     for each in (rig, other):
-        first, second = each.register(), each.register()
+        first = each.register()
+        second = each.register()
         each.frames(frame(numbered(1), client=second, low=1), frame(numbered(1), client=first, low=1))
         if each is rig:
             each.reload()
@@ -312,8 +315,10 @@ def test_eviction_order_within_an_entry_survives_a_restart() -> None:
 def test_sequence_numbers_are_distinguished_across_the_frames_of_an_entry(known: int) -> None:
     """S18: a retry may be in the same entry as the first attempt."""
     rig = Rig()
-    client, other = rig.register(), rig.register()
-    first, between = frame(numbered(1, b"a"), client=client, low=1), frame(numbered(1, b"b"), client=other, low=1)
+    client = rig.register()
+    other = rig.register()
+    first = frame(numbered(1, b"a"), client=client, low=1)
+    between = frame(numbered(1, b"b"), client=other, low=1)
     again = frame(numbered(1, b"a"), numbered(2, b"c"), client=client, low=known)
     answers = rig.frames(first, between, again)
     assert [answer.revision for answer in (*answers[:2], answers[3])] == [2, 3, 4]

@@ -15,7 +15,8 @@ from simulators.model.store import Answer
 from tests.mvcc.rig import ALARM, GRANT, REVOKE, Rig
 
 LEASE = 77
-NOSPACE, CORRUPT = 1, 2
+NOSPACE = 1
+CORRUPT = 2
 
 
 @pytest.fixture

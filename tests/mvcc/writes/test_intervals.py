@@ -20,7 +20,8 @@ INTERVALS = st.lists(st.tuples(KEYS, st.none() | KEYS), max_size=12)
 @pytest.mark.slow
 @given(INTERVALS, INTERVALS, st.lists(KEYS))
 def test_union_holds_what_any_of_its_intervals_holds(first: list, second: list, keys: list[bytes]) -> None:  # type: ignore[type-arg]
-    union, other = IntervalSet(), IntervalSet()
+    union = IntervalSet()
+    other = IntervalSet()
     for start, end in first:
         union.add(start, end)
     for start, end in second:

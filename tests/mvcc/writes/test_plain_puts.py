@@ -27,7 +27,9 @@ from tests.mvcc.rig import ALARM, GRANT, PUT, Rig, frame
 
 PLAIN = st.tuples(ops.keys, ops.values).map(lambda pair: [0, PUT, None, list(pair)])
 STEPS = ("flush", AlarmType.NOSPACE, AlarmType.CORRUPT)
-CLIENT, OTHER = 3, 4  # their ids are the indexes of the entries that register them
+# Their ids are the indexes of the entries that register them.
+CLIENT = 3
+OTHER = 4
 
 
 def outcome_of(applied: ApplyResult) -> dict[str, Any]:
@@ -77,7 +79,8 @@ def entries() -> st.SearchStrategy[list[Frame]]:
     )
 )
 def test_batched_puts_equal_puts_applied_one_by_one(script: list[Any]) -> None:
-    rig, other = Rig(), Rig()
+    rig = Rig()
+    other = Rig()
     for each in (rig, other):
         each.write(GRANT, 60, 1)
         assert each.register() == CLIENT
@@ -111,7 +114,8 @@ def test_batched_puts_equal_puts_applied_one_by_one(script: list[Any]) -> None:
 def test_a_put_that_raises_changes_nothing_and_the_others_are_applied(
     owner: type, methods: Sequence[str], raising: tuple[int, int], is_late: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rig, other = Rig(), Rig()
+    rig = Rig()
+    other = Rig()
     for each in (rig, other):
         each.write(GRANT, 60, 1)
         assert each.register() == CLIENT
@@ -163,7 +167,8 @@ def test_a_retry_is_matched_by_content_until_the_flush_and_then_by_digest(
     rig = Rig()
     assert rig.register() == CLIENT - 1
     client = CLIENT - 1
-    write, another = [1, int(op), None, arguments], [1, int(op), None, others]
+    write = [1, int(op), None, arguments]
+    another = [1, int(op), None, others]
     first = rig.entry(write, client=client, low=1)
     record = rig.machine._clients.use(client, 1, (rig.machine.applied_index, 0))
     assert record is not None

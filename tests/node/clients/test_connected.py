@@ -10,7 +10,8 @@ from coord.node.clients.connected import PERIOD_S, RECENT_S, ClientGroup, Load
 from coord.node.core.activity import Activity
 from tests.server.fake_node import connected_clients
 
-ANN, NOBODY = Login("ann", 3, "10.0.0.7"), Login(address="10.0.0.8")
+ANN = Login("ann", 3, "10.0.0.7")
+NOBODY = Login(address="10.0.0.8")
 
 
 @define(eq=False)
@@ -33,7 +34,9 @@ class ConnectedClient:
 def test_connections_of_one_program_count_together_and_are_remembered_for_an_hour() -> None:
     now = [0.0]
     connected = connected_clients(lambda: now[0])
-    first, second, other = ConnectedClient("app", ANN), ConnectedClient("app", ANN), ConnectedClient("", NOBODY)
+    first = ConnectedClient("app", ANN)
+    second = ConnectedClient("app", ANN)
+    other = ConnectedClient("", NOBODY)
     for client in (first, second, other):
         connected.add(client)
     assert list(connected.groups(excluded=other)) == [ClientGroup("app", ANN, 2)]
@@ -78,7 +81,9 @@ def test_a_period_ends_only_for_connections_with_traffic(monkeypatch) -> None:
     for client in clients:
         connected.add(client)
     connected.tick(PERIOD_S, bool)
-    visited, end_period, used = [], Activity.end_period, clients[0].activity
+    visited = []
+    end_period = Activity.end_period
+    used = clients[0].activity
     monkeypatch.setattr(Activity, "end_period", lambda one, exists: visited.append(one) or end_period(one, exists))
     used.add_bytes(7, 3)
     for period, traffic in enumerate([(0, 7, 3), (0, 0, 0), (0, 0, 0)], start=2):

@@ -31,7 +31,9 @@ from simulators.nodes.auth import _hashed
 from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
 
-PUT, DELETE, TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
+PUT = int(Op.PUT)
+DELETE = int(Op.DELETE_RANGE)
+TXN = int(Op.TXN)
 AT_ONCE_S = 0.1
 
 
@@ -186,7 +188,8 @@ def test_renewals_and_releases_pass_the_waiting_requests_of_their_connection(cou
 
 def test_a_write_that_was_passed_is_applied_once_or_never() -> None:
     async def scenario(team: Team) -> None:
-        ann, again = team.direct(), team.direct()
+        ann = team.direct()
+        again = team.direct()
         ann.client = again.client = await ann.write(Op.REGISTER, [])
         ann.low = again.low = 1
         writes = [[number, PUT, None, [b"a/%d" % number, b""]] for number in (1, 2, 3)] + [[4, DELETE, None, [b"k"]]]
@@ -280,7 +283,8 @@ def test_a_release_passes_once_its_member_has_applied_what_it_compares() -> None
 @pytest.mark.parametrize("lag_s", [0.3, 30])
 def test_a_member_that_lags_refuses_no_release_for_a_limit(lag_s: float, is_revoke: bool) -> None:
     async def scenario(team: Team) -> None:
-        cluster, leader = team.cluster, await team.cluster.leader()
+        cluster = team.cluster
+        leader = await team.cluster.leader()
         follower = next(name for name in cluster.names if name != leader)
         ann = SimClient(cluster.node(follower), login=Login("ann"))
         root = SimClient(cluster.node(leader), login=Login("root"))
@@ -305,7 +309,8 @@ def test_a_member_that_lags_refuses_no_release_for_a_limit(lag_s: float, is_revo
 
 def test_a_delete_of_nothing_is_refused_for_good_only_when_its_member_is_known_to_be_current() -> None:
     async def scenario(team: Team) -> None:
-        ann, errors = team.direct(), []
+        ann = team.direct()
+        errors = []
 
         async def delete_nothing(_: int) -> None:
             try:
@@ -350,7 +355,8 @@ def test_a_contender_that_waited_is_still_listed_as_what_it_is() -> None:
 
 def test_waiting_requests_end_with_their_connection_or_a_cancel_and_bad_writes_do_not_wait() -> None:
     async def scenario(team: Team) -> None:
-        ann, node = team.direct(), team.cluster.node("n1")
+        ann = team.direct()
+        node = team.cluster.node("n1")
         await ann.get(b"k")
         await ann.get(b"k")
         with pytest.raises(InvalidArgument), trio.fail_after(AT_ONCE_S):

@@ -11,7 +11,8 @@ from tests.node.held_worker import HeldWorker
 
 
 def test_login_attempts_are_served_round_robin_by_address() -> None:
-    worker, order = HeldWorker(), list[str]()
+    worker = HeldWorker()
+    order = list[str]()
     throttle = LoginThrottle(worker)
 
     def ask(address: str, count: int) -> None:
@@ -49,7 +50,8 @@ def test_one_address_cannot_fill_the_queue() -> None:
 
 
 def test_an_address_with_wrong_passwords_waits_for_the_next_second_and_others_do_not() -> None:
-    worker, order = HeldWorker(), list[str]()
+    worker = HeldWorker()
+    order = list[str]()
     throttle = LoginThrottle(worker)
     for _ in range(3 * WRONG_PER_S):
         throttle.submit("guesser", lambda: order.append("guesser"), lambda error: throttle.count_failure("guesser"))

@@ -74,7 +74,8 @@ def test_a_slow_disk_is_told_from_a_slow_reader_and_both_end_on_an_idle_node() -
 
 def test_a_lagging_watcher_is_named() -> None:
     class Named(SimClient):
-        program, peer = "report.py", "10.0.0.7:4000"
+        program = "report.py"
+        peer = "10.0.0.7:4000"
 
     async def scenario(cluster: Cluster, name: str) -> None:
         watcher = Named(cluster.node(name))
@@ -110,7 +111,8 @@ def test_reads_that_wait_no_longer_than_under_load_are_not_timed_one_by_one(monk
         for name in cluster.names:
             if name != leader:
                 cluster.slow(name, leader, 0.015)
-        client, timed = SimClient(cluster.node(leader)), []
+        client = SimClient(cluster.node(leader))
+        timed = []
         monkeypatch.setattr(Request, "charge", lambda read, stage, now: timed.append(stage) or {})
         began = trio.current_time()
         for _ in range(20):
@@ -123,7 +125,8 @@ def test_reads_that_wait_no_longer_than_under_load_are_not_timed_one_by_one(monk
 
 def test_root_reads_the_events_without_a_quorum_and_they_hold_no_secret() -> None:
     async def misbehave(cluster: Cluster, name: str, token: str) -> None:
-        client, value = SimClient(cluster.node(name)), SECRET.encode()
+        client = SimClient(cluster.node(name))
+        value = SECRET.encode()
         put = [int(Op.PUT), [b"k", value]]
         calls = [
             (client.request, Method.AUTHENTICATE, ["root", f"{SECRET}-wrong"]),

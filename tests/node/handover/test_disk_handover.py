@@ -20,12 +20,17 @@ class Rig:
     """Member 1 leads. Members 2 and 3 sync each entry in `others_s`, and 4 is a learner."""
 
     def __init__(self) -> None:
-        self.now, self.others_s, self.is_heard = 1200.0, 0.0, True
+        self.now = 1200.0
+        self.others_s = 0.0
+        self.is_heard = True
         self.appended_at: list[float] = []
         self.handovers: list[tuple[float, int]] = []
-        self.events, self.asked, self.wakes = [], [], []
+        self.events = []
+        self.asked = []
+        self.wakes = []
         self.may_hand_over = self.may_propose = True
-        self.writer, self.flush = SimpleNamespace(writing_for_s=0.0), SimpleNamespace(busy_for_s=0.0)
+        self.writer = SimpleNamespace(writing_for_s=0.0)
+        self.flush = SimpleNamespace(busy_for_s=0.0)
         self.readiness = SimpleNamespace(is_behind=True)
         self.raft = SimpleNamespace(
             configuration=voters(1, 2, 3, learners=[4]), log=SimpleNamespace(last_index=0), progress=self.progress
@@ -39,9 +44,12 @@ class Rig:
             self.append,
         )
         part = self.part
-        part.raft, part.member_id, part.clock = self.raft, 1, lambda: self.now
+        part.raft = self.raft
+        part.member_id = 1
+        part.clock = lambda: self.now
         part.options = SimpleNamespace(heartbeat_s=STEP_S, election_s=1.0)
-        part.log, part.wake = lambda event, ms: self.events.append((event, ms)), lambda: self.wakes.append(1)
+        part.log = lambda event, ms: self.events.append((event, ms))
+        part.wake = lambda: self.wakes.append(1)
         part.turn()
 
     def progress(self) -> dict:

@@ -23,8 +23,12 @@ from coord.protocol.peer.rollback_evidence import RollbackEvidence
 from coord.protocol.release import FIRST, OWN
 from tests.node.peer_rig import plain_view
 
-CLUSTER, FLAGS = 0xC0FFEE, 0xF1A65
-N1, N2, N3, N4 = 1, 2, 3, 4
+CLUSTER = 0xC0FFEE
+FLAGS = 0xF1A65
+N1 = 1
+N2 = 2
+N3 = 3
+N4 = 4
 
 
 def member(number: int, incarnation: int | None = None, **more: Any) -> Member:
@@ -311,7 +315,8 @@ def test_when_rolled_back_members_count_they_are_accepted_but_their_clones_are_n
     hello = evolve(
         HELLO, incarnation=112, last_index=9, evidence=RollbackEvidence(last=(3, 9), is_rejoining=True, former=(102,))
     )
-    local, responder = evolve(LOCAL, counts_rolled_back=True), Responder("http://n2:7380", boot_id_of(hello))
+    local = evolve(LOCAL, counts_rolled_back=True)
+    responder = Responder("http://n2:7380", boot_id_of(hello))
     assert code_of(recheck_hello(hello, local, local, responder)) is None
     assert code_of(recheck_hello(hello, local, local, None)) is RefusalCode.NOT_READY
 

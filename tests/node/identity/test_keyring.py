@@ -28,7 +28,8 @@ def test_learned_keys_count_only_while_they_are_ahead_in_the_same_cluster() -> N
 
 
 def test_a_key_speaks_only_for_its_own_member() -> None:
-    ring, unchecked = keyring(NEWER), keyring(applied=evolve(APPLIED, keys=None))
+    ring = keyring(NEWER)
+    unchecked = keyring(applied=evolve(APPLIED, keys=None))
     claims = (N2, b"two"), (N4, b"four"), (N3, b"three"), (N2, b"four"), (N3, b"")
     assert [ring.allows(*claim) for claim in claims] == [True, True, False, False, False]
     assert [ring.is_member(*claim) for claim in claims] == [True, False, False, False, False]
@@ -60,7 +61,8 @@ def test_only_a_member_that_is_current_forgets_what_it_was_told(is_current: bool
     assert ring.newest is (APPLIED if is_current else NEWER)
 
 
-PROBE, ASKS_FOR_ID = evolve(HELLO, purpose=Purpose.PROBE), evolve(JOINER, purpose=Purpose.PROBE)
+PROBE = evolve(HELLO, purpose=Purpose.PROBE)
+ASKS_FOR_ID = evolve(JOINER, purpose=Purpose.PROBE)
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,8 @@ FAR = RollbackEvidence(committed=(99, 10**6), last=(99, 10**6), term=99)
 
 async def add(cluster, name, *, has_token=True):
     """Add a host as `coord join` does, or as `coord member add` does, and start it."""
-    leader, key = cluster.nodes[await cluster.leader()], key_of(name)
+    leader = cluster.nodes[await cluster.leader()]
+    key = key_of(name)
     (member, *_), _ = await root(leader).request(Method.MEMBER_ADD, [[peer_url(name)], False])
     cluster.network.keys[name] = key
     host = cluster.add_host(name, (*cluster.nodes, name), is_existing=True, options={**NEW, "key": key})
@@ -62,7 +63,8 @@ async def say(cluster, hello, at, key):
 def answer_at(cluster, name, answer, key=b"x" * 32):
     """Let another key answer at a member's address. Return what it gets besides hellos."""
     cluster.network.keys[name] = key
-    port, received = cluster.network.listen(name, peer_url(name)), []
+    port = cluster.network.listen(name, peer_url(name))
+    received = []
 
     async def serve(link):
         with suppress(LinkClosed):
@@ -117,7 +119,8 @@ def test_another_key_at_the_address_of_a_member_gets_nothing_and_stops_nothing(k
         await found(cluster)
         await trio.sleep(6)
         name = cluster.followers()[0]
-        dead, leader = cluster.nodes[name], cluster.nodes[await cluster.leader()]
+        dead = cluster.nodes[name]
+        leader = cluster.nodes[await cluster.leader()]
         welcome = await say(cluster, leader.peers.handler.hello(0, Purpose.PROBE), name, leader.options.key)
         await cluster.kill(name)
         old = dead.cluster_id
@@ -147,8 +150,10 @@ def test_another_key_at_the_address_of_a_member_gets_nothing_and_stops_nothing(k
 def test_a_removed_member_gets_its_answer_and_is_not_heard_any_more():
     async def scenario(cluster):
         await found(cluster)
-        name, leader = cluster.followers()[0], cluster.nodes[await cluster.leader()]
-        gone, sent = cluster.nodes[name], []
+        name = cluster.followers()[0]
+        leader = cluster.nodes[await cluster.leader()]
+        gone = cluster.nodes[name]
+        sent = []
         link = gone.peers.replicators[leader.member_id].link
         await root(gone).request(Method.MEMBER_REMOVE, [[gone.member_id]])
         cluster.network.on_send = lambda link, data: link.peer == name and sent.append(data)
@@ -166,7 +171,8 @@ def test_a_removed_member_gets_its_answer_and_is_not_heard_any_more():
 def test_links_of_other_keys_end_when_keys_become_required():
     async def scenario(cluster):
         await found(cluster, requires_keys=False)
-        name, leader = cluster.followers()[0], cluster.nodes[await cluster.leader()]
+        name = cluster.followers()[0]
+        leader = cluster.nodes[await cluster.leader()]
         cluster.network.keys[name] = b"x" * 32
         cluster.network.reset(name, leader.name)
         await trio.sleep(2)
@@ -188,7 +194,8 @@ def test_a_member_that_was_away_learns_the_key_of_its_new_leader(absence):
     async def scenario(cluster):
         await found(cluster)
         await lead(cluster, "n1")
-        leader, away = cluster.nodes["n1"], cluster.nodes["n3"]
+        leader = cluster.nodes["n1"]
+        away = cluster.nodes["n3"]
         if absence == "down":
             await cluster.kill("n3")
         else:
@@ -219,13 +226,15 @@ def test_a_member_that_knows_nobody_says_so_and_returns_with_a_copy_of_the_keys(
     async def scenario(cluster):
         await found(cluster, ("n1",))
         await cluster.kill("n1")
-        image, keys = cluster.hosts["n1"].image(), cluster.hosts["n1"].member_keys
+        image = cluster.hosts["n1"].image()
+        keys = cluster.hosts["n1"].member_keys
         await cluster.start("n1")
         await join(cluster, "n2")
         await join(cluster, "n3")
         await cluster.kill("n1")
         cluster.hosts["n1"].roll_back(image)
-        cluster.hosts["n1"].member_keys, nodes = keys, []
+        cluster.hosts["n1"].member_keys = keys
+        nodes = []
         cluster.hosts["n1"].settings.on_node = lambda _, node: nodes.append(node)
         with trio.move_on_after(10):
             await cluster.start("n1")
@@ -323,7 +332,8 @@ def test_a_key_that_ends_during_the_hello_gets_no_link(side, monkeypatch):
     async def scenario(cluster):
         await found(cluster)
         one, two, _ = map(cluster.nodes.get, NAMES)
-        peers, wait = cluster.nodes[side].peers, Peers._wait_remembered
+        peers = cluster.nodes[side].peers
+        wait = Peers._wait_remembered
 
         async def wait_and_end_keys(self, member):
             if self is peers:
@@ -341,7 +351,8 @@ def test_unknown_keys_cause_one_question_a_second_and_only_a_member_that_is_ahea
     async def scenario(cluster):
         await found(cluster)
         one, two, _ = map(cluster.nodes.get, NAMES)
-        hello, calls = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), evidence=FAR), []
+        hello = evolve(two.peers.handler.hello(one.member_id, Purpose.MESSAGES), evidence=FAR)
+        calls = []
         monkeypatch.setattr(Peers, "broadcast_hello", lambda _: calls.append("asked"))
         monkeypatch.setattr(type(one.raft), "listen_longer", lambda *_: calls.append("delayed"))
         one.key_monitor.on_unknown_key(None, "other")

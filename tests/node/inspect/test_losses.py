@@ -86,7 +86,8 @@ def test_repeated_deletes_are_one_incident_and_only_their_member_logs_them():
                             "of 2,200 keys in all.")  # fmt: skip
 
 
-REVOKE, GRANT = (Op.USER_REVOKE, ["ann", "app"]), (Op.USER_GRANT, ["ann", "app"])
+REVOKE = (Op.USER_REVOKE, ["ann", "app"])
+GRANT = (Op.USER_GRANT, ["ann", "app"])
 
 
 @pytest.mark.parametrize("is_audited", [False, True])

@@ -17,7 +17,9 @@ class Rig:
     """Member 1 after its start. `rounds` and `syncs` wait until a test calls them."""
 
     def __init__(self, last_index: int = 0, voters: tuple[int, ...] = (1, 2, 3), is_marked: bool = False) -> None:
-        self.is_marked, self.rounds, self.syncs = is_marked, [], []
+        self.is_marked = is_marked
+        self.rounds = []
+        self.syncs = []
         raft = SimpleNamespace(log=Mock(last_index=last_index), configuration=Mock(all_voters=set(voters)))
         context = fake_context(clock=lambda: 100.0, raft=raft)
         context.env.prepare_worker = SimpleNamespace(submit=lambda job, done: job())
@@ -77,7 +79,8 @@ def test_the_mark_stays_if_a_rollback_is_found_during_the_sync() -> None:
 
 @pytest.mark.parametrize(("timeout_ms", "timeout_s"), [(500, 0.5), (10**9, 600), (0, None)])
 def test_a_request_waits_for_a_round_within_its_time_and_counts_its_memory(timeout_ms: int, timeout_s) -> None:
-    rig, arguments = Rig(), [bytes(5000)]
+    rig = Rig()
+    arguments = [bytes(5000)]
     rig.replay.hold("sink", 7, Method.RANGE, timeout_ms, arguments)
     read, dispatch = rig.dispatcher.reader.linearizable.call_args.args
     assert read.deadline == 100 + (timeout_s or rig.replay.options.request_timeout_s)

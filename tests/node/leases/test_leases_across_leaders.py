@@ -107,7 +107,8 @@ def test_a_leader_that_is_cut_off_acknowledges_no_renewal_that_waits() -> None:
 def test_a_lease_ends_although_no_leader_lasts_for_half_its_ttl() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, _ = await stable_roles(cluster)
-        lease, granted_at = await grant(cluster, leader, 8), trio.current_time()
+        lease = await grant(cluster, leader, 8)
+        granted_at = trio.current_time()
         for _ in range(9):
             await trio.sleep(2)
             leader = cluster.names[cluster.names.index(leader) - 1]

@@ -33,7 +33,8 @@ async def lease_with_keys(node: Node, first: bytes) -> SimClient:
 def checked_by_pass(node: Node, monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
     """Count the keys that are checked in each pass of the loop. Each takes ten microseconds."""
     checked: Counter[int] = Counter()
-    contains, clock = IntervalSet.__contains__, node.reader.clock
+    contains = IntervalSet.__contains__
+    clock = node.reader.clock
 
     def counted(union: IntervalSet, key: bytes) -> bool:
         checked[node.loop.passes] += 1

@@ -15,7 +15,9 @@ from coord.testing.sim.node import SimClient, SimHost
 from tests.node.conftest import play
 from tests.node.test_users import HASH, host, secure, user
 
-LEASE, OTHER, NEW = 7, 8, 9
+LEASE = 7
+OTHER = 8
+NEW = 9
 
 
 async def renewed(client: SimClient, lease: int) -> int | str:

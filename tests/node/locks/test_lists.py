@@ -115,7 +115,8 @@ def test_a_value_tells_an_election_of_an_etcd_client_from_its_lock() -> None:
 @pytest.mark.parametrize("is_audited", [False, True])
 def test_a_break_ends_only_the_session_that_was_shown_and_a_timeout_names_the_holder(is_audited: bool) -> None:
     async def scenario(cluster: Cluster, ann: Client, bob: Client) -> None:
-        first, _ = await queue(ann, "job"), await queue(bob, "job")
+        first = await queue(ann, "job")
+        _ = await queue(bob, "job")
         async with bob.session() as session:
             with pytest.raises(LockTimeout, match=f"{first} has it; its holder is ann"):
                 async with session.lock("job", wait=0):
@@ -216,7 +217,9 @@ def test_a_waiter_holds_since_the_release_also_after_a_compaction_and_a_restart(
             [lock] = response.locks
             return [round((response.now_ms - one.since_ms) / 10_000) * 10 for one in (*lock.holders, *lock.waiters)]
 
-        first, _, _ = await queue(ann, "job"), await queue(bob, "job"), await queue(ann, "job")
+        first = await queue(ann, "job")
+        _ = await queue(bob, "job")
+        _ = await queue(ann, "job")
         await trio.sleep(20)
         await ann.delete(first)
         await trio.sleep(10)

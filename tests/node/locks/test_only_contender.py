@@ -23,7 +23,8 @@ def change(member, randomness):
         lease = NAMED.get(key, 1) if randomness.random() < 0.75 else randomness.choice((0, *LEASES))
         return [key, b"v", lease]
 
-    keys, machine = randomness.sample(KEYS, 3), member.machine
+    keys = randomness.sample(KEYS, 3)
+    machine = member.machine
     match randomness.randrange(20):
         case 0:
             member.write(DELETE, keys[0])
@@ -36,7 +37,8 @@ def change(member, randomness):
         case 3:
             assert member.txn([], [[PUT, put(keys[0])], [DELETE, [keys[1]]], [PUT, put(keys[2])]]).ok
         case 4 | 5:
-            before, last = member.range(*ALL), [keys[2], BUG, put(keys[2])[2]]
+            before = member.range(*ALL)
+            last = [keys[2], BUG, put(keys[2])[2]]
             assert not member.txn([], [[PUT, put(keys[0])], [DELETE, [keys[1]]], [PUT, last]]).ok
             assert member.range(*ALL) == before
         case 6:
@@ -74,7 +76,10 @@ def test_exactly_the_only_contender_is_answered_at_once(seed, monkeypatch):
         return encode_record(*fields)
 
     monkeypatch.setattr(writer, "encode_record", encode_or_raise)
-    randomness, member, fences, seen = random.Random(seed), Member(), {}, Counter()
+    randomness = random.Random(seed)
+    member = Member()
+    fences = {}
+    seen = Counter()
     member.apply(encode_version(3))
     for lease in LEASES:
         member.write(Op.LEASE_GRANT, 60, lease)
@@ -89,11 +94,13 @@ def test_exactly_the_only_contender_is_answered_at_once(seed, monkeypatch):
         assert member.machine.locks.leases.named == {name: dict.fromkeys(keys) for name, keys in contenders.items()}
         for key, known in fences.items():
             for fence in sorted(known)[-2:]:  # the older one is that of a repeated request
-                rivals, permits = contenders.get(prefix_of(key), {}), randomness.choice((1, 1, 2))
+                rivals = contenders.get(prefix_of(key), {})
+                permits = randomness.choice((1, 1, 2))
                 ahead = sum(other < fence for other in rivals.values())
                 state = ABSENT if rivals.get(key) != fence else OWNED if ahead < permits else BEHIND
                 hold = randomness.randrange(8)
-                member.waits.is_paused, member.machine.is_applying = hold == 0, hold == 1
+                member.waits.is_paused = hold == 0
+                member.machine.is_applying = hold == 1
                 member.states.clear()
                 member.waits.add(member, 1, LockWait(key, fence, 0, permits, True))
                 is_at_once = bool(member.states)

@@ -234,7 +234,9 @@ def test_a_waiter_owns_exactly_when_few_enough_are_ahead(seed: int, monkeypatch:
     """All kinds come and go between any two steps of a scan. In half of the seeds, each entry counts as huge."""
     monkeypatch.setattr(queue, "SCAN_SLICE_KEYS", 2)
     monkeypatch.setattr(slicing, "SLICE_WORK", 1 if seed % 2 else 1_000)
-    randomness, member, present = random.Random(seed), Member(), []
+    randomness = random.Random(seed)
+    member = Member()
+    present = []
     kinds = [(b"a/", 0, 1), (b"a/", 0, 3), (b"a/read/", 1, 1), (b"a/write/", 2, 1)]
     for lease in randomness.sample(range(1, 1000), 60):
         member.contend(lease, *randomness.choice(kinds))

@@ -19,7 +19,10 @@ from coord.protocol.peer.messages import PeerMessage
 from coord.testing.sim.node import SimClient, peer_url
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 
-ADD, REMOVE, UPDATE, PROMOTE = Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE
+ADD = Method.MEMBER_ADD
+REMOVE = Method.MEMBER_REMOVE
+UPDATE = Method.MEMBER_UPDATE
+PROMOTE = Method.MEMBER_PROMOTE
 
 
 @asynccontextmanager
@@ -98,7 +101,8 @@ def test_the_cluster_grows_from_three_to_five_and_shrinks_to_one_under_load() ->
 def test_a_leader_is_removed_by_its_successor(through: str) -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
-        gone, followers = cluster.nodes[leader], cluster.followers()
+        gone = cluster.nodes[leader]
+        followers = cluster.followers()
         async with writing(cluster, *followers):
             asked = cluster.client(leader if through == "leader" else followers[0])
             answer = await asked.request(REMOVE, [[gone.member_id]], timeout_ms=20_000)
@@ -116,8 +120,11 @@ async def removed_by_itself(cluster: ClusterRig) -> AsyncIterator[tuple[Node, No
 
     Yields both nodes, the client's replies, and a function that releases the answer.
     """
-    leading, gone = cluster.nodes[await cluster.leader()], cluster.nodes.pop(cluster.followers()[0])
-    send, held, answers = leading.peers.send, list[PeerMessage](), list[Any]()
+    leading = cluster.nodes[await cluster.leader()]
+    gone = cluster.nodes.pop(cluster.followers()[0])
+    send = leading.peers.send
+    held = list[PeerMessage]()
+    answers = list[Any]()
     leading.leader_proxy.peers = Mock(wraps=leading.peers, send=held.extend)
 
     async def ask() -> None:

@@ -161,7 +161,8 @@ def test_a_lease_granted_repeatedly_across_leader_changes_expires_once() -> None
 def test_reads_on_followers_see_what_was_acknowledged_anywhere_while_leaders_change() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
-        writer, reader = client(cluster, one), client(cluster, other)
+        writer = client(cluster, one)
+        reader = client(cluster, other)
         done = 0
         stop = trio.Event()
 
@@ -271,7 +272,8 @@ def test_the_members_are_listed_by_a_follower_as_by_the_leader() -> None:
 def test_a_watch_on_a_follower_sees_everything_in_order_over_a_leader_change() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
-        watcher, writer = client(cluster, one), client(cluster, other)
+        watcher = client(cluster, one)
+        writer = client(cluster, other)
         one_watch = await watch(watcher, b"k")
         for number in range(20):
             await writer.put(b"k", b"%d" % number)
@@ -292,7 +294,8 @@ def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -
 
     async def scenario(cluster: Cluster) -> None:
         leader, (one, other) = await stable_roles(cluster)
-        watcher, writer = client(cluster, one), client(cluster, leader)
+        watcher = client(cluster, one)
+        writer = client(cluster, leader)
         ids = [await watch(watcher, b"k"), await watch(watcher, b"a", b"z")]
         await writer.put(b"k", b"1")
         await trio.sleep(0.5)
@@ -322,7 +325,8 @@ def test_a_member_without_a_leader_ends_its_watches_and_they_go_on_elsewhere() -
 def test_progress_on_a_follower_comes_after_the_events_that_it_covers() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, _) = await stable_roles(cluster)
-        watcher, writer = client(cluster, one), client(cluster, leader)
+        watcher = client(cluster, one)
+        writer = client(cluster, leader)
         one_watch = await watch(watcher, b"k")
         async with trio.open_nursery() as nursery:
             for number in range(30):
@@ -344,7 +348,8 @@ def test_metrics_show_the_leader_the_links_and_lagging_members() -> None:
         await trio.sleep(5)
         lost = f"{cluster.members[other].host.directory.identity.member:x}"
         there = f"{cluster.node(one).member_id:x}"
-        metrics, log = Metrics(), RecordingLog()
+        metrics = Metrics()
+        log = RecordingLog()
         collect(metrics, cluster.node(leader), log)
         assert (metrics.server_is_leader, metrics.server_has_leader, metrics.server_is_learner) == (1, 1, 0)
         assert metrics.network_active_peers == {there: 1, lost: 0}
@@ -368,7 +373,8 @@ def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
 
     async def scenario(cluster: Cluster) -> None:
         leader, (one, _) = await stable_roles(cluster)
-        writer, watcher = client(cluster, leader), client(cluster, one)
+        writer = client(cluster, leader)
+        watcher = client(cluster, one)
         await writer.put(b"k", b"0")
         goes_on = await watch(watcher, b"k")
         future = await watch(watcher, b"k", b"", 100)
@@ -393,7 +399,8 @@ def test_watches_continue_after_a_snapshot_that_replaced_the_state() -> None:
 def test_a_watch_is_cancelled_if_a_snapshot_lacks_its_history() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (one, _) = await stable_roles(cluster)
-        writer, watcher = client(cluster, leader), client(cluster, one)
+        writer = client(cluster, leader)
+        watcher = client(cluster, one)
         ends = await watch(watcher, b"k")
         cluster.pause(one)
         for number in range(150):

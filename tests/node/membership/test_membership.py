@@ -23,9 +23,16 @@ from coord.types import Role
 from simulators.stores.memory_backend import MemoryBackend
 from tests.node.fake_context import fake_context
 
-ADD, REMOVE, UPDATE, PROMOTE = Method.MEMBER_ADD, Method.MEMBER_REMOVE, Method.MEMBER_UPDATE, Method.MEMBER_PROMOTE
+ADD = Method.MEMBER_ADD
+REMOVE = Method.MEMBER_REMOVE
+UPDATE = Method.MEMBER_UPDATE
+PROMOTE = Method.MEMBER_PROMOTE
 MOVE = Method.MOVE_LEADER
-N1, N2, N3, N4, N5 = 1, 2, 3, 4, 5
+N1 = 1
+N2 = 2
+N3 = 3
+N4 = 4
+N5 = 5
 NOOP = encode_entry(EntryKind.NOOP, None, b"")
 
 
@@ -281,7 +288,8 @@ def test_a_follower_publishes_incarnations_once_it_becomes_leader() -> None:
     rig.membership.introduced(N3, 103, "n3", ("http://n3:7379",))
     rig.turn(is_applying=False)
     assert not rig.raft.proposed
-    rig.raft.role, rig.raft.term = Role.LEADER, 3
+    rig.raft.role = Role.LEADER
+    rig.raft.term = 3
     rig.turn(is_applying=False)
     assert not rig.raft.proposed, "S12: nothing of its own term is applied yet"
     rig.apply(NOOP)
@@ -311,7 +319,8 @@ def test_a_new_member_begins_as_a_learner_and_votes_when_it_has_caught_up() -> N
     assert rig.configuration().voters == ids(N1, N2, N3)
 
     rig.membership.introduced(50, 150, "n4", ())
-    rig.raft.last_index, rig.raft.matches[50] = 20_000, 0
+    rig.raft.last_index = 20_000
+    rig.raft.matches[50] = 0
     for rig.now in (0.5, 1.0):
         rig.turn()
     assert rig.configuration().learners == ids(50)
@@ -416,7 +425,8 @@ def with_learner(**more: Any) -> Rig:
 
 def test_promote_makes_a_learner_a_voter() -> None:
     rig = with_learner()
-    rig.raft.last_index, rig.raft.matches[N4] = 100, 90
+    rig.raft.last_index = 100
+    rig.raft.matches[N4] = 90
     assert [row[4] for row in rig.change(PROMOTE, N4)] == [False] * 4
     assert rig.configuration().voters == ids(N1, N2, N3, N4)
 
@@ -431,7 +441,8 @@ def test_promote_makes_a_learner_a_voter() -> None:
 )
 def test_promote_is_refused(who: int, match: int, text: str) -> None:
     rig = with_learner()
-    rig.raft.last_index, rig.raft.matches[N4] = 100, match
+    rig.raft.last_index = 100
+    rig.raft.matches[N4] = match
     assert rig.refused(PROMOTE, who) == text
 
 
@@ -524,7 +535,8 @@ def test_a_leader_that_is_to_be_removed_transfers_leadership_first() -> None:
     rig.turn()
     assert rig.raft.transferees == [N3], "to the voter that stays and has most"
     assert not rig.answers
-    rig.raft.role, rig.raft.leader_id = Role.FOLLOWER, N3
+    rig.raft.role = Role.FOLLOWER
+    rig.raft.leader_id = N3
     rig.turn()
     assert isinstance(rig.answers[0], NotLeader), "whoever asks, asks the new leader"
 
@@ -655,7 +667,8 @@ def test_an_overwritten_change_has_an_unknown_outcome(is_longer: bool) -> None:
     rig.ask(REMOVE, [N2])
     rig.turn(is_applying=False)
     rig.raft.proposed.clear()
-    rig.raft.role, rig.raft.term = Role.FOLLOWER, 3
+    rig.raft.role = Role.FOLLOWER
+    rig.raft.term = 3
     rig.apply(encode_members(Membership((member(N1), member(N2)))))
     assert not rig.answers
     rig.turn()
@@ -668,7 +681,8 @@ def test_a_change_may_still_be_answered_after_leadership_is_lost() -> None:
     rig = Rig()
     rig.ask(REMOVE, [N2])
     rig.turn(is_applying=False)
-    rig.raft.role, rig.raft.leader_id = Role.FOLLOWER, N3
+    rig.raft.role = Role.FOLLOWER
+    rig.raft.leader_id = N3
     rig.turn(is_applying=False)
     assert not rig.answers
     rig.commit(term=2)

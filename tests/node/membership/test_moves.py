@@ -123,7 +123,8 @@ def test_a_copy_is_not_followed_while_the_member_answers() -> None:
         copy.settings = evolve(copy.settings, location="copy", moved_to=new_url("copy"))
         cluster.network.keys["copy"] = key_of("n2")
         # A node without a link to the member is the one that could be misled.
-        n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"].member_id
+        n1 = cluster.nodes["n1"]
+        n2 = cluster.nodes["n2"].member_id
         n1.peers.replicators[n2].scope.cancel()
         await cluster.kill("n3")
         cluster.network.cut("copy", "n2")

@@ -122,8 +122,10 @@ def test_the_proxy_is_busy_only_while_a_sent_change_is_unanswered() -> None:
 
 def test_a_call_waits_for_a_leader_and_for_a_link_and_names_the_reason_at_its_end() -> None:
     rig = Rig(leader_id=0)
-    client, other = rig.ask(KEEP_ALIVE), rig.ask(REMOVE)
-    rig.leader_id, rig.linked = 2, {3}
+    client = rig.ask(KEEP_ALIVE)
+    other = rig.ask(REMOVE)
+    rig.leader_id = 2
+    rig.linked = {3}
     rig.leader_proxy.turn()
     assert rig.sent == []
     rig.leader_id = 0
@@ -171,7 +173,8 @@ def test_a_change_that_was_sent_is_not_sent_again_and_its_outcome_is_unknown() -
     rig.now += 5
     rig.leader_proxy.expire()
     assert type(late.error) is OutcomeUnknown
-    stopped, read = rig.ask(REMOVE), rig.ask(KEEP_ALIVE)
+    stopped = rig.ask(REMOVE)
+    read = rig.ask(KEEP_ALIVE)
     rig.leader_proxy.fail_all(server_stopped())
     assert type(stopped.error) is OutcomeUnknown
     assert read.error.text == server_stopped().text
@@ -232,7 +235,9 @@ def test_a_non_leader_answers_that_the_call_was_not_handled() -> None:
 
 def test_calls_of_disconnected_clients_and_canceled_calls_are_dropped() -> None:
     rig = Rig()
-    gone, canceled, change = rig.ask(KEEP_ALIVE), rig.ask(KEEP_ALIVE), rig.ask(REMOVE)
+    gone = rig.ask(KEEP_ALIVE)
+    canceled = rig.ask(KEEP_ALIVE)
+    change = rig.ask(REMOVE)
     rig.leader_proxy.forget(gone)
     rig.leader_proxy.cancel(canceled, 7)
     rig.leader_proxy.cancel(change, 7)
@@ -253,7 +258,8 @@ def test_calls_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_calls_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.node.core.request.READS_PENDING_BYTES_MAX", 10_000)
-    rig, leases = Rig(leader_id=0), [list(range(1000, 2000))]
+    rig = Rig(leader_id=0)
+    leases = [list(range(1000, 2000))]
     rig.leader_proxy.forward(Request(Client(), 1, rig.now + 5, KEEP_ALIVE, leases))
     with pytest.raises(ApiError, match="too many requests"):
         rig.leader_proxy.forward(Request(Client(), 2, rig.now + 5, KEEP_ALIVE, leases))

@@ -106,7 +106,8 @@ def test_a_node_hears_of_a_bounded_number_of_members_that_it_does_not_know(monke
 
     async def scenario(cluster: PeerCluster) -> None:
         [one] = await cluster.start(1)
-        hello, answers = Rig(cluster, 2, boot=1).hello(1, Purpose.MESSAGES), []
+        hello = Rig(cluster, 2, boot=1).hello(1, Purpose.MESSAGES)
+        answers = []
         for member in (7, 8, 9, 7, 2):
             link = await one.peers.network.dial(url_of(1))
             link.send(encode_hello(evolve(hello, member=member)))
@@ -161,7 +162,8 @@ class Resetting:
     """A network on which a dying process still accepts links, and then resets them."""
 
     def __init__(self, network: Network, resets: int) -> None:
-        self.network, self.resets = network, resets
+        self.network = network
+        self.resets = resets
 
     async def dial(self, url: str) -> Link:
         if self.resets:
@@ -767,7 +769,8 @@ def test_link_that_was_replaced_is_read_no_more() -> None:
         async def dial() -> MemoryLink:
             near = MemoryLink("n2", "n1", PEER_SUBPROTOCOL)
             far = _Lingering("n1", "n2", PEER_SUBPROTOCOL)
-            near.other, far.other = far, near
+            near.other = far
+            far.other = near
             far.late = encode_frame([beat(2, 1, 1)])
             cluster.nursery.start_soon(one.peers.accept, far)
             near.send(encode_hello(two.hello(1, Purpose.MESSAGES)))

@@ -76,7 +76,8 @@ def test_a_large_entry_on_narrow_links_costs_no_leader() -> None:
 def test_a_member_catches_up_over_a_narrow_link_while_writes_go_on(options: dict[str, Any]) -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
-        late, client = cluster.followers()[0], cluster.client(leader)
+        late = cluster.followers()[0]
+        client = cluster.client(leader)
         await cluster.kill(late)
         for number in range(10):
             await client.put(b"%d" % number, bytes(300 * KIB))

@@ -37,7 +37,9 @@ def small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_large_reads_are_refused_while_too_many_wait(method: int, arguments: list[Any]) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        flooder, other, replies = SimClient(node), SimClient(node), []
+        flooder = SimClient(node)
+        other = SimClient(node)
+        replies = []
         lease, _ = await other.write(Op.LEASE_GRANT, [60])
         flooder.answered = replies.append
         for _ in range(3):

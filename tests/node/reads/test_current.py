@@ -23,7 +23,8 @@ pytestmark = pytest.mark.slow
 def test_a_follower_with_a_bad_disk_sends_its_clients_away_and_counts_for_nothing(fault, cause: str) -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (name, _) = await stable_roles(cluster)
-        node, there = cluster.node(name), client(cluster, name)
+        node = cluster.node(name)
+        there = client(cluster, name)
         await watch(there, b"other")
         fault(cluster, name)
         for _ in range(250):
@@ -179,7 +180,8 @@ def test_the_time_before_authentication_is_never_served_and_not_after_a_restart(
         host = cluster.members[name].host
         await client(cluster, leader).put(b"k", b"secret")
         await trio.sleep(1)
-        copy, past = host.image(), cluster.node(leader).machine.applied_index
+        copy = host.image()
+        past = cluster.node(leader).machine.applied_index
         async with cluster.client() as admin:
             await admin.user_add("root", "pw")
             await admin.user_grant("root", "root")
@@ -221,7 +223,9 @@ def test_the_time_before_authentication_is_never_served_and_not_after_a_restart(
 def test_authentication_that_is_enabled_during_a_long_replay_is_not_missed() -> None:
     async def scenario(cluster: Cluster) -> None:
         leader, (name, _) = await stable_roles(cluster)
-        host, held, handlers = cluster.members[name].host, [], []
+        host = cluster.members[name].host
+        held = []
+        handlers = []
         await client(cluster, leader).put(b"k", b"secret")
         await cluster.wipe(name)
         observe = host.settings.on_node

@@ -18,7 +18,8 @@ LARGE = bytes(SMALL_RESULT_BYTES)
 
 def test_gets_of_a_large_value_are_answered_as_their_client_reads_and_small_ones_at_once() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, replies = SimClient(node), []
+        client = SimClient(node)
+        replies = []
         await client.put(b"large", LARGE)
         await client.put(b"small", b"v")
 

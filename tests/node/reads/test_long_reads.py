@@ -38,7 +38,8 @@ class Client:
 
 
 def test_concurrent_long_reads_are_bounded_and_none_runs_for_a_client_that_does_not_read() -> None:
-    rig, clients = Rig(), [Client() for _ in range(10)]
+    rig = Rig()
+    clients = [Client() for _ in range(10)]
     collecting: list[Client] = []
     most = 0
 
@@ -79,7 +80,9 @@ def test_a_read_of_an_etcd_client_that_has_begun_has_no_deadline() -> None:
             yield
         return NULL
 
-    rig, own, etcd = Rig(), Client(), EtcdClient()
+    rig = Rig()
+    own = Client()
+    etcd = EtcdClient()
     for client in (own, etcd):
         rig.reader.serializable(Request(client, 1, rig.now + 5), compare)
     for _ in range(10):
@@ -97,7 +100,8 @@ def test_a_long_list_is_sorted_in_steps_and_bounded() -> None:
 
 
 def test_a_view_delays_the_compaction_of_its_records_for_a_bounded_time() -> None:
-    rig, now = Machine(), [0.0]
+    rig = Machine()
+    now = [0.0]
     for _ in range(5):
         rig.put(b"k")
     views = Views(rig.machine, lambda: now[0], shares_of(lambda: now[0]))

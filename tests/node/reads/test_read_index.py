@@ -45,7 +45,8 @@ class Rig:
             look_ahead=int,
             slow=Mock(),
         )
-        self.reader.shares.requests_per_s, self.reader.shares.on_limited = lambda _: 0, Mock()
+        self.reader.shares.requests_per_s = lambda _: 0
+        self.reader.shares.on_limited = Mock()
 
     @property
     def leader_id(self) -> int:

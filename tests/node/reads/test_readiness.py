@@ -57,7 +57,8 @@ class Rig:
 def test_the_no_quorum_error_names_the_missing_members() -> None:
     rig = Rig()
     assert rig.readiness.no_leader().text == "etcdserver: no leader: n1 waits for n2, n3"
-    rig.linked, rig.raft.role = {2}, Role.CANDIDATE
+    rig.linked = {2}
+    rig.raft.role = Role.CANDIDATE
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way, n1 does not reach n3"
     rig.linked = {2, 3}
     assert rig.readiness.no_leader().text == "etcdserver: no leader: an election is under way"
@@ -72,13 +73,15 @@ def test_only_a_new_term_without_a_leader_is_called_an_election() -> None:
     rig = Rig(linked={2})
     rig.raft.role = Role.PRE_CANDIDATE
     assert why() == "n1 hears none, and does not reach n3"
-    rig.linked, rig.raft.term = {2, 3}, 4
+    rig.linked = {2, 3}
+    rig.raft.term = 4
     assert why() == "an election is under way"
     rig.tick(1.9)
     assert why() == "an election is under way"
     rig.tick(0.3)
     assert why() == "n1 hears none, though it reaches all voters"
-    rig.leader, rig.raft.term = 2, 5
+    rig.leader = 2
+    rig.raft.term = 5
     rig.tick(0.1)
     rig.leader = 0
     assert why() == "n1 hears none, though it reaches all voters"

@@ -126,7 +126,8 @@ def test_a_watch_with_a_start_revision_needs_no_read_index_while_there_is_a_lead
         await trio.testing.wait_all_tasks_blocked()
         assert node.watches.watch_count == 2
         for has_leader in (False, True):
-            node.reader.raft, node.reader.is_stopping = Mock(leader_id=int(has_leader)), has_leader
+            node.reader.raft = Mock(leader_id=int(has_leader))
+            node.reader.is_stopping = has_leader
             node.service.request(client, 102 + has_leader, Method.WATCH_CREATE, 0, [b"a", b"", 1, 10 + has_leader])
             await trio.testing.wait_all_tasks_blocked()
             assert node.watches.watch_count == 2
@@ -140,7 +141,8 @@ def test_a_watch_with_a_start_revision_needs_no_read_index_while_there_is_a_lead
 
 def test_canceled_reads_are_answered_and_those_of_a_lost_connection_are_not() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        stays, goes = SimClient(node), SimClient(node)
+        stays = SimClient(node)
+        goes = SimClient(node)
         release = hold_rounds(node)
         answers: list[object] = []
         goes.answered = answers.append
@@ -282,7 +284,8 @@ def test_reads_that_wait_to_be_served_fill_the_queue_and_renewals_still_pass(mon
 
 def test_a_renewal_that_waits_for_an_expiry_times_out_and_leaves_with_its_connection() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, gone = SimClient(node), SimClient(node)
+        client = SimClient(node)
+        gone = SimClient(node)
         lease, _ = await client.write(Op.LEASE_GRANT, [2])
         # The disk stalls, so that the expiry is proposed but not applied.
         node.log_writer.worker = Stuck()
@@ -336,7 +339,8 @@ def test_a_long_range_is_answered_with_the_revision_that_it_shows(monkeypatch: p
     monkeypatch.setattr("coord.mvcc.reads.ranges.RANGE_SLICE_KEYS", 1)
 
     async def scenario(host: SimHost, node: Node) -> None:
-        client, writer = SimClient(node), SimClient(node)
+        client = SimClient(node)
+        writer = SimClient(node)
         await client.write_many([[0, 1, None, [b"k%05d" % key, b"v"]] for key in range(100)])
         in_steps(node, 0.006)
         answers: list[list[object]] = []

@@ -17,7 +17,9 @@ from coord.protocol.peer.messages import HeartbeatReply, ReadIndexRequest, Space
 from coord.testing.sim.node import SimClient
 from tests.node.cluster_rig import ClusterRig, play_on_cluster
 
-STEPS, STEP_S, READS_A_STEP = 1_000, 0.01, 10
+STEPS = 1_000
+STEP_S = 0.01
+READS_A_STEP = 10
 IDLE = {HeartbeatReply, SpaceReport, ReadIndexRequest}
 """What members send to a leader while nobody asks them for anything."""
 SLACK = 6
@@ -53,7 +55,9 @@ async def cost_of(ask: Ask, each: int, client: SimClient, leader: Node, heard: C
     def sent() -> int:
         return sum(sent for sent, _ in leader.peers.traffic().values())
 
-    before, passes, ranges = sent(), leader.loop.passes, leader.reader.ranges_served
+    before = sent()
+    passes = leader.loop.passes
+    ranges = leader.reader.ranges_served
     heard.clear()
     for _ in range(STEPS):
         async with trio.open_nursery() as nursery:

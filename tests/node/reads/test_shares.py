@@ -31,7 +31,8 @@ def loop_time(
     limit: int = HIGH_LIMIT,
 ) -> Counter[str]:
     """Let users list in so many loops each, beside one that has a request in `each` tick. Return their shares."""
-    rig, spent_s = Rig(), Counter[str]()
+    rig = Rig()
+    spent_s = Counter[str]()
     rig.reader.shares.requests_per_s = lambda _: limit
 
     def steps(user: str) -> Steps[bytes | None]:
@@ -49,7 +50,8 @@ def loop_time(
     for user, count in loops.items():
         for _ in range(count):
             start(user)
-    ends, ticks = rig.now + seconds, cycle(range(each))
+    ends = rig.now + seconds
+    ticks = cycle(range(each))
     while rig.now < ends:
         if busy is not None and not next(ticks):
             rig.reader.shares.seen[busy] = None
@@ -105,7 +107,8 @@ def test_a_limit_of_requests_does_not_delay_reads_that_follow_each_other_as_page
 
 
 def test_a_limit_of_requests_delays_a_large_read_only_at_its_end_and_only_briefly() -> None:
-    now, limited = 0.0, []
+    now = 0.0
+    limited = []
     shares = shares_of(lambda: now, 100, limited.append)
     for _ in range(300):
         now += 0.01
@@ -147,7 +150,8 @@ def test_time_alone_leaves_no_debt_and_the_bytes_of_a_reply_count() -> None:
     shares.charge("shop", 0.01)
     shares.charge("other", 0.0, sent_bytes=1 << 30)
     assert shares.resting == {"shop", "other"}
-    now, shares.seen["pay"] = 1.0, None
+    now = 1.0
+    shares.seen["pay"] = None
     shares.tick()
     assert shares.resting == {"other"}
     now = 120.0

@@ -30,7 +30,9 @@ def run(rig: Rig, seconds: float, confirms: int | None = None) -> None:
 
 def break_disk(rig: Rig, fault: str = "") -> None:
     disk = rig.readiness.disk
-    disk.is_log_full, disk.is_log_hung, disk.problem = fault == "full", fault == "hung", lambda: "a bad disk"
+    disk.is_log_full = fault == "full"
+    disk.is_log_hung = fault == "hung"
+    disk.problem = lambda: "a bad disk"
     disk.is_log_outrun = True
 
 
@@ -91,7 +93,8 @@ def test_a_missing_quorum_is_named_before_a_bad_disk() -> None:
     assert "no quorum has confirmed a read of n1 for 3 s" in rig.readiness.refusal().text
     rig = ready()
     break_disk(rig, "hung")
-    rig.leader, rig.linked = 0, set()
+    rig.leader = 0
+    rig.linked = set()
     assert rig.readiness.refusal().text == "etcdserver: no leader: n1 waits for n2, n3"
 
 

@@ -78,7 +78,8 @@ def slow_down(cluster: ClusterRig, recorder: BackupRecorder, *names: str) -> Non
 
 def contents(cluster: ClusterRig, name: str, file: str) -> Contents:
     """Check a backup, and return what it holds."""
-    opened, offset = cluster.hosts[name].disk.open(DIRECTORY / file), 0
+    opened = cluster.hosts[name].disk.open(DIRECTORY / file)
+    offset = 0
 
     def read(length: int) -> bytes:
         nonlocal offset
@@ -114,7 +115,8 @@ def test_a_member_keeps_its_last_backups_and_all_other_files() -> None:
     others = ["coord-0000000000000001-n1-20260101T000000Z-5.snapshot", "notes.txt", "snapshot-1.snapshot", "x.part"]
 
     async def scenario(cluster: ClusterRig) -> None:
-        disk, node = cluster.hosts["n1"].disk, cluster.nodes["n1"]
+        disk = cluster.hosts["n1"].disk
+        node = cluster.nodes["n1"]
         for name in others:
             disk.create(DIRECTORY / name).close()
         for number in range(4):
@@ -169,7 +171,8 @@ def test_a_backup_that_fails_is_reported_and_made_later(
     """The data of these nodes is on another disk than the backups."""
 
     async def scenario(cluster: ClusterRig) -> None:
-        schedule, log = cluster.nodes["n1"].backup_schedule, cluster.hosts["n1"].log
+        schedule = cluster.nodes["n1"].backup_schedule
+        log = cluster.hosts["n1"].log
         await until(lambda: bool(log.of("backup.file.finished")), 60)
         disk = schedule.disk = schedule.store.disk = SimDisk()  # type: ignore[attr-defined]
         disk.make_directory(DIRECTORY)
@@ -189,7 +192,8 @@ def test_a_backup_that_fails_is_reported_and_made_later(
 
 def test_old_backups_that_stay_are_one_condition_until_they_can_be_removed() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        disk, log = cluster.hosts["n1"].disk, cluster.hosts["n1"].log
+        disk = cluster.hosts["n1"].disk
+        log = cluster.hosts["n1"].log
         remove = disk.remove
 
         def refuse(path: Path) -> None:

@@ -113,7 +113,8 @@ class BackupRig:
         return size, fragment
 
     def fetch(self, backup: int) -> bytes:
-        data, size = b"", 1
+        data = b""
+        size = 1
         while len(data) < size:
             size, fragment = self.ask(backup, len(data))
             assert len(fragment) <= BACKUP_FRAGMENT_BYTES
@@ -175,8 +176,10 @@ def test_a_client_gets_an_empty_fragment_while_the_worker_is_busy(rig: BackupRig
     backup = rig.begin()
     rig.flush()
     size, first = rig.ask(backup)
-    copier, later = rig.backups.copier, LaterWorker()
-    rig.backups.copier, rig.client.last = later, []
+    copier = rig.backups.copier
+    later = LaterWorker()
+    rig.backups.copier = later
+    rig.client.last = []
     rig.backups.fetch(rig.client, 1, backup, len(first))
     rig.backups.check()
     assert not rig.client.last
@@ -221,7 +224,8 @@ def test_a_store_that_was_closed_meanwhile_is_reported(rig: BackupRig) -> None:
 
 
 def _take(left: list[bytes], length: int) -> bytes:
-    data, left[0] = left[0][:length], left[0][length:]
+    data = left[0][:length]
+    left[0] = left[0][length:]
     return data
 
 

@@ -37,7 +37,8 @@ class WatchedEngine:
     """A store's engine that reports before and after each change to what a power loss would leave."""
 
     def __init__(self, engine: Any, observe: Observer) -> None:
-        self._engine, self._observe = engine, observe
+        self._engine = engine
+        self._observe = observe
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._engine, name)
@@ -62,7 +63,8 @@ class WatchedEngine:
 
 class _WatchedStage:
     def __init__(self, stage: Any, observe: Observer) -> None:
-        self._stage, self._observe = stage, observe
+        self._stage = stage
+        self._observe = observe
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stage, name)
@@ -83,7 +85,8 @@ class Follower:
     term: int = 0
 
     def follow(self, host: SimHost, node: Node) -> None:
-        handlers, writer = node.consensus.handlers, node.log_writer
+        handlers = node.consensus.handlers
+        writer = node.log_writer
         to_log = handlers.to_log
 
         def record(entries: Sequence[Entry], state: HardState, messages: Sequence[RaftMessage]) -> None:
@@ -91,7 +94,8 @@ class Follower:
             to_log(entries, state, messages)
 
         handlers.to_log = record
-        handlers.send, writer.send = self._noting(handlers.send), self._noting(writer.send)
+        handlers.send = self._noting(handlers.send)
+        writer.send = self._noting(writer.send)
         host.disk.observer = self.observe
         host.store.engine = WatchedEngine(host.store.engine, self.observe)
 
@@ -105,7 +109,8 @@ class Follower:
     def _note(self, messages: Sequence[Any]) -> None:
         for message in messages:
             if isinstance(message, AppendReply) and not message.is_rejected:
-                self.index, self.term = max(self.index, message.index), max(self.term, message.term)
+                self.index = max(self.index, message.index)
+                self.term = max(self.term, message.term)
             elif isinstance(message, VoteReply) and not message.refusal and not message.is_pre:
                 self.term = max(self.term, message.term)
 

@@ -78,7 +78,8 @@ def test_each_member_in_turn_loses_its_disk_and_rejoins_as_a_learner() -> None:
         await cluster.client(await cluster.leader()).put(b"a", b"1")
         cluster_id = cluster.nodes["n1"].cluster_id
         for name in (await cluster.leader(), *NAMES):
-            former, other = cluster.nodes[name].member_id, next(one for one in NAMES if one != name)
+            former = cluster.nodes[name].member_id
+            other = next(one for one in NAMES if one != name)
             await lose(cluster, name)
             await whole(cluster)
             node = cluster.nodes[name]

@@ -27,7 +27,8 @@ from tests.raft.rig import voters
 async def bootstrap(host: SimHost) -> None:
     """Run the steps of a start that come before the node is built."""
     host.open_directory()
-    flags, network = host.settings.flags, host._network()
+    flags = host.settings.flags
+    network = host._network()
     await found_or_join(host.directory, flags, network, host.log, random.Random(1), trio.current_time, TIMEOUTS)
 
 

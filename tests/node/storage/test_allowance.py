@@ -52,7 +52,8 @@ def test_a_worker_that_starts_in_a_full_store_drains_the_queue_and_producers_go_
 def test_the_allowance_is_bounded_and_comes_back_with_a_compaction():
     async def test():
         async with filled() as (cluster, client, _):
-            lease, node = await client.lease_grant(600), cluster.node("n1")
+            lease = await client.lease_grant(600)
+            node = cluster.node("n1")
 
             async def write_without_end():
                 for _ in range(100):

@@ -252,7 +252,8 @@ def test_a_member_that_gets_a_snapshot_has_a_gap_that_is_reported() -> None:
         await write(cluster.nodes[await cluster.leader()], 10)
         await cluster.agree()
         await trio.sleep(3 * ARCHIVE_INTERVAL_S)
-        node, host = cluster.nodes[late], cluster.hosts[late]
+        node = cluster.nodes[late]
+        host = cluster.hosts[late]
         assert node.installation.installed == 1
         assert node.archiver is not None
         (gap,) = host.log.of("archive.entries.missing")

@@ -47,7 +47,8 @@ def test_a_physical_compaction_does_not_delay_other_writes_of_its_entry() -> Non
         for _ in range(2):
             await SimClient(node).write_many([[0, int(Op.PUT), None, [b"k%03d" % key, b"v"]] for key in range(200)])
         answers: list[tuple[int, int]] = []
-        put, compact = [0, int(Op.PUT), None, [b"k", b"v"]], [0, int(Op.COMPACT), None, [401, True]]
+        put = [0, int(Op.PUT), None, [b"k", b"v"]]
+        compact = [0, int(Op.COMPACT), None, [401, True]]
         for number, writes in enumerate(([put], [put, compact], [put])):
             client = SimClient(node)
             client.answered = lambda reply, number=number: answers.append((number, reply[0]))  # type: ignore[misc]
@@ -137,7 +138,8 @@ class CompactorRig:
     def __init__(self, slices: int, removed_a_slice: int = 0) -> None:
         self.now = self.worked_s = self.flushed_s = 0.0
         self.work = self.overlay_bytes = 0
-        self.is_caught_up, self.is_applying = True, False
+        self.is_caught_up = True
+        self.is_applying = False
         self.compact_revision = 1
         self.flushing: list[Callable[[], None]] = []
         self.compactor = Compactor(
@@ -150,7 +152,8 @@ class CompactorRig:
             is_needed=lambda revision: False,
             is_nearly_full=lambda: False,
         )
-        self._slices, self._removed = slices, [(1, 0)] * removed_a_slice
+        self._slices = slices
+        self._removed = [(1, 0)] * removed_a_slice
 
     def compaction_steps(self) -> Iterator[list[tuple[int, int]]]:
         for _ in range(self._slices):

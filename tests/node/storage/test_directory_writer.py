@@ -17,13 +17,13 @@ from tests.store.test_data_directory import simulated, start
 
 class Rig:
     def __init__(self) -> None:
-        self.directory, self.worker, self.calls = start(simulated()), HeldWorker(), []
+        self.directory = start(simulated())
+        self.worker = HeldWorker()
+        self.calls = []
         self.writer = DirectoryWriter(fake_context())
         self.writer.env = SimpleNamespace(directory=self.directory, directory_worker=self.worker)
-        self.writer.log, self.writer.wake = (
-            lambda event, **_: self.calls.append(event),
-            lambda: self.calls.append("wake"),
-        )
+        self.writer.log = lambda event, **_: self.calls.append(event)
+        self.writer.wake = lambda: self.calls.append("wake")
 
     async def wait_for(self, member: int) -> None:
         self.directory.note_peer(member, 5, 1, 6)

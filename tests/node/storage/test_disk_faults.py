@@ -79,7 +79,8 @@ def test_a_sync_that_fails_ends_the_node_and_nothing_acknowledged_is_lost(style:
     total = 0
     for number in SYNCS:
         host = SimHost(number, SimSettings(segment_bytes=SEGMENT_BYTES))
-        host.disk.sync_failure, host.disk.fail_sync_at = style, number
+        host.disk.sync_failure = style
+        host.disk.fail_sync_at = number
         writers = Writers()
 
         reasons = failure_of(writers.run, host)
@@ -349,7 +350,8 @@ def test_a_write_that_times_out_on_a_full_disk_says_that_it_may_still_be_applied
 def test_a_full_store_raises_the_alarm_and_deletes_free_space_on_its_reserve() -> None:
     host = SimHost(7)
     # The reserve holds the deletes and what is not flushed yet, up to 0.4 s of puts. Real stores have 64 MiB for this.
-    host.medium.capacity_bytes, host.medium.reserve_bytes = 850_000, 550_000
+    host.medium.capacity_bytes = 850_000
+    host.medium.reserve_bytes = 550_000
 
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)

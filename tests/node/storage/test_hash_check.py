@@ -235,7 +235,8 @@ def test_a_hash_report_goes_only_to_the_process_that_requested_it() -> None:
     """An older release may have taken its place. It would reject the message and break the link."""
 
     async def scenario(cluster: ClusterRig) -> None:
-        leader, follower = await cluster.leader(), cluster.followers()[0]
+        leader = await cluster.leader()
+        follower = cluster.followers()[0]
         asked = cluster.nodes[leader].hash_check.own_request()
         peers = cluster.nodes[follower].peers
         assert peers.is_linked_to(asked)

@@ -65,7 +65,8 @@ async def work(cluster: ClusterRig, rng: random.Random) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_each_revision_comes_back_equal_in_hash(seed: int, tmp_path: Path) -> None:
     """Leaders change, members lose power and get snapshots, leases end, and keys are compacted."""
-    rng, recorder = random.Random(seed), StateRecorder()
+    rng = random.Random(seed)
+    recorder = StateRecorder()
     backups: list[Path] = []
 
     async def scenario(cluster: ClusterRig) -> None:

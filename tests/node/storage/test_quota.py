@@ -86,7 +86,8 @@ def test_one_member_with_a_full_disk_is_named_and_does_not_block_writes(is_leade
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
         name = leader if is_leader else cluster.followers()[0]
-        full, disk = cluster.nodes[name], cluster.hosts[name].disk
+        full = cluster.nodes[name]
+        disk = cluster.hosts[name].disk
         await cluster.client(leader).put(b"a", b"1")
         disk.capacity_bytes = 0
         named = [[full.member_id, int(AlarmType.NOSPACE)]]
@@ -193,7 +194,8 @@ def test_the_alarm_of_a_member_that_is_gone_does_not_stay() -> None:
 
 def test_a_refused_client_sees_the_alarm_at_once_and_can_disarm_it_for_good() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, alarm = SimClient(node), [node.member_id, int(AlarmType.NOSPACE)]
+        client = SimClient(node)
+        alarm = [node.member_id, int(AlarmType.NOSPACE)]
         node.quota.quota_bytes = 2 * node.quota.in_use_bytes + 10_000
         with pytest.raises(ApiError, match="space exceeded"):
             await client.put(b"large", bytes(node.quota.quota_bytes))

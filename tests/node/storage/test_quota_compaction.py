@@ -19,7 +19,8 @@ VALUE = bytes(10 * KIB)
 
 async def overwrite(node: Node, count: int, pause_s: float = 0.01) -> list[int]:
     """Return how many revisions of history there were after each put."""
-    client, kept = SimClient(node), []
+    client = SimClient(node)
+    kept = []
     for _ in range(count):
         await client.put(b"key", VALUE)
         await trio.sleep(pause_s)

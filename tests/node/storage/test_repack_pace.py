@@ -23,8 +23,12 @@ class Rig:
     """A repacker on a busy node, with a sparse store."""
 
     def __init__(self) -> None:
-        self.now, self.log, self.is_nearly_full = 100.0, RecordingLog(), False
-        self.ratios, self.steps, self.wakes = [], [], []
+        self.now = 100.0
+        self.log = RecordingLog()
+        self.is_nearly_full = False
+        self.ratios = []
+        self.steps = []
+        self.wakes = []
         self.store = SimpleNamespace(may_be_sparse=True, repack_job=self._job)
         self.compactor = SimpleNamespace(is_idle=True, is_node_busy=True)
         self.quota = SimpleNamespace(is_nearly_full=lambda: self.is_nearly_full, in_use_bytes=900)
@@ -49,7 +53,8 @@ class Rig:
         assert self.is_stepping(seconds)
         (done,) = self.steps
         self.steps.clear()
-        self.job.is_done, self.job.switch = ends, lambda: switches
+        self.job.is_done = ends
+        self.job.switch = lambda: switches
         self.store.may_be_sparse |= error is not None
         done(error)
 
@@ -59,7 +64,8 @@ def test_it_begins_only_for_a_store_that_may_be_sparse_and_after_the_compaction(
     rig.store.may_be_sparse = False
     assert rig.repacker.is_idle
     assert not rig.is_stepping()
-    rig.store.may_be_sparse, rig.compactor.is_idle = True, False
+    rig.store.may_be_sparse = True
+    rig.compactor.is_idle = False
     assert not rig.repacker.is_idle
     assert not rig.is_stepping()
     rig.compactor.is_idle = True
@@ -82,7 +88,8 @@ def test_it_takes_a_quarter_of_the_time_of_a_busy_node(took_s: float, pause_s: f
 @pytest.mark.parametrize("why", ["idle node", "nearly full", "asked before", "asked meanwhile"])
 def test_it_does_not_pause_on_an_idle_node_or_if_the_space_is_needed(why: str) -> None:
     rig = Rig()
-    rig.compactor.is_node_busy, rig.is_nearly_full = why != "idle node", why == "nearly full"
+    rig.compactor.is_node_busy = why != "idle node"
+    rig.is_nearly_full = why == "nearly full"
     if why == "asked before":
         rig.repacker.defragment()
     rig.step()

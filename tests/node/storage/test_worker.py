@@ -36,11 +36,13 @@ def test_jobs_run_in_order_and_complete_on_the_loop(
 
 
 def test_a_job_is_timed_in_its_thread_and_a_busy_loop_adds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, seen = [100.0], []
+    now = [100.0]
+    seen = []
     monkeypatch.setattr("coord.node.storage.worker.perf_counter", lambda: now[0])
 
     async def main() -> None:
-        worker, finished = ThreadWorker("test"), trio.Event()
+        worker = ThreadWorker("test")
+        finished = trio.Event()
 
         def job() -> None:
             now[0] += 2
@@ -60,7 +62,8 @@ def test_the_poller_counts_each_job_until_its_completion() -> None:
     """While a thread runs a job, the poller leaves the interpreter to that thread."""
 
     async def main() -> None:
-        worker, poller = ThreadWorker("test"), current_poller()
+        worker = ThreadWorker("test")
+        poller = current_poller()
         assert poller is not None
         completions: list[int] = []
         finished = trio.Event()

@@ -41,7 +41,8 @@ from simulators.nodes.clones import clone_machine, run_clone
 from tests.node.peer_rig import ask, plain_view
 
 OLD = 0x1234_0000_0077
-NEW, SIBLING = restored_id(OLD, 500), restored_id(OLD, 1)
+NEW = restored_id(OLD, 500)
+SIBLING = restored_id(OLD, 1)
 NEWER = restored_id(NEW, 1)
 MADE = Replacement(OLD, NEW, 100)
 
@@ -186,9 +187,11 @@ def test_the_status_is_an_item_that_earlier_releases_lack() -> None:
 
 async def answer_as_earlier_release(cluster, name: str, up_s: int) -> None:
     """Be a successor at a member's address that knows no status."""
-    old_id, port = cluster.node("n1").cluster_id, cluster.network.listen(name, peer_url(name))
+    old_id = cluster.node("n1").cluster_id
+    port = cluster.network.listen(name, peer_url(name))
     members = {1: Member(1, "n1", (peer_url("n1"),), ())}
-    empty, release = frozenset(), Release("0.4.0", 3, up_s)
+    empty = frozenset()
+    release = Release("0.4.0", 3, up_s)
     view = plain_view(restored_id(old_id, 1), 0, 3, 3, 1, 1, members, empty, empty, {}, 3, release=release)
     while True:
         link = await port.accept()
@@ -220,7 +223,8 @@ def test_the_question_of_a_restored_node_bars_no_election() -> None:
     async def test() -> None:
         async with open_cluster(3, seed=1) as cluster:
             await cluster.advance(3)
-            node, dial = cluster.node("n1"), cluster.network.endpoint("n2", PEER_SUBPROTOCOL).dial
+            node = cluster.node("n1")
+            dial = cluster.network.endpoint("n2", PEER_SUBPROTOCOL).dial
             hello = cluster.node("n2").peers.handler.hello(node.member_id, Purpose.PROBE)
             hello = evolve(hello, cluster_id=0, bootstrap_id=0, evidence=RollbackEvidence((9, 10**9), (9, 10**9)))
             assert (await ask(dial, peer_url("n1"), hello)).status is None

@@ -99,7 +99,8 @@ def test_a_member_that_cannot_write_says_so_and_holds_the_rotation_back() -> Non
 
 def test_a_repeated_request_takes_no_further_step_and_no_client_gets_the_key() -> None:
     async def scenario(cluster: ClusterRig, cas: Cas) -> None:
-        client, rank = cluster.client("n1"), list(cas.files["n1"].saved.rank)
+        client = cluster.client("n1")
+        rank = list(cas.files["n1"].saved.rank)
         await step(cluster, cas, "n1")
         await until(cas.agree)
         with pytest.raises(Unavailable, match="just changed"):
@@ -113,7 +114,8 @@ def test_a_repeated_request_takes_no_further_step_and_no_client_gets_the_key() -
 
 def test_no_ca_ends_if_a_host_has_joined_while_the_members_were_asked() -> None:
     async def scenario(cluster: ClusterRig, cas: Cas) -> None:
-        leader, (asking, late) = await cluster.leader(), cluster.followers()
+        leader = await cluster.leader()
+        (asking, late) = cluster.followers()
         await step(cluster, cas, leader)
         await trio.sleep(3)
         cluster.network.slow(asking, late, 0.5)
@@ -162,12 +164,14 @@ def test_a_member_that_has_missed_a_removal_neither_gives_nor_takes_a_ca(
     gives: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(cluster: ClusterRig, cas: Cas) -> None:
-        leader, (gone, behind, *others) = await cluster.leader(), cluster.followers()
+        leader = await cluster.leader()
+        (gone, behind, *others) = cluster.followers()
         for one, other in product((gone, behind), (leader, *others)):
             cluster.network.cut(one, other)
             cluster.network.cut(other, one)
         await cluster.client(leader).request(Method.MEMBER_REMOVE, [[cluster.nodes[gone].member_id]])
-        lawless, linearizable = cluster.nodes[gone].reader, Reader.linearizable
+        lawless = cluster.nodes[gone].reader
+        linearizable = Reader.linearizable
 
         def read(reader: Reader, *arguments: Any) -> None:  # the removed host keeps no rule
             (Reader.serializable if reader is lawless else linearizable)(reader, *arguments)
@@ -184,7 +188,8 @@ def test_a_member_that_has_missed_a_removal_neither_gives_nor_takes_a_ca(
 
 def test_only_a_member_with_a_registered_key_gets_the_key_or_gives_one() -> None:
     async def scenario(cluster: ClusterRig, cas: Cas) -> None:
-        node, rotation = cluster.nodes["n1"], cas.files["n1"].rotation
+        node = cluster.nodes["n1"]
+        rotation = cas.files["n1"].rotation
         first = list(rotation.state.rank)
         await step(cluster, cas, "n1")
         (learner, *_), _ = await cluster.client("n1").request(Method.MEMBER_ADD, [[peer_url("n4")], True])
@@ -239,7 +244,8 @@ def test_members_that_agree_stop_asking_and_log_each_step_once(monkeypatch: pyte
 
 
 def test_each_state_is_read_back_from_its_file() -> None:
-    first, new = first_state("first"), first_state("new")
+    first = first_state("first")
+    new = first_state("new")
     assert parse_ca_state(first.keys[0], first.certificates[0].replace("\n", "\r\n")) == first
     for cross in ("", first_state("new first").certificates[0]):
         state = first.begun(*new.certificates, *new.keys, cross)

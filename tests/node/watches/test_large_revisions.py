@@ -48,21 +48,24 @@ async def watch(client: SimClient, key: bytes, end: bytes = b"", start: int = 0,
 
 
 async def fill(client: SimClient, keys: list[bytes], size: int = 1000) -> None:
-    puts, count = [[0, Op.PUT, None, [key, key * (size // len(key))]] for key in keys], 20_000 // (size + 50) + 1
+    puts = [[0, Op.PUT, None, [key, key * (size // len(key))]] for key in keys]
+    count = 20_000 // (size + 50) + 1
     for first in range(0, len(puts), count):
         await client.write_many(puts[first : first + count])
 
 
 def received(client: SimClient, watch_id: int) -> list[tuple[int, int, bytes, bytes | None]]:
     """Return `(revision, type, key, previous value)` of the events of whole revisions."""
-    whole, parts = [], []
+    whole = []
+    parts = []
     for kind, ids, revision, *rest in client.notifications:
         if kind == 0 and watch_id in ids:
             assert rest[0], "a notification without events"
             parts += [(revision, event, pair[0], before and before[5]) for event, pair, before in rest[0]]
             if rest[1:] != [True]:
                 assert {part[0] for part in parts} == {revision}
-                whole, parts = whole + parts, []
+                whole = whole + parts
+                parts = []
     return whole
 
 
@@ -80,7 +83,8 @@ async def read_for(client: SlowClient, seconds: float) -> None:
 @pytest.mark.parametrize(("count", "size"), [(300, 1000), (15, 20_000)], ids=["many keys", "large values"])
 def test_a_large_delete_comes_as_fast_as_the_client_reads(is_past: bool, count: int, size: int) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), SlowClient(node)
+        writer = SimClient(node)
+        reader = SlowClient(node)
         await fill(writer, KEYS[:count], size)
         revision = node.revision + 1
         if is_past:
@@ -108,7 +112,8 @@ def test_no_turn_does_more_than_a_part_of_the_work() -> None:
             sent_in_pass[self.node.loop.passes] = self.node.watches.events_sent
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, clients = SimClient(node), [Counting(node) for _ in range(40)]
+        writer = SimClient(node)
+        clients = [Counting(node) for _ in range(40)]
         await fill(writer, KEYS, 10)
         for client in clients:
             await watch(client, b"k", b"l")
@@ -125,10 +130,13 @@ def test_no_turn_does_more_than_a_part_of_the_work() -> None:
 
 def test_a_client_that_does_not_read_holds_up_no_other() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, stuck, other = SimClient(node), SlowClient(node), SimClient(node)
+        writer = SimClient(node)
+        stuck = SlowClient(node)
+        other = SimClient(node)
         await fill(writer, KEYS)
         await watch(stuck, b"k", b"l")
-        same, apart = await watch(other, b"k", b"l"), await watch(other, b"x")
+        same = await watch(other, b"k", b"l")
+        apart = await watch(other, b"x")
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
         await writer.put(b"x", b"v")
         await trio.sleep(1)
@@ -144,7 +152,8 @@ def test_a_client_that_does_not_read_holds_up_no_other() -> None:
 @pytest.mark.slow
 def test_transfers_that_wait_keep_no_events() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, clients = SimClient(node), [SlowClient(node) for _ in range(20)]
+        writer = SimClient(node)
+        clients = [SlowClient(node) for _ in range(20)]
         await fill(writer, KEYS)
         ids = [await watch(client, KEYS[number], b"l") for number, client in enumerate(clients)]
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
@@ -204,9 +213,11 @@ def test_a_compaction_waits_for_a_client_that_reads() -> None:
     """Whoever has deleted much compacts next."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), SlowClient(node)
+        writer = SimClient(node)
+        reader = SlowClient(node)
         await fill(writer, KEYS)
-        one, apart = await watch(reader, b"k", b"l"), await watch(reader, b"x")
+        one = await watch(reader, b"k", b"l")
+        apart = await watch(reader, b"x")
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
         revision = node.revision
         await writer.write(Op.COMPACT, [revision])
@@ -223,7 +234,8 @@ def test_a_compaction_waits_for_a_client_that_reads() -> None:
 @pytest.mark.parametrize("reads_every_s", [WATCH_HOLD_IDLE_S * 2, WATCH_HOLD_IDLE_S * 0.8], ids=["stuck", "crawling"])
 def test_a_compaction_waits_for_a_bounded_time_and_then_cancels_the_watch(reads_every_s: float) -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), SlowClient(node)
+        writer = SimClient(node)
+        reader = SlowClient(node)
         reader.capacity_bytes = 1
         await fill(writer, KEYS)
         one = await watch(reader, b"k", b"l")
@@ -247,7 +259,8 @@ def test_the_applier_waits_for_watches_that_do_not_keep_up() -> None:
         ids = [await watch(client, b"k") for client in clients]
         # Virtual time passes only when the watches have caught up, so the writes must take none.
         node.log_writer.worker.delay_s_max = 0
-        writer, most = SimClient(node), 0
+        writer = SimClient(node)
+        most = 0
         for _ in range(40):
             await writer.put(b"k", b"v")
             most = max(most, len(node.watches.inbox))
@@ -324,9 +337,11 @@ def test_an_older_progress_request_is_not_answered_within_a_revision() -> None:
     """etcd's clients would get the answer after the revision, and go back to the one before."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), SlowClient(node)
+        writer = SimClient(node)
+        reader = SlowClient(node)
         await fill(writer, KEYS)
-        before, answers = node.revision, list[int | None]()
+        before = node.revision
+        answers = list[int | None]()
         await watch(reader, b"k", b"l")
         await writer.write(Op.DELETE_RANGE, [b"k", b"l"])
         await trio.sleep(0.1)

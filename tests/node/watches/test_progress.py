@@ -21,7 +21,9 @@ def test_all_clients_get_progress_before_a_compaction_is_answered() -> None:
     """A client that has the answer may end the node at once."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        client, others, idle = SimClient(node), SimClient(node), SimClient(node)
+        client = SimClient(node)
+        others = SimClient(node)
+        idle = SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         last = await write(others, 10)
         received: list[list[int]] = []
@@ -36,7 +38,8 @@ def test_all_clients_get_progress_before_a_compaction_is_answered() -> None:
 
 def test_progress_does_not_pass_an_unsynced_watcher() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, others = SimClient(node), SimClient(node)
+        client = SimClient(node)
+        others = SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         await client.request(Method.WATCH_CREATE, [b"other"])
         sent_revision = await write(others, 5)
@@ -54,7 +57,8 @@ def test_progress_does_not_pass_an_unsynced_watcher() -> None:
 @pytest.mark.slow
 def test_progress_is_sent_periodically_and_when_the_node_stops() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, others = SimClient(node), SimClient(node)
+        client = SimClient(node)
+        others = SimClient(node)
         await client.request(Method.WATCH_CREATE, [b"cfg"])
         last = await write(others, 5)
         await trio.sleep(40)

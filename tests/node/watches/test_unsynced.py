@@ -44,7 +44,8 @@ def test_catching_up_pauses_while_the_client_is_slow() -> None:
     """A thousand large revisions at once would exceed the hard limit of the link, again after each reconnect."""
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, reader = SimClient(node), SlowClient(node)
+        writer = SimClient(node)
+        reader = SlowClient(node)
         for _ in range(100):
             await writer.put(b"k", bytes(10_000))
         one = await watch(reader, b"k", b"", 2)
@@ -65,7 +66,8 @@ def test_more_unsynced_watchers_than_one_scan_takes_all_get_everything(monkeypat
     monkeypatch.setattr("coord.node.watches.unsynced.WATCH_CATCH_UP_REVISIONS", 10)
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, clients = SimClient(node), [SimClient(node) for _ in range(3)]
+        writer = SimClient(node)
+        clients = [SimClient(node) for _ in range(3)]
         for number in range(60):
             await writer.put(b"k%d" % (number % 3), b"v")
         slow = SimClient(node)
@@ -89,7 +91,9 @@ def test_more_unsynced_watchers_than_one_scan_takes_all_get_everything(monkeypat
 @pytest.mark.slow
 def test_a_connection_with_many_watches_leaves_in_slices() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        stays, goes, late = SimClient(node), SimClient(node), SimClient(node)
+        stays = SimClient(node)
+        goes = SimClient(node)
+        late = SimClient(node)
         one = await watch(stays, b"k")
         for number in range(2000):
             await watch(goes, b"k%d" % number)

@@ -60,7 +60,8 @@ def test_unwatched_events_cost_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(WatchBroadcaster, "_broadcast", broadcast)
 
     async def scenario(host: SimHost, node: Node) -> None:
-        client, other = SimClient(node), SimClient(node)
+        client = SimClient(node)
+        other = SimClient(node)
         await client.put(b"a", b"x")
         assert not looked
         watch_id, start = await watch(client, b"a")
@@ -348,7 +349,8 @@ def test_invalid_watches_are_refused() -> None:
 
 def test_watch_ids_increase_per_connection_and_are_never_reused() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        client, other = SimClient(node), SimClient(node)
+        client = SimClient(node)
+        other = SimClient(node)
         assert (await watch(client, b"k", b"", 0, 2))[0] == 2
         assert [(await watch(client, b"k"))[0] for _ in range(3)] == [0, 1, 3]
         with pytest.raises(ApiError):
@@ -366,7 +368,8 @@ def test_watch_ids_increase_per_connection_and_are_never_reused() -> None:
 
 def test_a_disconnect_cancels_the_connections_watches() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        gone, stays = SimClient(node), SimClient(node)
+        gone = SimClient(node)
+        stays = SimClient(node)
         await watch(gone, b"k")
         await watch(gone, b"k", b"", 1)
         one, _ = await watch(stays, b"k")
@@ -404,7 +407,8 @@ def test_random_watches_match_the_applied_events(seed: int) -> None:
     randomness = random.Random(seed)
 
     async def scenario(host: SimHost, node: Node) -> None:
-        writer, clients = SimClient(node), [SimClient(node) for _ in range(3)]
+        writer = SimClient(node)
+        clients = [SimClient(node) for _ in range(3)]
         happened: list[tuple[int, int, bytes, bytes]] = []
         watches = []
 
@@ -447,7 +451,8 @@ def test_a_disconnect_after_a_refused_watch_loses_no_events_of_other_clients() -
             self.node.service.forget(self)  # as a stream of etcd's API does
 
     async def scenario(host: SimHost, node: Node) -> None:
-        leaving, staying = Leaving(node), SimClient(node)
+        leaving = Leaving(node)
+        staying = SimClient(node)
         await watch(leaving, b"a")
         await watch(leaving, b"b")
         watch_id, _ = await watch(staying, b"a")

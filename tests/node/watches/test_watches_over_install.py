@@ -41,7 +41,8 @@ def test_each_watch_resumes_from_its_own_last_revision() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
         await client.put(b"k0", b"v")
-        one, both = await watch(client, b"k0"), await watch(client, b"k", b"l")
+        one = await watch(client, b"k0")
+        both = await watch(client, b"k", b"l")
         future = await watch(client, b"k", b"l", 6)
         far = await watch(client, b"k", b"l", 50)
         past = await watch(client, b"k", b"l", 2)

@@ -37,8 +37,10 @@ def changes_by_entry(node: Node) -> list[int]:
 def test_a_frame_is_spread_over_entries_and_keeps_its_order_and_its_refusals() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = SimClient(node)
-        client.client, client.low = await client.write(Op.REGISTER, []), 1
-        counts, replies = changes_by_entry(node), []
+        client.client = await client.write(Op.REGISTER, [])
+        client.low = 1
+        counts = changes_by_entry(node)
+        replies = []
         client.answered = replies.append
         # The value is not there yet when the frame is checked, so only the number of puts can bound it.
         puts = [[b"k", b"v"], *[copy_of(b"k")] * 300, [b"", b"refused"]]

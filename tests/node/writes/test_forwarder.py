@@ -20,8 +20,11 @@ from coord.protocol.peer.messages import PeerMessage, Propose, Proposed
 from coord.types import Role
 from tests.node.fake_context import fake_context
 
-OWN, LEADER, OTHER = 1, 2, 3
-PUT, REGISTER = int(Op.PUT), int(Op.REGISTER)
+OWN = 1
+LEADER = 2
+OTHER = 3
+PUT = int(Op.PUT)
+REGISTER = int(Op.REGISTER)
 
 
 @define
@@ -139,7 +142,8 @@ def frames_of(data: bytes) -> list[int]:
 
 
 def lead(rig: ForwarderRig) -> None:
-    rig.raft.role, rig.raft.leader_id = Role.LEADER, OWN
+    rig.raft.role = Role.LEADER
+    rig.raft.leader_id = OWN
 
 
 def test_leader_proposes_at_once_and_in_order_as_one_entry() -> None:
@@ -318,7 +322,8 @@ def test_nobody_waits_for_a_former_leader_that_was_replaced_for_its_silence() ->
     rig = ForwarderRig()
     rig.submit(1)
     rig.take_sent()
-    rig.raft.leader_id, rig.raft.suspect = OTHER, LEADER
+    rig.raft.leader_id = OTHER
+    rig.raft.suspect = LEADER
     rig.submit(2)
     assert rig.take_sent() == [(OTHER, [[2]])]
 

@@ -17,7 +17,8 @@ def test_an_import_resumes_after_a_power_loss(killed: str) -> None:
     async def scenario(cluster: ClusterRig) -> None:
         leader = await cluster.leader()
         await until(lambda: all(node.machine.version == NEWEST for node in cluster.nodes.values()))
-        client, machine = cluster.client(leader), cluster.nodes[leader].machine
+        client = cluster.client(leader)
+        machine = cluster.nodes[leader].machine
         lease, _ = await client.write(Op.LEASE_GRANT, [5])
         for number in range(PARTS):
             await client.write(Op.IMPORT_PART, [lease, number, [[b"k%d" % number, b"v", 0]], []])

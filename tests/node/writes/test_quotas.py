@@ -90,7 +90,8 @@ def test_metrics_show_the_fullest_quota_without_names_and_explain_names_who_was_
                 await client.put("secret/a/more", b"")
         assert "Refusals: at least 1." in (await client.incidents()).incidents[0].summary
         await trio.sleep(45)
-        node, metrics = cluster.node(await cluster.leader()), Metrics()
+        node = cluster.node(await cluster.leader())
+        metrics = Metrics()
         _collect_quotas(metrics, node.machine.quotas)
         assert (metrics.quota_used, metrics.quota_limit) == ({"bytes": 90, "keys": 0}, {"bytes": 100, "keys": 0})
         assert (metrics.quotas, metrics.quota_refusals_total) == (2, 3)
@@ -127,7 +128,8 @@ def test_a_user_sees_the_quotas_that_limit_it_and_those_whose_keys_it_may_all_re
 def test_records_of_failed_items_lock_no_team_out(limit, attempts, monkeypatch, caplog):
     monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_BYTES_MIN", 3_000)
     monkeypatch.setattr("coord.mvcc.quotas.QUOTA_ALLOWANCE_KEYS_MIN", 16)
-    tried, done = [], []
+    tried = []
+    done = []
 
     async def work(item):
         if not is_mended.is_set():

@@ -16,7 +16,8 @@ def test_only_the_first_frames_of_a_long_queue_stay_decoded(monkeypatch: pytest.
     monkeypatch.setattr("coord.node.writes.forwarder.DECODED_BYTES_MAX", 2_500)
 
     async def scenario(host: SimHost, node: Node) -> None:
-        client, replies = SimClient(node), []
+        client = SimClient(node)
+        replies = []
         client.answered = replies.append
         node.applier.is_held = True
         async with trio.open_nursery() as nursery:

@@ -80,7 +80,8 @@ def test_a_frame_that_timed_out_is_not_answered_again() -> None:
 def test_a_run_of_ids_is_answered_at_once_where_all_are_put() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
         client = RawClient(node)
-        run, puts = IdRun(range(5, 8), 0), [0, b"a", b"1", b"b", b"1", b"a", b"2"]
+        run = IdRun(range(5, 8), 0)
+        puts = [0, b"a", b"1", b"b", b"1", b"a", b"2"]
         node.service.writes(client, 0, 0, run, encode(puts), puts)
         await trio.sleep(1)
         assert client.replies == [[5, 2, None, None, 3]]
@@ -111,7 +112,8 @@ def test_runs_that_share_an_entry_have_their_own_revisions() -> None:
 
 def test_a_run_that_timed_out_is_not_answered_again() -> None:
     async def scenario(host: SimHost, node: Node) -> None:
-        early, late = RawClient(node), RawClient(node)
+        early = RawClient(node)
+        late = RawClient(node)
         puts = [0, b"a", b"1", b"b", b"1"]
         node.service.writes(early, 0, 0, IdRun(range(5, 7), 1), encode(puts), puts)
         node.service.writes(late, 0, 0, IdRun(range(5, 7), 0), encode(puts), puts)
@@ -168,7 +170,8 @@ class Held:
             self.release()
 
     def release(self) -> None:
-        self.is_held, self.busy_for_s = False, 0.0
+        self.is_held = False
+        self.busy_for_s = 0.0
         while self.jobs:
             job, done = self.jobs.pop(0)
             job()

@@ -68,7 +68,8 @@ class Rig:
         self.peak_bytes = 0
         self.kernel_bytes = 32 * KIB
         self.pass_time = partial(pass_time, clock)
-        self._nursery, self._stack = nursery, stack
+        self._nursery = nursery
+        self._stack = stack
 
     async def connect(self, protocol: str, data: bytes) -> socket.socket:
         ours, theirs = socket_pair()
@@ -153,7 +154,9 @@ def test_incomplete_requests_are_bounded_at_once_and_a_client_that_reads_stays(p
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_clients_that_do_not_read_are_closed_and_a_slow_reader_gets_its_answer(protocol: str) -> None:
     async def scenario(rig: Rig) -> None:
-        stalled, [reader], answer = await rig.ask(protocol, 2), await rig.ask("coord"), b""
+        stalled = await rig.ask(protocol, 2)
+        [reader] = await rig.ask("coord")
+        answer = b""
         for _ in range(int(STALLED_S / TICK_S)):
             await rig.pass_time(TICK_S)
             answer += await rig.read(reader, 40 * KIB)
@@ -181,7 +184,8 @@ def test_a_reader_that_is_too_slow_to_make_its_socket_writable_stays() -> None:
 
 def test_a_client_that_reads_a_large_answer_need_not_answer_the_ping_behind_it() -> None:
     async def scenario(rig: Rig) -> None:
-        [reader], answer = await rig.ask("coord"), b""
+        [reader] = await rig.ask("coord")
+        answer = b""
         for _ in range(int(PING_TIMEOUT_S) + 3):
             await rig.pass_time(1)
             answer += await rig.read(reader, 40 * KIB)
@@ -265,7 +269,9 @@ def test_a_request_that_was_handled_holds_nothing() -> None:
 
 
 def test_only_long_reads_wait_while_the_budget_is_tight() -> None:
-    rig, long, short = ReaderRig(), Client(), Client()
+    rig = ReaderRig()
+    long = Client()
+    short = Client()
     rig.reader.env.are_buffers_tight = lambda: True
 
     def collect(steps: int) -> Steps[bytes | None]:

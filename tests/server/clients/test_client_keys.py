@@ -19,7 +19,8 @@ from coord.testing.sim.node import client_url, peer_url
 from coord.transport.http import RefusedError
 from tests.node.cluster_rig import NAMES, ClusterRig, play_on_cluster, until
 
-ANN, STRANGER = b"a" * 32, b"s" * 32
+ANN = b"a" * 32
+STRANGER = b"s" * 32
 
 
 def key_of(name: str) -> bytes:
@@ -63,7 +64,8 @@ async def status(cluster: ClusterRig, name: str, user: str, key: bytes) -> int:
 
 def test_members_register_their_keys_after_an_upgrade_and_nobody_replaces_one() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        client, ids = cluster.client(await cluster.leader()), [cluster.nodes[name].member_id for name in NAMES]
+        client = cluster.client(await cluster.leader())
+        ids = [cluster.nodes[name].member_id for name in NAMES]
         with pytest.raises(FailedPrecondition, match="upgrade finish"):
             await client.request(Method.REQUIRE_KEYS, [])
         await client.request(Method.CLUSTER_VERSION, [REGISTERED_KEYS.since])
@@ -127,7 +129,8 @@ def test_a_member_that_is_behind_never_refuses_a_registered_key_for_good() -> No
 
 def test_a_member_that_was_down_learns_of_an_ended_key_before_it_judges() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        client, (down, _) = cluster.client(await cluster.leader()), cluster.followers()
+        client = cluster.client(await cluster.leader())
+        (down, _) = cluster.followers()
         await client.write(Op.USER_KEY, ["ann", ANN, True])
         await trio.sleep(5)
         await cluster.kill(down, power=False)
@@ -142,7 +145,8 @@ def test_a_member_that_was_down_learns_of_an_ended_key_before_it_judges() -> Non
 
 def test_a_member_that_is_cut_off_keeps_no_change_of_another_host_for_later() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        leader, (cut_off, other) = await cluster.leader(), cluster.followers()
+        leader = await cluster.leader()
+        (cut_off, other) = cluster.followers()
         for write in ((Op.USER_ADD, ["root", ""]), (Op.USER_GRANT, ["root", "root"]), (Op.AUTH_ENABLE, [True])):
             await cluster.client(leader).write(*write)
         await cluster.agree()
@@ -163,7 +167,8 @@ def test_a_member_that_is_cut_off_keeps_no_change_of_another_host_for_later() ->
 
 def test_a_removal_closes_the_connections_of_that_host_alone() -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        leader, (gone, stays) = await cluster.leader(), cluster.followers()
+        leader = await cluster.leader()
+        (gone, stays) = cluster.followers()
         cluster.nursery.start_soon(keys_at(cluster, leader).run)
         listener = cluster.hosts[leader].listener
         for name in (gone, stays, leader, "program"):
@@ -179,7 +184,8 @@ def test_a_removal_closes_the_connections_of_that_host_alone() -> None:
 
 def test_the_status_names_who_came_with_an_unregistered_key_within_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(cluster: ClusterRig) -> None:
-        client, keys = cluster.client(await cluster.leader()), keys_at(cluster, await cluster.leader())
+        client = cluster.client(await cluster.leader())
+        keys = keys_at(cluster, await cluster.leader())
         keys.node.dispatcher.add(Method.KEY_STATUS, keys.status)
         for user, key in (("ann", ANN), ("root", STRANGER), *(("root", key_of(name)) for name in NAMES)):
             await keys.check(user, key, "10.0.0.9:1")

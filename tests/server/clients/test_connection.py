@@ -91,7 +91,8 @@ async def test_put_and_get(rig: ConnectionRig) -> None:
 
 @with_rig
 async def test_each_write_of_a_frame_is_counted(rig: ConnectionRig) -> None:
-    put_a, delete_a = [0, 1, None, [b"a", b"1"]], [0, 2, None, [b"a"]]
+    put_a = [0, 1, None, [b"a", b"1"]]
+    delete_a = [0, 2, None, [b"a"]]
     for writes in ([put_a] * 3, [put_a, delete_a, put_a]):
         rig.client.send(writes_frame([(place, 0) for place in range(3)], writes))
         await wait_all_tasks_blocked()

@@ -49,7 +49,9 @@ FLOODS = {
 def test_other_tasks_run_while_a_flood_of_requests_from_one_read_is_answered(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock, reply, replies = MockClock(), Connection.reply, []
+    clock = MockClock()
+    reply = Connection.reply
+    replies = []
 
     def slowly(connection: Connection, data: bytes) -> None:
         clock.jump(0.001)
@@ -73,7 +75,8 @@ def test_other_tasks_run_while_a_flood_of_requests_from_one_read_is_answered(
 
 
 def test_flooded_links_take_their_turns_one_at_a_time() -> None:
-    clock, done = MockClock(), []
+    clock = MockClock()
+    done = []
 
     def steps(messages: list[bytes]) -> Steps:
         yield None
@@ -95,7 +98,8 @@ def test_flooded_links_take_their_turns_one_at_a_time() -> None:
 
 
 def test_large_messages_are_decoded_one_after_the_other_and_hold_up_no_others() -> None:
-    clock, order = MockClock(), []
+    clock = MockClock()
+    order = []
 
     def decoding(name: int) -> Steps:
         for _ in range(50 if name else 3):

@@ -42,6 +42,7 @@ def test_a_system_without_cgroups_has_no_quota(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("limits", "factor"), [([], 1), ([4.0], 1), ([0.5, 0.25], 4)])
 def test_the_share_is_of_one_cpu_or_of_the_least_quota_over_a_second_or_more(limits: list[float], factor: int) -> None:
-    times, cpu_times = [10.0, 10.5, 11.0, 11.5, 13.0], [3.0, 3.2, 3.25, 3.25, 3.5]
+    times = [10.0, 10.5, 11.0, 11.5, 13.0]
+    cpu_times = [3.0, 3.2, 3.25, 3.25, 3.5]
     share = CpuUsage(iter(times).__next__, iter(cpu_times).__next__, lambda: iter(limits))
     assert [share.measure() / factor for _ in times] == [0, 0, 0.25, 0.25, 0.125]

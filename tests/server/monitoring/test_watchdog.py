@@ -38,7 +38,8 @@ def test_the_watchdog_is_fed_unless_one_write_takes_seconds(writing_s: float, ot
 
 @pytest.mark.parametrize("is_inside_a_tick", [False, True])
 def test_the_ticks_report_a_pause_of_the_process_once(is_inside_a_tick: bool) -> None:
-    clock, log = MockClock(autojump_threshold=0), RecordingLog()
+    clock = MockClock(autojump_threshold=0)
+    log = RecordingLog()
     node: Any = SimpleNamespace(
         env=SimpleNamespace(clock=lambda: 100.0, explain_stall=lambda *_: UNKNOWN),
     )
@@ -65,7 +66,9 @@ def test_the_ticks_report_a_pause_of_the_process_once(is_inside_a_tick: bool) ->
 
 def test_a_stall_inside_a_tick_is_reported_when_it_has_just_ended():
     """An idle follower with --heartbeat-interval 500ms --election-timeout 5s."""
-    clock, ended, reported = MockClock(autojump_threshold=0), [], []
+    clock = MockClock(autojump_threshold=0)
+    ended = []
+    reported = []
 
     def on_tick(_, late_s):
         if late_s > 0.5:

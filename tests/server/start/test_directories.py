@@ -39,7 +39,9 @@ def test_a_bare_mount_point_is_told_from_a_disk(fstab: str, mounts: str, is_miss
 
 
 def test_a_service_does_not_begin_anew_on_a_bare_mount_point(tmp_path: Path) -> None:
-    disk, link, tables = tmp_path / "disk", tmp_path / "link", (tmp_path / "fstab", tmp_path / "mountinfo")
+    disk = tmp_path / "disk"
+    link = tmp_path / "link"
+    tables = (tmp_path / "fstab", tmp_path / "mountinfo")
     disk.mkdir()
     link.symlink_to(disk)
     Host(True, *tables).check_data_is_mounted(link)
@@ -60,7 +62,8 @@ def test_temporary_places_are_a_fault_only_of_a_service(path: str) -> None:
 
 
 def test_a_fault_is_reported_once_and_ends_when_it_is_mended(tmp_path: Path) -> None:
-    log, path = RecordingLog(), tmp_path / "missing"
+    log = RecordingLog()
+    path = tmp_path / "missing"
     check = DirectoryCheck(Host(False), Metrics(), {}, log)
     worker: Any = SimpleNamespace(submit=lambda job, done: done(job()))
 

@@ -107,7 +107,8 @@ def test_the_certificate_has_the_names_of_balancers_and_no_other_word_of_the_whi
 def test_a_wrong_clock_spoils_no_certificate_and_no_new_ca(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wrong: timedelta
 ) -> None:
-    host, ca = HostFiles(tmp_path / "members.json"), (tmp_path / "ca.crt", tmp_path / "ca.key")
+    host = HostFiles(tmp_path / "members.json")
+    ca = (tmp_path / "ca.crt", tmp_path / "ca.key")
     for path, text in zip(ca, cluster_ca.new_ca(), strict=True):
         path.write_text(text)
     cluster_ca.sign_node(*ca, tmp_path, ["n1"], 365, host)

@@ -37,7 +37,8 @@ def node_with(files: Tls, **more: str) -> NodeTls:
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "n1.example") -> ssl.SSLObject:
     """Return the server's side. Raises `ssl.SSLError`."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
     sides = client.wrap_bio(back, there, server_hostname=host), server.wrap_bio(there, back, server_side=True)
     for side in sides * 3:
         with suppress(ssl.SSLWantReadError):

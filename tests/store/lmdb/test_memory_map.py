@@ -47,7 +47,8 @@ def test_mapped_pages_are_released_and_can_be_read_again(
 
 
 def test_a_scan_may_add_little_to_what_was_mapped_before_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store_map, limits = StoreMap(tmp_path), []
+    store_map = StoreMap(tmp_path)
+    limits = []
     monkeypatch.setattr(StoreMap, "trim", lambda _, bytes_max: limits.append(bytes_max - STORE_SCAN_MAPPED_BYTES_MAX))
     for is_scanning, mapped in ((False, 1), (True, 2), (True, 3), (True, 4), (False, 5), (True, 6), (True, 7)):
         monkeypatch.setattr(memory_map, "mapped_bytes", lambda mapped=mapped: mapped)

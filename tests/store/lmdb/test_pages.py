@@ -49,7 +49,8 @@ def fill(open_lmdb: Open, path: Path, rng: random.Random) -> tuple[int, range, i
         store.remove([(first + number, 0) for number in range(gone)])
         first += gone
         flush(store, entry)
-        page_bytes, counted = store.engine._env.stat()["psize"], store.engine.size()[0]
+        page_bytes = store.engine._env.stat()["psize"]
+        counted = store.engine.size()[0]
         store.close()
         if path.stat().st_size < counted:
             shorter += 1

@@ -24,7 +24,8 @@ from coord.wal.archive.writer import ArchiveWriter
 from simulators.model.store import Answer
 from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, TXN, Rig, frame, opened, run
 
-CLUSTER, START_MS = 99, 1_800_000_000_000
+CLUSTER = 99
+START_MS = 1_800_000_000_000
 END = 21
 """The last entry."""
 TOKEN_KEY = b"signs logins"
@@ -48,7 +49,8 @@ class History(Rig):
         index = self.machine.applied_index
         for revision in range(before + 1, self.machine.revision + 1):
             self.past[revision] = self.hash(revision)
-        self.times[index], self.revisions[index] = self.now_ms, self.machine.revision
+        self.times[index] = self.now_ms
+        self.revisions[index] = self.machine.revision
         self.hashes[index] = hashes(self.machine)
         self.now_ms += 1_000
         return applied
@@ -222,7 +224,8 @@ def test_a_replay_with_frequent_flushes_gives_the_same_state(
 
 
 def test_a_revision_within_an_entry_is_a_state_too(history: History, made: tuple[Path, Path], tmp_path: Path) -> None:
-    first, last = history.revisions[4], history.revisions[END]
+    first = history.revisions[4]
+    last = history.revisions[END]
     assert last - first > 10
     assert set(range(first, last + 1)) - set(history.revisions.values()), "revisions within entries"
     leases = set()

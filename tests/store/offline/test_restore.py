@@ -59,7 +59,8 @@ def snapshot_of(rig: Rig, path: Path) -> Path:
     """Return a backup in `path` of a machine."""
     rig.machine.flush_rows()
     store = open_store(RealDisk(), path / "store", reserve_bytes=0)
-    machine, store_machine = rig.machine, StateMachine(store)
+    machine = rig.machine
+    store_machine = StateMachine(store)
     for index, term, data in rig.entries:
         store_machine.apply(index, term, data)
     store_machine.flush_rows()
@@ -134,7 +135,8 @@ def test_users_stay_and_old_tokens_become_invalid(made: tuple[Path, Rig], tmp_pa
     assert TOKEN_KEY not in file.read_bytes()
     restored(file, tmp_path / "data")
     machine, close = opened(tmp_path / "data")
-    auth, before = machine.auth, rig.machine.auth
+    auth = machine.auth
+    before = rig.machine.auth
     assert (auth.is_enabled, auth.revision, auth.users) == (True, before.revision, before.users)
     assert len(auth.token_key) == len(TOKEN_KEY)
     assert auth.token_key != before.token_key
@@ -207,7 +209,8 @@ def test_a_backup_of_a_later_version_is_refused(made: tuple[Path, Rig], monkeypa
 
 
 def test_a_kind_that_its_lease_has_no_room_for_is_restored(tmp_path: Path) -> None:
-    rig, key = Rig(), b"k" * LOCK_NOTES_BYTES_PER_LEASE + b"/5"
+    rig = Rig()
+    key = b"k" * LOCK_NOTES_BYTES_PER_LEASE + b"/5"
     rig.apply(encode_version(NEWEST))
     rig.write(GRANT, 60, 5)
     rig.entry([0, PUT, None, [key, b"", 5]], resolved={0: (Resolved.PERMITS, 3)})

@@ -29,7 +29,9 @@ LEASE = 77
 BEFORE = [b"a", b"b", b"other"]
 STATES = [BEFORE, [b"b", b"other"], [b"other"], [b"other", b"x"], [b"other", b"x", b"y"]]
 """The keys at the last revision before the import, and at each of its own."""
-OPEN, COMMITTED, BEGUN = -4, -2, -1
+OPEN = -4
+COMMITTED = -2
+BEGUN = -1
 """Where the entries end at which the import is so."""
 
 

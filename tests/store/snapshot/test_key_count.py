@@ -13,7 +13,9 @@ pytestmark = pytest.mark.slow
 
 
 def test_the_last_write_of_a_key_counts() -> None:
-    rng, count, living = random.Random(1), KeyCount(), set()
+    rng = random.Random(1)
+    count = KeyCount()
+    living = set()
     for _ in range(400_000):
         key = b"%d" % rng.randrange(20_000)
         exists = rng.random() < 0.6

@@ -223,7 +223,8 @@ def small_snapshot() -> tuple[SimDisk, Path, bytes]:
 
 
 def write_file(data: bytes) -> tuple[SimDisk, Path]:
-    disk, path = SimDisk(), Path("/data/file")
+    disk = SimDisk()
+    path = Path("/data/file")
     disk.make_directory(path.parent)
     disk.create(path).write_synced(0, [data])
     return disk, path
@@ -248,7 +249,8 @@ def test_a_changed_snapshot_is_refused_whichever_bit_it_is() -> None:
 def test_chunks_that_are_whole_but_out_of_place_are_refused() -> None:
     """The CRCs of the chunks are right here. Only the hash at the end of the file shows the mistake."""
     _, _, data = small_snapshot()
-    chunks, offset = [], len(snapshot.MAGIC)
+    chunks = []
+    offset = len(snapshot.MAGIC)
     while offset < len(data):
         end = offset + 8 + int.from_bytes(data[offset : offset + 4], "big")
         chunks.append(data[offset:end])
@@ -476,7 +478,8 @@ def test_a_stage_is_synced_chunk_by_chunk(tmp_path: Path, monkeypatch: pytest.Mo
     job = take(source)
     store = open_store(RealDisk(), tmp_path / "store")
     most = unsynced = 0
-    put, opened = LmdbStage.put, LmdbEngine.stage
+    put = LmdbStage.put
+    opened = LmdbEngine.stage
 
     class Counted:
         """LMDB's environment, which notes when it is synced."""

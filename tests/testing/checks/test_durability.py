@@ -106,7 +106,8 @@ def say(checker: DurabilityChecker, machine: Machine, message: PeerMessage) -> N
     ],
 )
 def test_votes_and_acknowledgements_are_checked_against_the_disk(message: PeerMessage, is_founded: bool) -> None:
-    machine, checker = Machine(1), DurabilityChecker()
+    machine = Machine(1)
+    checker = DurabilityChecker()
     machine.rig.write([(1, 1, b"a"), (2, 3, b"b")], HardState(3, 5, 0))
     if is_founded:
         say(checker, machine, message)

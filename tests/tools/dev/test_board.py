@@ -86,9 +86,11 @@ def test_keys_act_on_the_chosen_node(board: Board) -> None:
 def test_bring_back_undoes_any_fault(board: Board) -> None:
     assert board.press("r") == []
     assert board.notice == "nothing is wrong with n1"
-    board.node.condition, board.node.is_cut = Condition.DEAD, True
+    board.node.condition = Condition.DEAD
+    board.node.is_cut = True
     assert board.press("r") == [KeyCommand(Action.HEAL, "n1"), KeyCommand(Action.START, "n1")]
-    board.node.condition, board.node.is_cut = Condition.PAUSED, False
+    board.node.condition = Condition.PAUSED
+    board.node.is_cut = False
     assert board.press("r") == [KeyCommand(Action.RESUME, "n1")]
 
 

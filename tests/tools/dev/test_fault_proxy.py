@@ -15,7 +15,8 @@ from coord.codec import encode
 from coord.errors import ProtocolViolation
 from coord.tools.dev.fault_proxy import HOST, HelloReader, LinkFault, Relay
 
-N1, N2 = "http://127.0.0.1:17380", "http://127.0.0.1:1738"
+N1 = "http://127.0.0.1:17380"
+N2 = "http://127.0.0.1:1738"
 NAMES = {N1: "n1", N2: "n2"}
 HEAD = b"GET / HTTP/1.1\r\nHost: n3\r\nUpgrade: websocket\r\n\r\n"
 STEP_TIMEOUT_S = 20.0
@@ -37,7 +38,10 @@ def frame(payload: bytes) -> bytes:
 def test_the_hello_is_found_however_the_bytes_are_cut(payload: bytes) -> None:
     stream = HEAD + frame(payload)
     for size in (1, 7, len(HEAD), len(HEAD) + 3, len(stream)):
-        reader, passed, held, found = HelloReader(), b"", b"", None
+        reader = HelloReader()
+        passed = b""
+        held = b""
+        found = None
         for at in range(0, len(stream), size):
             assert found is None
             passing, held, found = reader.feed(stream[at : at + size])
@@ -149,7 +153,8 @@ async def test_bytes_pass_both_ways() -> None:
 @played
 async def test_a_cut_resets_the_links_of_one_dialer_only() -> None:
     async with relayed() as (relay, node):
-        first, second = await dial(relay, N1), await dial(relay, N2)
+        first = await dial(relay, N1)
+        second = await dial(relay, N2)
         await node.wait(lambda: len(node.received) == 2)
         await second.send_all(b"x")
         await node.wait(lambda: any(data.endswith(b"x") for data in node.received))

@@ -138,7 +138,8 @@ def test_a_large_value_goes_alone_and_small_ones_share_a_transaction() -> None:
 def test_revisions_are_whole_however_the_messages_are_cut(history: list[list[bytes]], cuts: list[int]) -> None:
     events = [(step.revision, change) for step in steps(history) for change in step.changes]
     places = sorted({0, len(events), *(cut for cut in cuts if cut < len(events))})
-    reassembler, found = Reassembler(), []
+    reassembler = Reassembler()
+    found = []
     for start, end in pairwise(places):
         found += reassembler.feed(events[start:end], is_fragment=end < len(events))
     assert found == steps(history)

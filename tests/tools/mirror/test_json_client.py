@@ -36,7 +36,8 @@ def test_pages_of_small_values_reach_their_full_size_soon() -> None:
 
 
 def test_a_cluster_that_is_down_is_not_asked_for_each_smaller_page() -> None:
-    source, calls = InMemory.new("source"), []
+    source = InMemory.new("source")
+    calls = []
 
     def fail() -> None:
         calls.append(None)

@@ -177,7 +177,8 @@ def test_addresses_that_do_not_fit_cut_no_answer():
 
 
 def test_a_damaged_query_raises_nothing_and_a_response_gets_no_response():
-    chance, query = random.Random(0), message.make_query("db.service.coord", "SRV", use_edns=0, id=1).to_wire()
+    chance = random.Random(0)
+    query = message.make_query("db.service.coord", "SRV", use_edns=0, id=1).to_wire()
 
     async def main():
         for place in list(range(len(query))) * 8:
@@ -371,7 +372,8 @@ async def test_without_a_quorum_one_member_answers_but_proves_no_service_empty(c
 
 @pytest.mark.coord_cluster(size=1)
 async def test_host_names_are_resolved_in_the_background(coord_cluster):
-    resolver, said = Resolver(db="10.0.0.1", silent=None), []
+    resolver = Resolver(db="10.0.0.1", silent=None)
+    said = []
     trio.socket.set_custom_hostname_resolver(resolver)
     async with coord_cluster.client() as client, serving(client, said.append) as answer:
         await register(client, "db", "db:5432")

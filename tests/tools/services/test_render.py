@@ -169,7 +169,8 @@ def test_a_command_runs_once_although_its_mark_cannot_be_removed(tmp_path):
 @pytest.mark.parametrize("interval_s", [0, 20])
 @pytest.mark.parametrize("obstacle", ["no connection", Unavailable("away"), CommandError("no key")], ids=str)
 def test_a_command_that_is_due_is_tried_again_without_a_rendering(tmp_path, monkeypatch, obstacle, interval_s):
-    runs, said = [], []
+    runs = []
+    said = []
 
     @asynccontextmanager
     async def connection():
@@ -189,10 +190,8 @@ def test_a_command_that_is_due_is_tried_again_without_a_rendering(tmp_path, monk
             raise CommandError("the command has failed")
 
     async def main():
-        template, target = (
-            Template(tmp_path / "file", print),
-            Target(tmp_path / "file", "", ["reload"], 60, said.append),
-        )
+        template = Template(tmp_path / "file", print)
+        target = Target(tmp_path / "file", "", ["reload"], 60, said.append)
         with trio.move_on_after(100):
             await renderer.keep_rendering(connection(), template, target, interval_s, print)
 
@@ -228,7 +227,8 @@ def test_a_rendering_waits_for_a_running_command_and_then_for_a_change(tmp_path,
         await trio.sleep(10)
 
     async def main():
-        template, target = Template(tmp_path / "file", print), Target(tmp_path / "file", "", ["reload"], 60, print)
+        template = Template(tmp_path / "file", print)
+        target = Target(tmp_path / "file", "", ["reload"], 60, print)
         with trio.move_on_after(30):
             await renderer.keep_rendering(connection(), template, target, 0, print)
 
@@ -274,7 +274,8 @@ async def test_reloads_keep_their_least_interval_and_the_last_change_is_not_lost
     monkeypatch.setattr(renderer.Reads, "render", render)
     monkeypatch.setattr(Target, "_run", run)
     (tmp_path / "template").touch()
-    template, target = Template(tmp_path / "template", print), Target(tmp_path / "file", "", ["reload"], 60, print)
+    template = Template(tmp_path / "template", print)
+    target = Target(tmp_path / "file", "", ["reload"], 60, print)
     async with coord_cluster.client() as client, trio.open_nursery() as nursery:
         await client.put("a", b"first")
         nursery.start_soon(renderer.keep_rendering, nullcontext(client), template, target, 10, print)
@@ -291,7 +292,8 @@ async def test_reloads_keep_their_least_interval_and_the_last_change_is_not_lost
 
 
 def test_a_template_is_read_again_and_a_broken_one_leaves_the_last(tmp_path):
-    path, said = tmp_path / "template", []
+    path = tmp_path / "template"
+    said = []
     path.write_text("first")
     template = Template(path, said.append)
     reloaded = template.reloaded

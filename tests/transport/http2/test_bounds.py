@@ -34,7 +34,8 @@ from tests.transport.http2.helpers import CALL, Client, call_frame, called, gree
 
 def test_message_that_is_too_large_ends_its_stream_alone_and_at_once() -> None:
     client = Client(Http2Server(message_bytes_max=2_097_152))
-    stream, other = client.call(end=False), client.call(end=False)
+    stream = client.call(end=False)
+    other = client.call(end=False)
     client.exchange()
     client.send(stream, b"\0" + (3_000_010).to_bytes(4, "big"))
     assert client.exchange() == [Cancelled(stream)]
@@ -47,7 +48,8 @@ def test_message_that_is_too_large_ends_its_stream_alone_and_at_once() -> None:
 
 def test_other_compressions_than_gzip_are_refused_as_etcd_refuses_them() -> None:
     client = Client()
-    announced, unannounced = client.call(b"", grpc_encoding="snappy"), client.call(end=False, grpc_encoding="identity")
+    announced = client.call(b"", grpc_encoding="snappy")
+    unannounced = client.call(end=False, grpc_encoding="identity")
     client.send(unannounced, b"\1" + prefixed(b"")[1:])
     assert [type(event) for event in client.exchange()] == [Called, Cancelled]
     text = 'grpc: Decompressor is not installed for grpc-encoding "snappy"'
@@ -199,7 +201,8 @@ def test_idle_frames_are_bounded_between_answers_and_ticks(idle: Callable[[int],
 
 def test_a_flood_of_cancelled_calls_closes_the_connection() -> None:
     server = greeted(Http2Server())
-    stream, ended = 1, False
+    stream = 1
+    ended = False
     for _ in range(HTTP2_CANCELLED_MAX // 1_000 + 1):
         data = b"".join(call_frame(number, 5) + reset(number, 8) for number in range(stream, stream + 2_000, 2))
         stream += 2_000

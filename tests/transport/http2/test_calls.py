@@ -144,7 +144,9 @@ def test_messages_may_be_cut_anywhere() -> None:
 def test_large_answers_wait_for_the_client_and_hold_up_nobody() -> None:
     client = Client(reads=False)
     content = os.urandom(3_000_000)
-    slow, other, small = client.call(b"slow"), client.call(b"other", end=False), client.call(b"small")
+    slow = client.call(b"slow")
+    other = client.call(b"other", end=False)
+    small = client.call(b"small")
     client.exchange()
     client.server.answer(slow, content)
     client.server.send(other, content)
@@ -170,7 +172,8 @@ def test_large_answers_wait_for_the_client_and_hold_up_nobody() -> None:
 
 @pytest.mark.parametrize("size", [FRAME_BYTES_MAX + 1, 3 * FRAME_BYTES_MAX, TAKEN_BYTES, 3 * TAKEN_BYTES + 1])
 def test_a_lone_stream_gets_full_frames_and_leaves_room_for_newer_answers(size: int) -> None:
-    client, content = Client(reads=False), os.urandom(size)
+    client = Client(reads=False)
+    content = os.urandom(size)
     stream = client.call(b"")
     for number in None, stream:
         client.machine.increment_flow_control_window(10_000_000, number)

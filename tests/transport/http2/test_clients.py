@@ -64,7 +64,8 @@ def test_large_messages_both_ways() -> None:
 
 def test_errors_arrive_with_code_and_text() -> None:
     def use(channel: grpc.Channel, echo: Echo) -> None:
-        fail, echo_back = channel.unary_unary("/test.Echo/Fail"), channel.unary_unary("/test.Echo/Unary")
+        fail = channel.unary_unary("/test.Echo/Fail")
+        echo_back = channel.unary_unary("/test.Echo/Unary")
         text = "nothing is here: 100 % sure, Grüße\n"
         assert failure(lambda: fail(b"", timeout=30)) == (grpc.StatusCode.NOT_FOUND, text)
         text = "grpc: received message larger than max (2097153 vs. 2097152)"

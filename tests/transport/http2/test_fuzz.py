@@ -36,7 +36,8 @@ CONVERSATION = conversation()
 def serve(chunks: list[bytes]) -> tuple[list[Event], bytes]:
     """Answer all whole calls at the end, so that the output does not depend on how the bytes are cut."""
     server = Http2Server()
-    events, sent = [], []
+    events = []
+    sent = []
     for chunk in chunks:
         received = server.receive(chunk)
         events += received

@@ -29,7 +29,8 @@ FIELDS = st.tuples(
 def test_blocks_decode_correctly_while_the_dynamic_table_fills_and_shrinks(
     blocks: list[tuple[list[tuple[str, str]], bool, int | None]],
 ) -> None:
-    encoder, table = Encoder(), HeaderTable()
+    encoder = Encoder()
+    table = HeaderTable()
     for fields, is_compressed, table_bytes in blocks:
         if table_bytes is not None:
             encoder.header_table_size = table_bytes
@@ -42,7 +43,8 @@ def test_blocks_decode_correctly_while_the_dynamic_table_fills_and_shrinks(
     st.lists(st.tuples(*map(st.sampled_from, (["/a/A", "/b/B"], ["x", "y" * 900, "z" * 2_000], ["1S", "2S", "3S"]))))
 )
 def test_calls_keep_their_own_headers_while_the_dynamic_table_changes(calls: list[tuple[str, str, str]]) -> None:
-    encoder, reader = Encoder(), RequestReader()
+    encoder = Encoder()
+    reader = RequestReader()
     for path, token, timeout in calls:
         fields = HEADERS_OF_CALL | {":path": path, "token": token, "grpc-timeout": timeout}
         request = reader.read(encoder.encode(fields))

@@ -26,7 +26,8 @@ def revoking(*serials: int, ends: datetime | None = None) -> bytes:
 
 
 def test_a_removed_ca_revokes_all_and_an_added_one_none() -> None:
-    both, one = read_trust(ONE + OTHER, b""), read_trust(ONE, b"")
+    both = read_trust(ONE + OTHER, b"")
+    one = read_trust(ONE, b"")
     assert one.revokes(7, both)
     assert not both.revokes(7, one)
     assert not read_trust(OTHER + ONE, b"").revokes(7, both)
@@ -40,7 +41,8 @@ def test_other_blocks_and_half_written_ones_are_left_out() -> None:
 
 @pytest.mark.parametrize("serial", [0x7F_11_22_33_44_55, 0x80_11_22_33_44_55, 2**159 + 12345, 2**120 - 1])
 def test_a_serial_number_is_found_in_a_crl(serial: int) -> None:
-    before, now = read_trust(ONE, revoking()), read_trust(ONE, revoking(2**100, serial))
+    before = read_trust(ONE, revoking())
+    now = read_trust(ONE, revoking(2**100, serial))
     assert now.revokes(serial, before)
     assert not now.revokes(serial + 1, before)
     assert not before.revokes(serial, before)
@@ -48,7 +50,8 @@ def test_a_serial_number_is_found_in_a_crl(serial: int) -> None:
 
 def test_the_earliest_crl_expiry_is_used() -> None:
     """From 2050 on, a time has another form. Many serial numbers make lengths of several bytes."""
-    early, late = datetime(2049, 3, 4, 5, 6, 7, tzinfo=UTC), datetime(2071, 1, 2, tzinfo=UTC)
+    early = datetime(2049, 3, 4, 5, 6, 7, tzinfo=UTC)
+    late = datetime(2071, 1, 2, tzinfo=UTC)
     long = revoking(*range(1, 5_000), ends=late)
     assert crl_expires_at(long) == late.timestamp()
     assert crl_expires_at(long + ONE + revoking(ends=early)) == early.timestamp()

@@ -121,7 +121,8 @@ def test_what_comes_with_the_end_of_the_handshake_is_not_lost(
         ours, theirs = socket.socketpair()
         for end in (ours, theirs):
             end.setblocking(False)
-        asking, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        asking = ssl.MemoryBIO()
+        back = ssl.MemoryBIO()
         client = contexts[1].wrap_bio(back, asking, server_hostname="localhost")
 
         async def ask() -> None:
@@ -153,7 +154,9 @@ class Fault:
     """A certificate with something wrong, and what its owner and the other side say."""
 
     def __init__(self, owner: str, other: str, **made: Any) -> None:
-        self.owner, self.other, self.made = owner, other, made
+        self.owner = owner
+        self.other = other
+        self.made = made
 
 
 NOW = datetime.now(UTC)
@@ -195,7 +198,8 @@ def handshake_errors(server: ssl.SSLContext, client: ssl.SSLContext, host: str =
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("is_of_server", [True, False])
 def test_both_sides_say_what_is_wrong_with_a_certificate(name: str, is_of_server: bool, tmp_path: Path) -> None:
-    fault, ca = FAULTS[name], trustme.CA()
+    fault = FAULTS[name]
+    ca = trustme.CA()
     files = {}
     for side, is_wrong in (("server", is_of_server), ("client", not is_of_server)):
         signer = trustme.CA() if is_wrong and name == "foreign" else ca
@@ -205,7 +209,8 @@ def test_both_sides_say_what_is_wrong_with_a_certificate(name: str, is_of_server
         made.private_key_pem.write_to_path(files[side][1])
     ca_file = str(tmp_path / "ca_file.crt")
     ca.cert_pem.write_to_path(ca_file)
-    (cert_file, key_file), (own_cert, own_key) = files["server"], files["client"]
+    (cert_file, key_file) = files["server"]
+    (own_cert, own_key) = files["client"]
     errors = handshake_errors(
         ServerTls(cert_file=cert_file, key_file=key_file, trusted_ca_file=ca_file).context(),
         Tls(ca_file=ca_file, cert_file=own_cert, key_file=own_key).context(),
@@ -231,7 +236,9 @@ def test_invalid_files_are_retried_though_they_stay_the_same(
     contexts: tuple[ssl.SSLContext, ssl.SSLContext], tmp_path: Path
 ) -> None:
     """A key becomes readable by `chmod`, and a certificate becomes valid when its first second comes."""
-    file, errors, now = tmp_path / "key", list[str](), 0.0
+    file = tmp_path / "key"
+    errors = list[str]()
+    now = 0.0
     made: ssl.SSLContext | None = contexts[0]
 
     def make() -> ssl.SSLContext:
@@ -244,7 +251,8 @@ def test_invalid_files_are_retried_though_they_stay_the_same(
     made = None
     for now in (0.0, 10.0):
         assert renewed.context() is contexts[0], now
-    made, now = contexts[1], 20.0
+    made = contexts[1]
+    now = 20.0
     assert renewed.context() is contexts[1]
     assert (errors, renewed.error) == (["Permission denied"], "")
 

@@ -231,9 +231,12 @@ def test_a_long_message_passes_a_narrow_proxy_that_has_taken_all_of_it() -> None
     clock = MockClock()
 
     async def main() -> None:
-        (receiver, far), (sock, near) = server_and_raw(), socket_pair()
+        (receiver, far) = server_and_raw()
+        (sock, near) = socket_pair()
         sender = WebSocketLink(sock, is_client=True, subprotocol="test")
-        held, received, partials = bytearray(), list[bytes](), list[float]()
+        held = bytearray()
+        received = list[bytes]()
+        partials = list[float]()
         receiver.on_partial = lambda: partials.append(trio.current_time())
         with near, far:
             async with trio.open_nursery() as nursery:

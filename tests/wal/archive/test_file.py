@@ -22,7 +22,8 @@ WHOLE = HEAD + encode_chunk(FIRST) + encode_chunk(SECOND)
 def read(data: bytes) -> tuple[Origin, list[EntryChunk], str]:
     """Return the origin, the good chunks, and what is wrong behind them."""
     file = ArchiveFile(BytesIO(data).read, "a.archive")
-    origin, found = file.origin(), []
+    origin = file.origin()
+    found = []
     try:
         for chunk in file.chunks():
             found.append(chunk)

@@ -11,8 +11,10 @@ from coord.limits import ARCHIVE_FILE_S
 from coord.wal.archive.file import EntryChunk, Origin
 from coord.wal.archive.writer import ArchiveWriter, find_end, list_files
 
-DISK, NOW_MS = RealDisk(), 1_800_000_000_123
-ORIGIN, OTHER = Origin(99, 7), Origin(99, 2**64 - 1)
+DISK = RealDisk()
+NOW_MS = 1_800_000_000_123
+ORIGIN = Origin(99, 7)
+OTHER = Origin(99, 2**64 - 1)
 
 
 def chunk(index: int, *, after_s: float = 0.0, size_bytes: int = 10) -> EntryChunk:
@@ -26,7 +28,8 @@ def first_indexes(path: Path) -> list[int]:
 
 def test_a_new_file_starts_each_hour_or_at_the_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coord.wal.archive.writer.ARCHIVE_FILE_BYTES", 1_000)
-    writer, path = ArchiveWriter(DISK, tmp_path / "archive"), tmp_path / "archive"
+    writer = ArchiveWriter(DISK, tmp_path / "archive")
+    path = tmp_path / "archive"
     writer.write(ORIGIN, chunk(1))
     writer.write(ORIGIN, chunk(2, after_s=ARCHIVE_FILE_S - 1))
     assert first_indexes(path) == [1]

@@ -79,7 +79,8 @@ def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
 
 def why_no_holder(lock: LockStatus) -> str:
     """Return why a lock has only waiters."""
-    first, name = lock.waiters[0], as_text(lock.name)
+    first = lock.waiters[0]
+    name = as_text(lock.name)
     older = f"the older key {as_text(first.behind)}" if first.behind else f"an older key below {name}/"
     cause = ""
     if job := _KEY_OF_JOB.match(first.behind):

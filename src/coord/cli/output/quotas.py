@@ -20,7 +20,8 @@ def share_of(one: Quota) -> float:
 def quota_row(one: Quota) -> list[str]:
     """Return the cells below `QUOTA_HEADER`."""
     state = "counting" if one.is_counting else f"{int(100 * share_of(one))} % used"
-    size, keys = _of(one.size_bytes, one.bytes_max, show_size), _of(one.keys, one.keys_max, "{:,}".format)
+    size = _of(one.size_bytes, one.bytes_max, show_size)
+    keys = _of(one.keys, one.keys_max, "{:,}".format)
     return [os.fsdecode(one.prefix), size, keys, state]
 
 

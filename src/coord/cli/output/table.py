@@ -59,9 +59,11 @@ def render(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
 def align(header: Sequence[str], body: Sequence[rows.Row], *, columns: int = sys.maxsize) -> list[str]:
     """Return the lines of a table without a frame, and without what would lie beyond `columns` of the terminal."""
     lines = [[title.lstrip(">").upper() for title in header], *([printable(cell) for cell in row] for row in body)]
-    texts, used = [""] * len(lines), 0
+    texts = [""] * len(lines)
+    used = 0
     for place, width in enumerate(_widths(lines)):
-        width, is_number = min(width, _PADDED_COLUMNS_MAX), header[place].startswith(">")
+        width = min(width, _PADDED_COLUMNS_MAX)
+        is_number = header[place].startswith(">")
         # A cut number would be a wrong one, so such columns go whole.
         if place and used + (width if is_number else min(width, 8)) > columns:
             break

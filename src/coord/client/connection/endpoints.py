@@ -217,7 +217,8 @@ class Rotation:
         self.targets = [target for one in endpoints for target in self.targets_of(one) or [one]]
         self.endpoints = endpoints
         if new:
-            self._next, self._failed_in_row = self.random.choice(list(map(self.targets.index, new))), 0
+            self._next = self.random.choice(list(map(self.targets.index, new)))
+            self._failed_in_row = 0
         self._prune()
 
     def _prune(self) -> None:

@@ -91,7 +91,8 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
         if len(data) > _FILE_BYTES_MAX:
             raise ValueError("it has more than 1 MiB: name a TOML file with endpoints and credentials")
         table = parse_toml(decode_text(data))
-        texts, endpoints = _texts_in(table), _endpoints_in(table)
+        texts = _texts_in(table)
+        endpoints = _endpoints_in(table)
         requires_tls = all(endpoint.is_tls for endpoint in parse_endpoints(endpoints))
     except OSError as error:
         raise ValueError(hide_login(f"profile {redact(str(path))}: {error.strerror}", str(path))) from None
@@ -128,7 +129,8 @@ def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, st
     """Return what has replaced a profile's own texts on a member's host, as far as it can be read."""
     from coord.helpers.host_files import HostFiles
 
-    host, found = HostFiles(members_file), {}
+    host = HostFiles(members_file)
+    found = {}
     with suppress(OSError, ValueError):
         found["cacert"] = pem_of(str(host.ca))
     if has_certificate:

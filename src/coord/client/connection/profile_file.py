@@ -87,7 +87,8 @@ class ProfileFile:
             self.is_replaced = True
         else:
             self.writes += written_ns != self._written_ns
-            self._written_ns, self._error = written_ns, ""
+            self._written_ns = written_ns
+            self._error = ""
 
     def _adopt(self, new: Profile) -> None:
         old = self.profile
@@ -103,8 +104,10 @@ class ProfileFile:
             self._context = _context_of(tls)
         if new.user != old.user:
             self.credentials.token = ""
-        self.credentials.user, self.credentials.password = new.user, new.password
-        self.profile, self.endpoints.given = new, endpoints
+        self.credentials.user = new.user
+        self.credentials.password = new.password
+        self.profile = new
+        self.endpoints.given = endpoints
         self.is_replaced = True
         PROFILE_LOG.info("the profile %s has changed", new.path)
 
@@ -154,7 +157,8 @@ def with_profile(
         parsed = parse_endpoints(endpoints)
         file = _without_file(parsed, tls, credentials, namespace) if follow_members else None
         return parsed, tls, file.credentials if file else credentials, namespace or "", file
-    found, texts = read_profile(path), []
+    found = read_profile(path)
+    texts = []
     if endpoints is not None or os.environ.get(ENDPOINTS_VARIABLE, "").strip():
         texts = [endpoint.text for endpoint in parse_endpoints(endpoints)]
     files = ("", "", "") if tls is None else (tls.ca_file, tls.cert_file, tls.key_file)

@@ -66,14 +66,17 @@ class ProfileTracker:
     def start(self) -> None:
         """Start its tasks."""
         core = self.driver.core
-        core.log_in, core.on_members = self.log_in, self._note_members
+        core.log_in = self.log_in
+        core.on_members = self._note_members
         core.rotation.follows_members = self.file.follows_members
         self.nursery.start_soon(self._poll)
 
     def reload(self) -> None:
         """Read the profile again."""
-        core, file = self.driver.core, self.file
-        login, writes = (core.credentials.user, core.credentials.password), file.writes
+        core = self.driver.core
+        file = self.file
+        login = (core.credentials.user, core.credentials.password)
+        writes = file.writes
         file.reload()
         core.is_profile_replaced = file.is_replaced
         self._read_at = self.driver.now()
@@ -94,7 +97,8 @@ class ProfileTracker:
         self._list_members(connection)
 
     async def _poll(self) -> None:
-        driver, core = self.driver, self.driver.core
+        driver = self.driver
+        core = self.driver.core
         while True:
             is_news = partial(self._has_unknown_leader, core.rotation.leader_id)
             await driver.wait_until(is_news, driver.changed.park, POLL_S * core.rotation.random.uniform(0.5, 1.5))
@@ -153,7 +157,8 @@ class ProfileTracker:
             self._update_endpoints()
 
     def _update_endpoints(self) -> None:
-        known, rotation = self.file.endpoints, self.driver.core.rotation
+        known = self.file.endpoints
+        rotation = self.driver.core.rotation
         if (in_use := known.in_use) != rotation.endpoints:
             rotation.replace(in_use)
             self.on_endpoints()
@@ -164,8 +169,11 @@ class ProfileTracker:
 
     async def _try_spare(self, endpoint: Endpoint) -> None:
         """Dial a voter now and then, and any spare as soon as the client needs a connection."""
-        driver, known, random = self.driver, self.file.endpoints, self.driver.core.rotation.random
-        pause_s, tries = _SPARE_PAUSE_S_MIN, 0
+        driver = self.driver
+        known = self.file.endpoints
+        random = self.driver.core.rotation.random
+        pause_s = _SPARE_PAUSE_S_MIN
+        tries = 0
         while endpoint in known.spares:
             await driver.wait_until(
                 lambda: driver.needs_connection, driver.changed.park, pause_s * random.uniform(1, 2)
@@ -204,7 +212,8 @@ class ProfileTracker:
     def token_refused(self) -> None:
         """Note that the login has ended. The user has changed, so a password that was wrong may be right now."""
         if self.file.credentials.token:
-            self.file.credentials.token, self._refusal = "", None
+            self.file.credentials.token = ""
+            self._refusal = None
 
     def why_not_log_in(self) -> ApiError | None:
         """Read the profile again. Return the last refusal of its password, if it is too early for another try."""
@@ -215,7 +224,8 @@ class ProfileTracker:
 
     def note_login(self, arguments: Sequence[str], error: ApiError | None) -> None:
         """Note the answer to a login. It counts only if it had the password that the profile has now."""
-        credentials, now = self.file.credentials, self.driver.now()
+        credentials = self.file.credentials
+        now = self.driver.now()
         if list(arguments) != [credentials.user, credentials.password]:
             return
         if error is None or isinstance(error, Unimplemented):
@@ -225,7 +235,8 @@ class ProfileTracker:
             if now >= refusal.retry_at:
                 is_wrong = error.kind is Kind.WRONG_PASSWORD
                 pause_s = _PASSWORD_PAUSES_S[min(refusal.count, len(_PASSWORD_PAUSES_S) - 1)]
-                refusal.error, refusal.retry_at = error, now + (pause_s if is_wrong else _THROTTLED_PAUSE_S)
+                refusal.error = error
+                refusal.retry_at = now + (pause_s if is_wrong else _THROTTLED_PAUSE_S)
                 refusal.count += is_wrong
 
     def _send_password(self, connection: Connection) -> None:

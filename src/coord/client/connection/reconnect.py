@@ -182,7 +182,8 @@ class Reconnector:
 
     async def _dial_readers(self) -> None:
         """Try each member that has no connection, and pause."""
-        driver, rotation = self.driver, self.driver.core.rotation
+        driver = self.driver
+        rotation = self.driver.core.rotation
         for endpoint in rotation.random.sample(rotation.targets, len(rotation.targets)):
             reached = {one.member_id for one in driver.core.connections}
             if driver.wants_reader and rotation.member_at(endpoint) not in reached:
@@ -248,7 +249,8 @@ class Reconnector:
         That may be the endpoint of a connection that does not serve: a balancer may have dropped the flow, or may
         choose another member. Each step has the time that a node allows for a handshake.
         """
-        driver, rotation = self.driver, self.driver.core.rotation
+        driver = self.driver
+        rotation = self.driver.core.rotation
         dialing: set[Endpoint] = set()
         attempt_ended = driver.loop.event()
         async with driver.loop.nursery() as nursery:
@@ -329,7 +331,8 @@ class Reconnector:
 
     async def _target_of(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> Endpoint | None:
         """Return what to dial for an endpoint: for a name, one of its addresses. None if the lookup has failed."""
-        rotation, given = self.driver.core.rotation, endpoint.given
+        rotation = self.driver.core.rotation
+        given = endpoint.given
         # A simulated network has names of its own.
         if getattr(self.dial, "func", self.dial) is not dial_websocket or address_of(given.host, given.port):
             return endpoint
@@ -340,13 +343,15 @@ class Reconnector:
                 self.nursery.start_soon(self._refresh, given)
             return endpoint
         rotation.dialing(given)
-        why, cause = f"no answer from the name server within {timeout:g} s", ConnectionCause.TIMED_OUT
+        why = f"no answer from the name server within {timeout:g} s"
+        cause = ConnectionCause.TIMED_OUT
         try:
             with self.driver.loop.within(timeout):
                 await self._look_up(given)
                 return next(iter(rotation.targets_of(given)), None)  # the profile may have changed meanwhile
         except OSError as error:
-            why, cause = error.strerror or str(error), ConnectionCause.UNREACHABLE
+            why = error.strerror or str(error)
+            cause = ConnectionCause.UNREACHABLE
         rotation.failed(given, why, cause, is_standby=is_standby)
         return None
 
@@ -360,7 +365,8 @@ class Reconnector:
         self._start_standby()
 
     async def _open(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> bool:
-        core, rotation = self.driver.core, self.driver.core.rotation
+        core = self.driver.core
+        rotation = self.driver.core.rotation
         rotation.dialing(endpoint)
         if isinstance(core.refusal, ConnectionFailed):
             core.refusal = None  # the files may be new, so later calls wait for this try
@@ -405,7 +411,8 @@ class Reconnector:
 
     async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
         """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
-        core, tracker = self.driver.core, self._tracker
+        core = self.driver.core
+        tracker = self._tracker
         sent_at = self.driver.now()
         link.send(protocol.hello(client_name(self.name), core.cluster_id, RECEIVING_VERSION))
         messages: list[bytes] = []
@@ -425,7 +432,8 @@ class Reconnector:
         if core.cluster_id and hello.cluster_id != core.cluster_id:
             raise other_cluster(core.cluster_id, hello.cluster_id)
         core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet
-        connection.member_id, connection.hello = hello.member_id, hello
+        connection.member_id = hello.member_id
+        connection.hello = hello
         core.has_pages = knows(hello, Method.RANGE_PAGE)
         if not self.connected.is_set():
             # TCP and the WebSocket take a round trip each.
@@ -479,7 +487,8 @@ class Reconnector:
 
     def _is_redundant(self, connection: Connection) -> bool:
         """Return whether the active connection reaches the same member by another address. Both would fail together."""
-        active, rotation = self.driver.core.active, self.driver.core.rotation
+        active = self.driver.core.active
+        rotation = self.driver.core.rotation
         if active is None or active.is_degraded or active.endpoint == connection.endpoint:
             return False
         return connection.endpoint in rotation.same_member(active.endpoint, active.member_id)
@@ -489,12 +498,15 @@ class Reconnector:
 
         Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
         """
-        core, credentials, tracker = self.driver.core, self.driver.core.credentials, self._tracker
+        core = self.driver.core
+        credentials = self.driver.core.credentials
+        tracker = self._tracker
         others: list[bytes] = []
         while True:
             if tracker is not None and not credentials.token and (refusal := tracker.why_not_log_in()):
                 raise LoginRefused(refusal)
-            token, arguments = credentials.token, credentials.arguments()
+            token = credentials.token
+            arguments = credentials.arguments()
             request = (core.next_id(), _AUTHENTICATE, protocol.milliseconds(timeout), arguments)
             link.send(protocol.requests_frame([request]))
             answer = None

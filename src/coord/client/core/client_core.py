@@ -228,7 +228,8 @@ class ClientCore:
         if connection is self.active or not (reads := reads[: connection.capacity]):
             return None
         for call in reads:
-            call.connection, call.sends = connection, 1
+            call.connection = connection
+            call.sends = 1
             connection.pending[call.id] = call
         self._note_due(reads[0])
         self.outbox = [call for call in self.outbox if call.connection is not connection]
@@ -248,7 +249,8 @@ class ClientCore:
             members = min(len(self.rotation.targets), SPREAD_MEMBERS_MAX)
             self.spreading = Spreading(active, members, self.rotation.random.randrange(members))
             for connection in self.connections:
-                connection.timed_read, connection.read_s = None, 0.0
+                connection.timed_read = None
+                connection.read_s = 0.0
 
     def take_frames(self, connection: Connection) -> list[bytes]:
         """Return the frames to send on `connection` now."""
@@ -328,7 +330,8 @@ class ClientCore:
 
     def _queue(self, connection: Connection, call: Call, frame: protocol.Frame, reply: Any) -> None:
         """Keep a call until its second reply. If that fails to come, the first one is its answer."""
-        call.reply, call.frame = reply, frame
+        call.reply = reply
+        call.frame = frame
         # S18: an open number would soon hold up all later writes.
         call.close_number()
         call.deadline = call.attempt_deadline = NEVER
@@ -351,7 +354,8 @@ class ClientCore:
 
     def note_round_trip(self, sample_s: float) -> None:
         """Note how long an answer took."""
-        self.round_trip_s, self._last_sample_s = min(sample_s, self._last_sample_s), sample_s
+        self.round_trip_s = min(sample_s, self._last_sample_s)
+        self._last_sample_s = sample_s
 
     def prolong(self, seconds: float) -> None:
         """Give all open calls more time."""
@@ -362,7 +366,8 @@ class ClientCore:
     def expect_watch(self, subscription: Subscription, attempt_s: float, now: float) -> None:
         """Have the node of a new watch probed if it does not confirm the watch within `attempt_s`."""
         if (call := subscription.call) is not None:
-            call.attempt_timeout_s, call.attempt_deadline = attempt_s, now + attempt_s
+            call.attempt_timeout_s = attempt_s
+            call.attempt_deadline = now + attempt_s
             self._note_due(call)
 
     def expire(self, now: float) -> None:
@@ -461,7 +466,8 @@ class ClientCore:
         if call.is_done or (len(reply) > 3 and reply[3] is not None) or _is_queued(call, reply):
             return None
         self._withdraw(call)
-        call.id, call.connection = reply[0], connection
+        call.id = reply[0]
+        call.connection = connection
         return call
 
     def _drop_late_attempt(self, call: Call) -> Connection:
@@ -486,7 +492,8 @@ class ClientCore:
     def _check_life(self, connection: Connection, now: float) -> None:
         """S30: watches and lock waits have no deadline, and a pong does not show that their node serves."""
         if connection.probe_deadline <= now:
-            connection.heard_at, connection.probe_deadline = now, NEVER
+            connection.heard_at = now
+            connection.probe_deadline = NEVER
             self._leave(connection)
         if connection.probe_deadline != NEVER:
             self.next_due = min(self.next_due, connection.probe_deadline)
@@ -593,7 +600,9 @@ class ClientCore:
     def receive(self, connection: Connection, data: bytes, now: float) -> None:
         """Handle one message. After a `ProtocolViolation`, the connection cannot be used any more."""
         message = protocol.decode_message(data)
-        connection.is_silent, connection.heard_at, connection.probe_deadline = False, now, NEVER
+        connection.is_silent = False
+        connection.heard_at = now
+        connection.probe_deadline = NEVER
         try:
             if type(message) is protocol.Frame:
                 connection.raft_term = message.raft_term
@@ -639,7 +648,8 @@ class ClientCore:
         if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices, **firsts):
             return False
         self.revision = 0  # S29: reads would wait for a revision that this cluster may never have had
-        self.cluster_id, self.choices = hello.cluster_id, choices
+        self.cluster_id = hello.cluster_id
+        self.choices = choices
         self.first_revision = hello.first_revision
         self.sequencer.forget_id()
         self.on_restored("the cluster was restored from a backup")
@@ -657,19 +667,23 @@ class ClientCore:
         if any(connection.raft_term > term for connection in self.connections):
             return
         is_news |= 0 < self._leader_term < term
-        self.rotation.leader_id, self._leader_term = leader_id, term
+        self.rotation.leader_id = leader_id
+        self._leader_term = term
         for connection in self.connections:
             # There is a leader again, so the refusals no longer count.
             connection.refusals = 0
             if is_news and connection.raft_term < term and (connection is self.active or not connection.is_idle):
                 # A node before 0.4 sends no notice, but its answer has the term.
                 self._probe(connection, now + PING_TIMEOUT_S - PING_IDLE_S)
-                connection.awaited_term, connection.term_deadline = term, now + _TERM_GRACE_S + 2 * self.round_trip_s
+                connection.awaited_term = term
+                connection.term_deadline = now + _TERM_GRACE_S + 2 * self.round_trip_s
                 self.next_due = min(self.next_due, connection.term_deadline)
 
     def _handle_replies(self, connection: Connection, frame: protocol.Frame, now: float) -> None:
-        pending, wakes = connection.pending, self.wakes
-        highest, ended = self.revision, 0
+        pending = connection.pending
+        wakes = self.wakes
+        highest = self.revision
+        ended = 0
         call: Any = None
         try:
             for reply in frame.items:
@@ -740,7 +754,8 @@ class ClientCore:
 
     def _handle_other_reply(self, connection: Connection, frame: protocol.Frame, reply: Any) -> int:
         """Handle a reply to no pending call. Return its revision if a caller gets it, or else 0."""
-        call, is_error = connection.queued.get(reply[0]), len(reply) > 3 and reply[3] is not None
+        call = connection.queued.get(reply[0])
+        is_error = len(reply) > 3 and reply[3] is not None
         if (own := connection.own_requests.pop(reply[0], None)) is not None:
             own[1](frame, reply)
             return 0
@@ -752,7 +767,8 @@ class ClientCore:
                 raise ProtocolViolation(f"the node could not read a request: {reply[3][1]}")
             return 0
         if not is_error:
-            call.reply, call.frame = reply, frame
+            call.reply = reply
+            call.frame = frame
         elif is_clear_refusal(error_of(reply, connection.hello)):
             connection.mark_failed()
         del connection.queued[call.id]
@@ -818,7 +834,8 @@ class ClientCore:
         if not self.credentials.user or call.attempts >= _LOGIN_TRIES:
             return False
         if not needs_login(call.refusal):
-            self.credentials.token, number = "", self.next_id()
+            self.credentials.token = ""
+            number = self.next_id()
             connection.own_requests[number] = Method.AUTHENTICATE, lambda frame, reply: None
             connection.control_requests.append((number, _AUTHENTICATE, call.timeout_ms, self.credentials.arguments()))
         return True

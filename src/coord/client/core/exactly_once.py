@@ -47,7 +47,8 @@ class Sequencer:
 
     def take(self, capacity: int) -> list[Call]:
         """Return up to `capacity` writes to send now, each with its number."""
-        waiting, sequence = self.waiting, self.sequence
+        waiting = self.waiting
+        sequence = self.sequence
         taken: list[Call] = []
         capacity = min(capacity, sequence.capacity)
         is_in_doubt = sequence.given_up > sequence.low
@@ -64,7 +65,8 @@ class Sequencer:
         sequence = self.sequence
         if not sequence.capacity or (sequence.given_up > sequence.low and self._must_wait(call)):
             return False
-        call.number, call.sequence = sequence.issue(), sequence
+        call.number = sequence.issue()
+        call.sequence = sequence
         return True
 
     def refusal(self) -> ApiError | None:
@@ -81,7 +83,8 @@ class Sequencer:
     def registration_failed(self) -> list[Call]:
         """Note that the registration has failed for good, and return the writes that fail with it."""
         self._registration = None
-        failed, self.waiting = list(self.waiting), deque()
+        failed = list(self.waiting)
+        self.waiting = deque()
         return failed
 
     def resubmit_expired(self, call: Call) -> None:
@@ -91,7 +94,9 @@ class Sequencer:
         """
         if call.sequence is self.sequence:
             self.sequence = SequenceNumbers()
-        call.sequence, call.number, call.connection = None, 0, None
+        call.sequence = None
+        call.number = 0
+        call.connection = None
         self.submit(call)
 
     @property

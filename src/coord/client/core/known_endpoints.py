@@ -44,7 +44,8 @@ class KnownEndpoints:
         voters = frozenset(str(one) for member in members if not member.is_learner for one in endpoints_of(member))
         self._learned = dict(islice((listed | self._learned | listed).items(), _LEARNED_MAX))
         if is_current or not self.member_ids:
-            self.member_ids, self._voters = frozenset(member.id for member in members), voters
+            self.member_ids = frozenset(member.id for member in members)
+            self._voters = voters
             self._present = frozenset(listed)
             self._reached &= voters
 
@@ -65,14 +66,16 @@ class KnownEndpoints:
     def in_use(self) -> list[Endpoint]:
         """What the client tries in turn: the given endpoints without former members, and the learned that answer."""
         former = self._learned.keys() - self._voters - self._reached
-        given, names = [one for one in self.given if str(one) not in former], _by_name(self.given)
+        given = [one for one in self.given if str(one) not in former]
+        names = _by_name(self.given)
         learned = [one for name, one in self._learned.items() if name in self._reached and name not in names]
         return given + learned or list(self.given)
 
     @property
     def spares(self) -> list[Endpoint]:
         """All others."""
-        in_use, given = _by_name(self.in_use), _by_name(self.given)
+        in_use = _by_name(self.in_use)
+        given = _by_name(self.given)
         return [given.get(name, one) for name, one in self._learned.items() if name not in in_use]
 
 

@@ -39,7 +39,9 @@ class Namespace:
             # The steps of a lock encode their transaction themselves.
             arguments = decode(call.arguments) if type(call.arguments) is bytes else call.arguments
             guard = call.guard and _with_key(self, call.guard)
-            call.arguments, call.guard, call.has_namespace = _added(self, call.code, arguments), guard, True
+            call.arguments = _added(self, call.code, arguments)
+            call.guard = guard
+            call.has_namespace = True
 
     def remove_from(self, frame: Frame, connection: Connection) -> None:
         """Take the namespace off the keys of a message, in place."""
@@ -191,10 +193,12 @@ def _diff_result(space: Namespace, result: Any) -> None:
 
 def _permissions(space: Namespace, result: Any) -> None:
     """Keep what each permission allows within the namespace."""
-    size, within = len(space.prefix), []
+    size = len(space.prefix)
+    within = []
     for key, range_end, *rest in result:
         start, end = interval(key, range_end)
-        start, end = max(start, space.prefix + _FIRST_KEY), min(end or space.end, space.end)
+        start = max(start, space.prefix + _FIRST_KEY)
+        end = min(end or space.end, space.end)
         if start < end:
             within.append([start[size:], range_end and (FROM_KEY if end == space.end else end[size:]), *rest])
     result[:] = within

@@ -42,7 +42,8 @@ class SequenceNumbers:
         if number != self.low:
             self._closed.add(number)
             return
-        low, closed = number + 1, self._closed
+        low = number + 1
+        closed = self._closed
         while low in closed:
             closed.discard(low)
             low += 1

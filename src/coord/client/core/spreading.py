@@ -78,7 +78,8 @@ class Spreading:
         """Judge a connection, if its timed read has ended."""
         if connection.timed_read is None or connection.timed_read[0] in connection.pending:
             return
-        took_s, connection.timed_read = now - connection.timed_read[1], None
+        took_s = now - connection.timed_read[1]
+        connection.timed_read = None
         before_s = connection.read_s or self.leader.read_s or took_s
         connection.read_s = before_s + _SMOOTHING * (took_s - before_s)
         if min(took_s, connection.read_s) > self._slow_s:

@@ -62,7 +62,8 @@ class Subscriptions:
 
     def unsubscribe(self, subscription: Subscription) -> None:
         """End a watch, here and on its node."""
-        connection, call = subscription.connection, subscription.call
+        connection = subscription.connection
+        call = subscription.call
         if call is not None:
             call.is_done = True
             connection = call.connection
@@ -141,7 +142,9 @@ class Subscriptions:
         """Handle notifications; return the highest revision in them."""
         highest = 0
         for notification in notifications:
-            kind, ids, revision = notification[0], notification[1], notification[2]
+            kind = notification[0]
+            ids = notification[1]
+            revision = notification[2]
             if kind == Notification.CANCELED:
                 self._canceled(connection, ids, revision, notification[3], now)
                 continue
@@ -225,6 +228,7 @@ def _has_gone_back(before: Connection | None, now: Connection) -> bool:
     """S49: a successor ends a watch itself, as compacted. An older cluster would wait for its revision in silence."""
     if before is None or before.hello is None or now.hello is None:
         return False
-    known, found = before.hello.cluster_id, now.hello.cluster_id
+    known = before.hello.cluster_id
+    found = now.hello.cluster_id
     # A member that was still catching up at its hello has named no cluster.
     return found != 0 and known not in (0, found) and not is_successor(known, found)

@@ -153,7 +153,8 @@ def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -
 
 
 def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
-    found, start = [], b""
+    found = []
+    start = b""
     # A node that cannot search is older than all jobs, and than `revert`.
     with suppress(Unimplemented):
         while True:

@@ -52,7 +52,8 @@ class QueueCounts:
 
 def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
     """Count a queue at a Unix time."""
-    due_end, delayed_end = prefix + delayed_id(now_s), prefix + delayed_id(now_s + DELAY_S_MAX + 1)
+    due_end = prefix + delayed_id(now_s)
+    delayed_end = prefix + delayed_id(now_s + DELAY_S_MAX + 1)
     gets = [
         op.get(prefix + DELAYED, range_end=prefix + END, count_only=True),
         op.get(due_end, range_end=delayed_end, count_only=True),

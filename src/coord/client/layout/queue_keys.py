@@ -143,7 +143,8 @@ def waiting_intervals(prefix: bytes, passed: Iterable[bytes]) -> list[tuple[byte
     The keys of the queue `mail/bulk` lie among the ids of `mail`, and there may be a million.
     """
     found: list[tuple[bytes, bytes]] = []
-    start, end = prefix + FIRST, prefix + DELAYED
+    start = prefix + FIRST
+    end = prefix + DELAYED
     for key in sorted(passed):
         if start <= key < end and len(found) < _INTERVALS_MAX:
             foreign = _BEYOND_ID.match(key, len(prefix))

@@ -94,7 +94,8 @@ def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
     if not found:
         return []
     with suppress(ValueError, TypeError, KeyError, RecursionError):
-        rows, known = json.loads(found[0].value), fields(RunRecord)
+        rows = json.loads(found[0].value)
+        known = fields(RunRecord)
         if all(type(row[one.name]).__name__ == str(one.type) for row in rows for one in known):
             return [RunRecord(*(row[one.name] for one in known)) for row in rows]
     raise ValueError(f"the key {found[0].key.decode()!r} holds no record of runs: delete it, or choose another name")

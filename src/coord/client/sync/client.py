@@ -98,7 +98,8 @@ def connect_sync(
 
     Raises `ValueError` if an endpoint, the namespace or the profile is malformed.
     """
-    given, random = Credentials(user, password), random or Random()
+    given = Credentials(user, password)
+    random = random or Random()
     parsed, tls, credentials, namespace, file = with_profile(profile, endpoints, tls, given, follow_members, namespace)
     client = BlockingClient(
         parsed, timeout, connect_timeout, name, exactly_once, random, clock, tls, credentials, file, namespace
@@ -238,7 +239,8 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
         started = time.monotonic()
-        error, probe = "", self._probe(endpoint, timeout)
+        error = ""
+        probe = self._probe(endpoint, timeout)
         try:
             with probe:
                 with suppress(PermissionDenied):  # the node checks permissions after the read
@@ -357,7 +359,8 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         return run_steps(self._driver, last_runs(name, timeout))
 
     def _probe(self, endpoint: str, timeout: float | None) -> BlockingClient:
-        driver, parsed = self._driver, parse_endpoints(endpoint)
+        driver = self._driver
+        parsed = parse_endpoints(endpoint)
         limits = driver.seconds(timeout), driver.connect_timeout
         tls = (driver.profile and driver.profile.tls) or driver.tls
         probe = BlockingClient(

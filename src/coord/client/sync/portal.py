@@ -87,7 +87,8 @@ class Portal:
         self._owner = threading.Lock()
         """Taken for good by the thread of the event loop."""
         self._name = name
-        self._dial, self._profile = dial, profile
+        self._dial = dial
+        self._profile = profile
         self._scheduler = Scheduler()
         self._loop = evolve(loop_of(self._scheduler), wake=self._wake)
         with serving(self._loop):
@@ -129,7 +130,8 @@ class Portal:
         If a signal handler raises meanwhile, the function is cancelled. Raises `RuntimeError` if no thread can be
         started.
         """
-        waiting, scope = _Waiter(), Scope(self._scheduler)
+        waiting = _Waiter()
+        scope = Scope(self._scheduler)
 
         def start() -> None:
             self._scheduler.start(function(*arguments), scope, lambda _, *end: waiting.end(*end))
@@ -184,8 +186,10 @@ class Portal:
                 if check is not None:
                     check()
                 now = self._scheduler.now()
-                call.id, call.deadline = self.core.next_id(), now + timeout
-                call.attempt_timeout_s, call.attempt_deadline = attempt_s, now + attempt_s
+                call.id = self.core.next_id()
+                call.deadline = now + timeout
+                call.attempt_timeout_s = attempt_s
+                call.attempt_deadline = now + attempt_s
                 self.driver.begin(call)
             except Exception as error:
                 waiting.end(None, error)

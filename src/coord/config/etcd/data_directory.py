@@ -46,7 +46,8 @@ def _free_place(path: Path, suffix: str) -> Path:
 def how_to_move(config: ServeConfig) -> list[str]:
     """Return the lines that say how to move etcd's data out of `--data-dir`."""
     path = Path(config.data_dir).absolute()
-    member, kept = path / "member", _free_place(path, "member")
+    member = path / "member"
+    kept = _free_place(path, "member")
     move = shlex.join(("mv", str(member), str(kept)))
     # With --wal-dir, etcd's log may be beside `member`. The restore takes no directory that holds it.
     for log in sorted({file.parent for file in path.glob("*/*.wal")}):

@@ -38,12 +38,14 @@ class Given:
         name = written.removeprefix(EXPERIMENTAL)
         if name in self.settings and self.settings[name].text != setting.text:
             self.ignored.append(f"--{name} is set several times, and only its last value counts")
-        self.settings[name], self.written[name] = setting, written
+        self.settings[name] = setting
+        self.written[name] = written
 
 
 def parse_flags(arguments: Sequence[str]) -> Given:
     """Read a command line as Go's package `flag` does. Raises `ConfigError`."""
-    given, words = Given(), iter(arguments)
+    given = Given()
+    words = iter(arguments)
     for word in words:
         if word == "--" and (word := next(words, "--")) == "--":
             break

@@ -89,7 +89,8 @@ def _default(text: str) -> Setting:
 
 def _converted(given: Given) -> Settings:
     """Return the settings that have an effect, in the syntax of `coord serve`. Raises `ConfigError` with all faults."""
-    settings, problems = Settings(), []
+    settings = Settings()
+    problems = []
     for name, setting in given.settings.items():
         text = setting.text if name == "data-dir" else setting.text.strip()
         if not text or name in WITHOUT_EFFECT:
@@ -169,7 +170,8 @@ def _agree_with_initial_cluster(settings: Settings, *, is_restart: bool) -> None
     """etcd compares this member's URLs in both flags by their addresses, and only at the first start."""
     if (cluster := settings.get("initial-cluster")) is None:
         return
-    name, advertised = settings["name"].text, settings[_ADVERTISED]
+    name = settings["name"].text
+    advertised = settings[_ADVERTISED]
     urls = {url.plain for url in parse_urls(advertised.text)}
     own = {url.plain for url in dict(parse_cluster(cluster.text)).get(name, ())}
     if own == urls:

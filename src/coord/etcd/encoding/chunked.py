@@ -96,7 +96,8 @@ class ChunkedEncoder:
         return data
 
     def _fields(self, name: str, values: Iterable[Any]) -> Iterator[Chunk | _Enter]:
-        encoding, before = self.encoding, b""
+        encoding = self.encoding
+        before = b""
         for place, value in enumerate(values):
             spec = MESSAGES[name][place]
             size_bytes = self.size_bytes
@@ -111,15 +112,18 @@ class ChunkedEncoder:
                 before = encoding.separator
 
     def _repeated(self, name: str, place: int, value: _Repeated, before: bytes) -> Iterator[Chunk | _Enter]:
-        encoding, spec = self.encoding, MESSAGES[name][place]
+        encoding = self.encoding
+        spec = MESSAGES[name][place]
         opening, closing = encoding.around_items(spec)
-        before, after = before + opening, b""
+        before = before + opening
+        after = b""
         for batch in value.batches:
             if not batch:
                 yield None
                 continue
             yield self._counted(before)
-            before, after = encoding.separator, closing
+            before = encoding.separator
+            after = closing
             if isinstance(batch, _Nested):
                 yield from self._nested(spec, batch)
             elif isinstance(batch, UnreadPairs):
@@ -293,7 +297,8 @@ class _ReplyReader:
 
     def _operation(self) -> _Nested:
         self.length()
-        op, revision = self.item(), self.item()
+        op = self.item()
+        revision = self.item()
         return _operation(op, revision, (self.range, self.put, self.delete, self.txn)[_RESPONSE_OPS.index(op)]())
 
     def time_to_live(self) -> Values:
@@ -321,5 +326,6 @@ def values_of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]
     """Return the revision of a reply without an error, and a function that yields the values of the message `name`."""
     head = _ReplyReader(reply)
     head.length()
-    _, revision = head.item(), head.item()
+    _ = head.item()
+    revision = head.item()
     return revision, lambda: RESULTS[name](_ReplyReader(reply, head.place))

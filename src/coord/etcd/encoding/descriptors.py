@@ -11,8 +11,10 @@ from coord.etcd.encoding.protobuf import write
 from coord.etcd.encoding.schema import ENUMS, MESSAGES, ONEOFS, PACKAGES, Field
 
 _TYPES: Final = {"int64": 3, "uint64": 4, "int32": 5, "bool": 8, "string": 9, "bytes": 12, "uint32": 13}
-_MESSAGE, _ENUM = 11, 14
-_OPTIONAL, _REPEATED = 1, 3
+_MESSAGE = 11
+_ENUM = 14
+_OPTIONAL = 1
+_REPEATED = 3
 _FILE_NAMES: Final = {
     "mvccpb": "kv.proto",
     "etcdserverpb": "rpc.proto",
@@ -87,7 +89,8 @@ class _Builder:
         used = {one.type for fields in messages.values() for one in fields}
         enums = [self._enum(name, "") for name in ENUMS if name in used and name not in _OWNERS]
         offered = [[service, [self._method(service, one) for one in inside]] for service, inside in services.items()]
-        name, imports = _FILE_NAMES[self.package], tuple(sorted(self._imports))
+        name = _FILE_NAMES[self.package]
+        imports = tuple(sorted(self._imports))
         data = write("FileDescriptorProto", [name, self.package, imports, described, enums, offered, "proto3"])
         names = tuple(f"{self.package}.{service}" for service in services)
         return File(name, data, imports, names, frozenset((*self._symbols, *names)))
@@ -100,9 +103,11 @@ class _Builder:
 
     def _field(self, one: Field) -> list[Any]:
         label = _REPEATED if one.is_repeated else _OPTIONAL
-        kind, type_name = _TYPES.get(one.type, 0), ""
+        kind = _TYPES.get(one.type, 0)
+        type_name = ""
         if not kind:
-            kind, type_name = _MESSAGE if one.type in MESSAGES else _ENUM, self._full_name(one.type)
+            kind = _MESSAGE if one.type in MESSAGES else _ENUM
+            type_name = self._full_name(one.type)
         return [one.name, one.number, label, kind, type_name, 0 if one.is_oneof else None]
 
     def _enum(self, name: str, scope: str) -> list[Any]:

@@ -125,9 +125,12 @@ class ObjectSplitter:
     def feed(self, data: bytes) -> list[bytes]:
         """Return the objects that end in `data`."""
         self._data += data
-        found, start, place = [], 0, self._seen
+        found = []
+        start = 0
+        place = self._seen
         while match := _BRACES.search(self._data, place):
-            token, place = match[0], match.end()
+            token = match[0]
+            place = match.end()
             if self._is_text:
                 if token == b"\\":
                     place += 1
@@ -208,8 +211,10 @@ def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tup
         raise DecodeError(f"a {name} is an object, not {_shown(value)}")
     if depth > DEPTH_MAX:
         raise too_deep(name)
-    places, before = _plan(name).places, len(todo)
-    fields, chosen = len(value), ""
+    places = _plan(name).places
+    before = len(todo)
+    fields = len(value)
+    chosen = ""
     for key, item in value.items():
         known = places.get(key)
         if known is None or item is None:

@@ -123,7 +123,8 @@ def _plan(name: str) -> _Plan:
 
 def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end: int, depth: int) -> tuple[int, int]:
     """See `request_limits.Fill`. The message is `data[place:end]`: a copy per level would multiply its size."""
-    fields, queued = plan.fields, 0
+    fields = plan.fields
+    queued = 0
     try:
         for count in _STEP:
             if place >= end:
@@ -255,7 +256,8 @@ _BY_HAND: Final = {"KeyValue": write_key_value, "RangeResponse": _write_range_re
 
 def _to_wire(field: Field) -> Callable[[Any], bytes]:
     """Return a function that encodes a field with its tag."""
-    tag, kind = varint(_tag(field)), field.type
+    tag = varint(_tag(field))
+    kind = field.type
     if field.is_repeated and not _is_length_delimited(field):
         packed = varint(field.number << 3 | _BYTES)
 
@@ -267,7 +269,8 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
 
     def write_messages(values: Any) -> bytes:
         # A plain loop: with `map` and `write_one`, the deepest transaction would take most of Python's stack.
-        write_message, parts = _writer(kind), []
+        write_message = _writer(kind)
+        parts = []
         for value in values:
             data = value if type(value) is bytes else write_message(value)
             parts += [tag, varint(len(data)), data]
@@ -331,7 +334,8 @@ class ProtobufEncoding:
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
         key, create, mod, version, lease, value = record
-        header, pair = self.header(revision), write_key_value((key, create, mod, version, value, lease))
+        header = self.header(revision)
+        pair = write_key_value((key, create, mod, version, value, lease))
         return b"\x0a%b%b\x12%b%b\x20\x01" % (varint(len(header)), header, varint(len(pair)), pair)
 
     def field(self, name: str, place: int, value: Any) -> bytes:

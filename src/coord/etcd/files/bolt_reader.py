@@ -100,7 +100,8 @@ class Bolt:
                 f"{self.name} has no SHA-256 after its last page: it is cut off there, or was copied from a data "
                 "directory, which 'coord snapshot restore --skip-hash-check' takes too"
             )
-        digest, end = hashlib.sha256(), self.size_bytes - _SHA_BYTES
+        digest = hashlib.sha256()
+        end = self.size_bytes - _SHA_BYTES
         for offset in range(0, end, _CHUNK_BYTES):
             digest.update(self.read(offset, min(_CHUNK_BYTES, end - offset)))
         if digest.digest() != self.read(end, _SHA_BYTES):
@@ -171,13 +172,15 @@ class Bolt:
     def _rows(self, page: int, data: bytes, flags: int) -> list[Pair]:
         _, _, count, _ = HEAD.unpack_from(data)
         rows: list[Pair] = []
-        at, size = HEAD_BYTES, len(data)
+        at = HEAD_BYTES
+        size = len(data)
         if at + count * ENTRY_BYTES > size:
             self._fail(page, f"{count} rows do not fit")
         end = 0
         for kind, place, key_bytes, value_bytes in ROW.iter_unpack(data[at : at + count * ENTRY_BYTES]):
             # Rows that share their bytes could fill any memory.
-            begin, free = at + place, end
+            begin = at + place
+            free = end
             middle = begin + key_bytes
             end = middle + value_bytes
             if begin < free or end > size or kind != flags:

@@ -57,7 +57,8 @@ class _Pages:
     def flush(self) -> None:
         """Write what waits. It is synced, because other files would have to wait for one large sync at the end."""
         self.file.write_synced(self.end * PAGE_BYTES - self._waiting_bytes, [b"".join(self._waiting)])
-        self._waiting, self._waiting_bytes = [], 0
+        self._waiting = []
+        self._waiting_bytes = 0
 
 
 @define
@@ -85,13 +86,18 @@ class Tree:
 
     def extend(self, rows: Iterable[Pair]) -> None:
         """Add rows in key order. Their keys are above all earlier ones."""
-        heads, items, size = self._heads, self._items, self._size_bytes
+        heads = self._heads
+        items = self._items
+        size = self._size_bytes
         for key, value in rows:
-            key_bytes, value_bytes = len(key), len(value)
+            key_bytes = len(key)
+            value_bytes = len(value)
             more = ENTRY_BYTES + key_bytes + value_bytes
             if size + more > PAGE_BYTES and heads:
                 self._end_leaf()
-                heads, items, size = self._heads, self._items, HEAD_BYTES
+                heads = self._heads
+                items = self._items
+                size = HEAD_BYTES
             heads.append((key_bytes, value_bytes))
             items += (key, value)
             size += more
@@ -107,13 +113,18 @@ class Tree:
         return self._levels[level].children[0][1]
 
     def _end_leaf(self) -> None:
-        heads, place, pack, flags = [], len(self._heads) * ENTRY_BYTES, ROW.pack, self.flags
+        heads = []
+        place = len(self._heads) * ENTRY_BYTES
+        pack = ROW.pack
+        flags = self.flags
         for key_bytes, value_bytes in self._heads:
             heads.append(pack(flags, place, key_bytes, value_bytes))
             place += key_bytes + value_bytes - ENTRY_BYTES
         first = self._items[0] if self._items else b""
         page = self.pages.append(LEAF, heads, self._items)
-        self._heads, self._items, self._size_bytes = [], [], HEAD_BYTES
+        self._heads = []
+        self._items = []
+        self._size_bytes = HEAD_BYTES
         self._add_child(0, first, page)
 
     def _add_child(self, number: int, first: bytes, page: int) -> None:
@@ -128,9 +139,11 @@ class Tree:
 
     def _end_branch(self, number: int, count: int) -> None:
         level = self._levels[number]
-        children, level.children = level.children[:count], level.children[count:]
+        children = level.children[:count]
+        level.children = level.children[count:]
         level.size_bytes -= sum(ENTRY_BYTES + len(first) for first, _ in children)
-        heads, place = [], len(children) * ENTRY_BYTES
+        heads = []
+        place = len(children) * ENTRY_BYTES
         for first, page in children:
             heads.append(CHILD.pack(place, len(first), page))
             place += len(first) - ENTRY_BYTES

@@ -149,7 +149,8 @@ class EtcdView:
     def _name(self, name: bytes) -> str:
         text = name.decode("utf-8", "surrogateescape")
         if not 0 < len(name) <= USER_NAME_BYTES_MAX or not text.isprintable():
-            shown, why = text[:USER_NAME_BYTES_MAX], f"a name has at most {USER_NAME_BYTES_MAX} bytes, all printable"
+            shown = text[:USER_NAME_BYTES_MAX]
+            why = f"a name has at most {USER_NAME_BYTES_MAX} bytes, all printable"
             raise self._refusal(f"cannot have the user or role {shown!r}, as {why}: delete it in etcd")
         return text
 

@@ -17,7 +17,12 @@ _ROW: Final = Struct(">QcQ")
 ROW_BYTES: Final = _ROW.size
 _DELETE: Final = b"t"
 
-_KEY, _CREATE, _MOD, _VERSION, _VALUE, _LEASE = 0x0A, 0x10, 0x18, 0x20, 0x2A, 0x30
+_KEY = 0x0A
+_CREATE = 0x10
+_MOD = 0x18
+_VERSION = 0x20
+_VALUE = 0x2A
+_LEASE = 0x30
 """The tags of a `KeyValue`."""
 
 
@@ -79,7 +84,8 @@ def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:
     end = len(data)
     try:
         while place < end:
-            tag, number = data[place], data[place + 1]
+            tag = data[place]
+            number = data[place + 1]
             place += 2
             if number >= 0x80:
                 number &= 0x7F

@@ -18,7 +18,9 @@ from coord.etcd.encoding.protobuf import read
 from coord.limits import MIB
 
 FIRST_SEGMENT: Final = "0000000000000000-0000000000000000.wal"
-_METADATA, _ENTRY, _SNAPSHOT = 1, 2, 5
+_METADATA = 1
+_ENTRY = 2
+_SNAPSHOT = 5
 _CONF_CHANGE: Final = 1
 
 

@@ -58,13 +58,16 @@ class _Rows:
             self.is_within_import |= bool(list(self._imports.kept(zip(keys, values, strict=True))))
         elif name == Table.META:
             meta = read_meta(rows[0])
-            self.compact_revision, self.cluster_id = meta.compact_revision, meta.cluster_id
+            self.compact_revision = meta.compact_revision
+            self.cluster_id = meta.cluster_id
 
     def finish(self, rest: Pause) -> None:
         """Add what belongs to the whole, and the SHA-256 of all before it."""
-        bucket, auth = self.writer.bucket, self.auth
+        bucket = self.writer.bucket
+        auth = self.auth
         roles = list(role_rows(auth))
-        self.counts.users, self.counts.roles = len(auth.users), len(roles)
+        self.counts.users = len(auth.users)
+        self.counts.roles = len(roles)
         for name in _BUCKETS:
             bucket(name)
         bucket(b"auth").add(b"authEnabled", b"\1" if auth.is_enabled else b"\0")
@@ -78,7 +81,9 @@ class _Rows:
             bucket(b"meta").add(FINISHED, compacted)
             bucket(b"meta").add(b"scheduledCompactRev", compacted)
 
-        file, digest, size = self.writer.file, hashlib.sha256(), self.writer.finish()
+        file = self.writer.file
+        digest = hashlib.sha256()
+        size = self.writer.finish()
         for offset in range(0, size, _CHUNK_BYTES):
             digest.update(file.read(offset, _CHUNK_BYTES))
             rest()

@@ -15,7 +15,8 @@ from coord.protocol.passwords import DUMMY_HASH, is_hash
 class Authenticate(MultiStepCall):
     """Exchanges a password for a token."""
 
-    request_type, response_type = "AuthenticateRequest", "AuthenticateResponse"
+    request_type = "AuthenticateRequest"
+    response_type = "AuthenticateResponse"
     needs_login = False
 
     def steps(self, name: str, password: str) -> Steps[None]:
@@ -31,7 +32,8 @@ class Authenticate(MultiStepCall):
 class UserAdd(MultiStepCall):
     """Adds a user. etcd's clients send the password itself, and the log gets only its hash."""
 
-    request_type, response_type = "AuthUserAddRequest", "AuthUserAddResponse"
+    request_type = "AuthUserAddRequest"
+    response_type = "AuthUserAddResponse"
 
     def steps(self, name: str, password: str, options: Message | None, hashed: str) -> Steps[None]:
         if not (options and options[0]):
@@ -45,7 +47,8 @@ class UserAdd(MultiStepCall):
 class UserChangePassword(MultiStepCall):
     """Changes a password. As in etcd, a user without a password gains none."""
 
-    request_type, response_type = "AuthUserChangePasswordRequest", "AuthUserChangePasswordResponse"
+    request_type = "AuthUserChangePasswordRequest"
+    response_type = "AuthUserChangePasswordResponse"
 
     def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
         hashed = yield from _hash_of(password, hashed)

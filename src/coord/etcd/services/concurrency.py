@@ -20,7 +20,10 @@ from coord.types import EventType, SortOrder, SortTarget
 
 _LEASE_S: Final = 60
 """The TTL for a caller without a lease. Nobody renews that lease."""
-_CREATE, _MOD, _EQUAL, _GREATER = 1, 2, 0, 1
+_CREATE = 1
+_MOD = 2
+_EQUAL = 0
+_GREATER = 1
 _LEASE = 4
 """Codes of a compare."""
 
@@ -119,7 +122,8 @@ class _Contending(_ConcurrencyCall):
 class Lock(_Contending):
     """Waits for a lock."""
 
-    request_type, response_type = "LockRequest", "LockResponse"
+    request_type = "LockRequest"
+    response_type = "LockResponse"
 
     def steps(self, name: bytes, lease: int) -> Steps[None]:
         contender, revision = yield from self.contend(name, lease, None, "mutex: session is expired")
@@ -129,7 +133,8 @@ class Lock(_Contending):
 class Unlock(_ConcurrencyCall):
     """Releases a lock, if it exists."""
 
-    request_type, response_type = "UnlockRequest", "UnlockResponse"
+    request_type = "UnlockRequest"
+    response_type = "UnlockResponse"
 
     def steps(self, key: bytes) -> Steps[None]:
         revision, _ = yield Request(Op.DELETE_RANGE, [key])
@@ -139,7 +144,8 @@ class Unlock(_ConcurrencyCall):
 class Campaign(_Contending):
     """Waits until the caller is elected."""
 
-    request_type, response_type = "CampaignRequest", "CampaignResponse"
+    request_type = "CampaignRequest"
+    response_type = "CampaignResponse"
 
     def steps(self, name: bytes, lease: int, value: bytes) -> Steps[None]:
         contender, _ = yield from self.contend(name, lease, value, _NOT_LEADER)
@@ -162,7 +168,8 @@ def _parse_leader(leader: list[Any] | None) -> tuple[bytes, int]:
 class Proclaim(_ConcurrencyCall):
     """Changes the value of a leader's key."""
 
-    request_type, response_type = "ProclaimRequest", "ProclaimResponse"
+    request_type = "ProclaimRequest"
+    response_type = "ProclaimResponse"
 
     def steps(self, leader: list[Any] | None, value: bytes) -> Steps[None]:
         key, create_revision = _parse_leader(leader)
@@ -176,7 +183,8 @@ class Proclaim(_ConcurrencyCall):
 class Resign(_ConcurrencyCall):
     """Ends a leadership, if it exists."""
 
-    request_type, response_type = "ResignRequest", "ResignResponse"
+    request_type = "ResignRequest"
+    response_type = "ResignResponse"
 
     def steps(self, leader: list[Any] | None) -> Steps[None]:
         key, create_revision = _parse_leader(leader)
@@ -187,7 +195,8 @@ class Resign(_ConcurrencyCall):
 class Leader(_ConcurrencyCall):
     """Returns the current leader."""
 
-    request_type, response_type = "LeaderRequest", "LeaderResponse"
+    request_type = "LeaderRequest"
+    response_type = "LeaderResponse"
 
     def steps(self, name: bytes) -> Steps[None]:
         revision, (found, _, _) = yield Request(Method.RANGE, _oldest(name + b"/"))
@@ -199,7 +208,8 @@ class Leader(_ConcurrencyCall):
 class Observe(_ConcurrencyCall):
     """Returns the current leader, and each later one."""
 
-    request_type, response_type = "LeaderRequest", "LeaderResponse"
+    request_type = "LeaderRequest"
+    response_type = "LeaderResponse"
     is_server_streaming = True
 
     def steps(self, name: bytes) -> Steps[None]:

@@ -14,7 +14,8 @@ _SERVICE_UNKNOWN: Final = 3
 class HealthCheck(StreamHandler):
     """Reports the health of a service. As in etcd, only the empty name is known, which stands for all services."""
 
-    request_type, response_type = "HealthCheckRequest", "HealthCheckResponse"
+    request_type = "HealthCheckRequest"
+    response_type = "HealthCheckResponse"
 
     def on_request(self, request: list[Any]) -> None:
         if request == [""]:
@@ -26,7 +27,8 @@ class HealthCheck(StreamHandler):
 class HealthWatch(StreamHandler):
     """Reports the health once. It never changes until the connection ends."""
 
-    request_type, response_type = "HealthCheckRequest", "HealthCheckResponse"
+    request_type = "HealthCheckRequest"
+    response_type = "HealthCheckResponse"
     is_server_streaming = True
 
     def on_request(self, request: list[Any]) -> None:

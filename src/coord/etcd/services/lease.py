@@ -26,7 +26,8 @@ class KeepAlive(StreamHandler):
     the links' next tick, and share a round.
     """
 
-    request_type, response_type = "LeaseKeepAliveRequest", "LeaseKeepAliveResponse"
+    request_type = "LeaseKeepAliveRequest"
+    response_type = "LeaseKeepAliveResponse"
     is_client_streaming = is_server_streaming = True
 
     def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
@@ -75,7 +76,9 @@ class KeepAlive(StreamHandler):
             self.connection.finish(self.stream, *status_of(error))
             return
         ((lease, ttl_s),) = result
-        self._last_lease, self._last_ttl_s, self._last_at = lease, ttl_s, trio.current_time()
+        self._last_lease = lease
+        self._last_ttl_s = ttl_s
+        self._last_at = trio.current_time()
         self.send(self.response_type, revision, lease, ttl_s)
         self._end_if_done()
 

@@ -27,7 +27,8 @@ class Defragment(MultiStepCall):
     Operators compact, defragment, and disarm NOSPACE. Their next write must then find the space.
     """
 
-    request_type, response_type = "DefragmentRequest", "DefragmentResponse"
+    request_type = "DefragmentRequest"
+    response_type = "DefragmentResponse"
 
     def steps(self) -> Steps[None]:
         node = self.connection.node
@@ -49,7 +50,8 @@ class Defragment(MultiStepCall):
 class MoveLeader(MultiStepCall):
     """Transfers the leadership. As in etcd, only the leader takes this call."""
 
-    request_type, response_type = "MoveLeaderRequest", "MoveLeaderResponse"
+    request_type = "MoveLeaderRequest"
+    response_type = "MoveLeaderResponse"
 
     def steps(self, target: int) -> Steps[None]:
         node = self.connection.node
@@ -63,7 +65,8 @@ class MoveLeader(MultiStepCall):
 class Snapshot(MultiStepCall):
     """Sends the whole state in etcd's format. The node makes the file first, so a slow client holds up nobody."""
 
-    request_type, response_type = "SnapshotRequest", "SnapshotResponse"
+    request_type = "SnapshotRequest"
+    response_type = "SnapshotResponse"
     is_server_streaming = True
 
     def steps(self) -> Steps[None]:
@@ -83,7 +86,8 @@ class Snapshot(MultiStepCall):
         self._requester.end()
 
     def _send(self, backup: int, size: int) -> Steps[None]:
-        offset, end = 0, size - _SHA_BYTES
+        offset = 0
+        end = size - _SHA_BYTES
         while offset < size:
             _, (_, _, chunk) = yield Request(Method.SNAPSHOT, [backup, offset])
             write = self.connection.encoding.write

@@ -26,7 +26,8 @@ _FIRST_CHUNK_KEYS: Final = 10
 class RangeStream(StreamHandler, OnLargeReply):
     """Asks the node for a view of the range, and sends that."""
 
-    request_type, response_type = "RangeRequest", "RangeStreamResponse"
+    request_type = "RangeRequest"
+    response_type = "RangeStreamResponse"
     is_server_streaming = True
     is_streamed = True
 
@@ -97,7 +98,8 @@ def _messages(encoding: Encoding, view: View) -> Iterator[bytes | None]:
     """Yield the encoded chunks. None is a pause."""
     slices = view.slices(*view.ranges[0])
     # A chunk is held back until the next one exists, because the last one has more fields.
-    held, keys_max = b"", _FIRST_CHUNK_KEYS
+    held = b""
+    keys_max = _FIRST_CHUNK_KEYS
     while True:
         try:
             batch = next(slices)
@@ -109,7 +111,8 @@ def _messages(encoding: Encoding, view: View) -> Iterator[bytes | None]:
         while batch:
             if held:
                 yield encoding.write(RangeStream.response_type, [held])
-            held, batch = encoding.pairs(batch[:keys_max]), batch[keys_max:]
+            held = encoding.pairs(batch[:keys_max])
+            batch = batch[keys_max:]
             if batch:
                 keys_max *= 2
     last = encoding.write("RangeResponse", [encoding.header(view.revision), [], more, count])

@@ -37,7 +37,8 @@ class Reflection(StreamHandler):
 
     files: ClassVar[Callable[[], Mapping[str, File]]]
 
-    request_type, response_type = "ServerReflectionRequest", "ServerReflectionResponse"
+    request_type = "ServerReflectionRequest"
+    response_type = "ServerReflectionResponse"
     is_client_streaming = is_server_streaming = True
 
     def on_request(self, request: list[Any]) -> None:

@@ -22,7 +22,10 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.requests import SHAPES
 from coord.types import AlarmType, PermissionType
 
-_PUT, _DELETE, _TXN, _RANGE = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN), int(Op.RANGE)
+_PUT = int(Op.PUT)
+_DELETE = int(Op.DELETE_RANGE)
+_TXN = int(Op.TXN)
+_RANGE = int(Op.RANGE)
 _READ_TXN: Final = int(Method.TXN)
 _GET_ALARMS: Final = 0
 

@@ -72,7 +72,8 @@ class WatchStream(StreamHandler):
     creates of one kind. So these are passed on together, and any other request waits until they are answered.
     """
 
-    request_type, response_type = "WatchRequest", "WatchResponse"
+    request_type = "WatchRequest"
+    response_type = "WatchResponse"
     is_client_streaming = is_server_streaming = True
 
     def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
@@ -201,7 +202,8 @@ class WatchStream(StreamHandler):
         if kind == Notification.EVENTS:
             if ids != self._ids or self._event_bytes > EVENTS_JOINED_BYTES:
                 self._queue_events()
-            self._ids, self._revision = ids, revision
+            self._ids = ids
+            self._revision = revision
             self._events += _events(rest[0])
             self._event_bytes += len(notification)
         elif kind == Notification.PROGRESS:
@@ -235,12 +237,14 @@ class WatchStream(StreamHandler):
             self._send_backlog()
 
     def _send_backlog(self) -> None:
-        connection, backlog = self.connection, self._backlog
+        connection = self.connection
+        backlog = self._backlog
         while backlog and not self._is_writing and not self._is_in_message:
             if connection.is_slow(self.stream):
                 connection.when_ready(self.stream, self._send_backlog)
                 return
-            some, size = [], 0
+            some = []
+            size = 0
             for message in backlog[0]:
                 some.append(message)
                 size += len(message)
@@ -305,10 +309,8 @@ class WatchStream(StreamHandler):
         head = encoding.write(
             self.response_type, [encoding.header(revision), watch_id, False, False, 0, "", is_fragment]
         )
-        (before, after), (_, end) = (
-            encoding.around_items(MESSAGES[self.response_type][_EVENTS]),
-            encoding.around_message(None, 0),
-        )
+        (before, after) = encoding.around_items(MESSAGES[self.response_type][_EVENTS])
+        (_, end) = encoding.around_message(None, 0)
         return head.removesuffix(end) + encoding.separator + before, after + end
 
     def _wait_for_capacity(self) -> Iterator[bool]:

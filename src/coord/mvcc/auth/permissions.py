@@ -74,7 +74,8 @@ class MergedPermissions:
 
     def may_write_lease(self, lease: int) -> bool:
         """Return True if the user may write all keys of a lease. Only those that are new to it are checked."""
-        verified, version = self._verified.get(lease, NEVER), self.leases.version(lease)
+        verified = self._verified.get(lease, NEVER)
+        version = self.leases.version(lease)
         if verified == version:
             return True
         if self._denied[0] == lease and self.leases.has(*self._denied):

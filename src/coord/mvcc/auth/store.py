@@ -156,7 +156,9 @@ class AuthStore:
         """Load the stored rows."""
         stored = StoredAuth(self.is_enabled, self.revision, self.token_key, self.users, self.roles, self.issued)
         stored.load(self.backend.rows(Table.AUTH))
-        self.is_enabled, self.revision, self.token_key = stored.is_enabled, stored.revision, stored.token_key
+        self.is_enabled = stored.is_enabled
+        self.revision = stored.revision
+        self.token_key = stored.token_key
         for name, user in self.users.items():
             if any(user.limits):
                 self.limits[name] = user.limits
@@ -283,7 +285,8 @@ class AuthStore:
         """Check in slices that a user may read `keys`, a copy of those of a lease. Raises `PermissionDenied`."""
         while not self.merge_slice(name):
             yield
-        permissions, at_once = self._permissions_of(name), slice_keys()
+        permissions = self._permissions_of(name)
+        at_once = slice_keys()
         for begin in range(0, 0 if permissions.is_root else len(keys), at_once):
             some = keys[begin : begin + at_once]
             if not all(key in permissions.reads for key in some):
@@ -427,7 +430,8 @@ class AuthStore:
         if not self.is_enabled:
             if not token_key:
                 raise InvalidArgument("coord: the key for tokens is missing")
-            self.is_enabled, self.token_key = True, token_key
+            self.is_enabled = True
+            self.token_key = token_key
 
     def _add_user(self, name: str, password: str) -> bool:
         if name in self.users:

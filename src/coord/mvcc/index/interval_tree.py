@@ -30,7 +30,8 @@ class _Node:
 
     def update(self) -> None:
         """Compute the height and the highest end again from the children."""
-        left, right = self.left, self.right
+        left = self.left
+        right = self.right
         self.height = 1 + max(left.height if left else 0, right.height if right else 0)
         max_end = self.end
         if left and left.max_end > max_end:
@@ -96,7 +97,8 @@ def _delete(node: _Node | None, interval: tuple[bytes, bytes]) -> _Node | None:
         successor = node.right
         while successor.left is not None:
             successor = successor.left
-        node.interval, node.end = successor.interval, successor.end
+        node.interval = successor.interval
+        node.end = successor.end
         node.right = _delete(node.right, successor.interval)
     return _balance(node)
 

@@ -400,7 +400,8 @@ class KeyIndex:
 
     def found_at(self, keys: Iterable[bytes], revision: int) -> list[Found]:
         """Return the keys that exist at `revision`, with their positions and what else is known."""
-        states, unpack = self._states, _STATE.unpack_from
+        states = self._states
+        unpack = _STATE.unpack_from
         found: list[Found] = []
         for key in keys:
             packed = states[hash(key) & _MASK].get(key)
@@ -416,7 +417,8 @@ class KeyIndex:
 
     def positions_at(self, keys: Iterable[bytes], revision: int) -> list[Position]:
         """Return only the positions of what `found_at` finds. Most ranges need no more."""
-        states, unpack = self._states, POSITION.unpack_from
+        states = self._states
+        unpack = POSITION.unpack_from
         positions: list[Position] = []
         for key in keys:
             packed = states[hash(key) & _MASK].get(key)
@@ -433,7 +435,8 @@ class KeyIndex:
 
     def keys_at(self, keys: Iterable[bytes], revision: int) -> list[bytes]:
         """Return only the keys of what `found_at` finds."""
-        states, later = self._states, POSITION.pack(revision + 1, 0)
+        states = self._states
+        later = POSITION.pack(revision + 1, 0)
         living: list[bytes] = []
         for key in keys:
             packed = states[hash(key) & _MASK].get(key)
@@ -452,7 +455,8 @@ class KeyIndex:
         if len(joined := b"".join(states)) > len(states) * _STATE_BYTES:
             states = [state[_NEWEST] for state in states]
             joined = b"".join(states)
-        found, later = KeyStates(keys, joined), POSITION.pack(revision + 1, 0)
+        found = KeyStates(keys, joined)
+        later = POSITION.pack(revision + 1, 0)
         if max(states, default=b"") < later:
             return found, []
         return found, [place for place, state in enumerate(states) if state >= later]
@@ -492,7 +496,8 @@ class KeyIndex:
         if packed is None or POSITION.unpack_from(packed, -_STATE_BYTES)[0] <= revisions[0]:
             return
         past = bytes(self._history[shard].get(key, b"")) + packed[_POSITIONS]
-        held, asked = len(past) // _POSITION_BYTES, 0
+        held = len(past) // _POSITION_BYTES
+        asked = 0
         while asked < len(revisions):
             for place in range(_count_at(past, held, revisions[asked]), held):
                 mod, sub = POSITION.unpack_from(past, place * _POSITION_BYTES)
@@ -519,11 +524,14 @@ class KeyIndex:
         or below `revision` stays, unless it is a delete below it. So a watch from the compacted revision still finds a
         delete there.
         """
-        dead, gone = bytearray(), list[bytes]()
-        all_states, all_history = self._states, self._history
+        dead = bytearray()
+        gone = list[bytes]()
+        all_states = self._states
+        all_history = self._history
         for key in keys:
             shard = hash(key) & _MASK
-            states, history = all_states[shard], all_history[shard]
+            states = all_states[shard]
+            history = all_history[shard]
             packed = states.get(key)
             if packed is None:
                 continue

@@ -65,9 +65,11 @@ class ListCache:
         run = self._runs[number]
         keys: list[bytes] = marshal.loads(run.keys)
         stop = end if run.stop is None else _lower(run.stop, end)
-        first, last = bisect_left(keys, start), len(keys) if stop is None else bisect_left(keys, stop)
+        first = bisect_left(keys, start)
+        last = len(keys) if stop is None else bisect_left(keys, stop)
         if last - first > count:
-            last, stop = first + count, keys[first + count]
+            last = first + count
+            stop = keys[first + count]
         return keys[first:last], run.states[first * self._state_bytes : last * self._state_bytes], stop
 
     def add(self, start: bytes, stop: bytes | None, keys: list[bytes], states: bytes, revision: int) -> None:
@@ -77,7 +79,8 @@ class ListCache:
         count = -(-len(keys) // RUN_KEYS)
         for first, last in pairwise(len(keys) * number // count for number in range(count + 1)):
             some = keys[first:last]
-            begins, ends = some[0] if first else start, keys[last] if last < len(keys) else stop
+            begins = some[0] if first else start
+            ends = keys[last] if last < len(keys) else stop
             if (key_bytes := sum(map(len, some)) + len(begins) + len(ends or b"")) <= RUN_KEY_BYTES_MAX:
                 part = states[first * self._state_bytes : last * self._state_bytes]
                 size_bytes = key_bytes + 5 * len(some) + len(part) + _RUN_OVERHEAD_BYTES
@@ -108,7 +111,9 @@ class ListCache:
         self._size_bytes -= self._runs.pop(number).size_bytes
 
     def _clear(self) -> None:
-        self.starts, self._runs, self._size_bytes = [], [], 0
+        self.starts = []
+        self._runs = []
+        self._size_bytes = 0
 
 
 def _lower(key: bytes, end: bytes | None) -> bytes:

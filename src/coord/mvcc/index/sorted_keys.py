@@ -88,7 +88,8 @@ class SortedKeys:
             starts = range(0, len(names), BLOCK_KEYS_MAX * 3 // 4)
             keys._firsts = [b"", *[names[start] for start in starts[1:]]]
             keys._blocks = [dict.fromkeys(names[start : start + starts.step]) for start in starts]
-            keys._is_sorted, keys._is_by_age = [True] * len(starts), [False] * len(starts)
+            keys._is_sorted = [True] * len(starts)
+            keys._is_by_age = [False] * len(starts)
             keys._added_from, keys._added_at = map(list, zip(*map(bounds_of, keys._blocks), strict=True))
         return keys
 
@@ -131,7 +132,9 @@ class SortedKeys:
         if end is not None and end <= start:
             return 0
         below = self._place(start)
-        first, last, above = below[0], len(self._blocks), 0
+        first = below[0]
+        last = len(self._blocks)
+        above = 0
         if end is not None:
             last, above = self._place(end)
         if last - first < GROUP_BLOCKS:
@@ -167,7 +170,8 @@ class SortedKeys:
             block = self._blocks[number]
             if not self._is_sorted[number]:
                 block = self._blocks[number] = dict.fromkeys(sorted(block))
-                self._is_sorted[number], self._is_by_age[number] = True, False
+                self._is_sorted[number] = True
+                self._is_by_age[number] = False
             if number == first and block and next(reversed(block)) < start:
                 # Skip the block without reading its keys, which would cost cache misses.
                 continue
@@ -197,7 +201,8 @@ class SortedKeys:
 
     def _search(self, search: Search, revision_of: Callable[[bytes], int]) -> tuple[list[bytes] | None, bool]:
         """Read blocks, the best bound first, until no other one can have a better key."""
-        firsts, is_descending = self._firsts, search.is_descending
+        firsts = self._firsts
+        is_descending = search.is_descending
         sign, best, bounds = (-1, max, self._added_at) if is_descending else (1, min, self._added_from)
         last = len(firsts) if search.end is None else bisect_left(firsts, search.end)
         # An item is a run of blocks that were not read, or with an empty run, a key.
@@ -207,7 +212,8 @@ class SortedKeys:
         ]
         heapify(heap)
         found: list[bytes] = []
-        has_tightened, work_left = False, (2 * search.limit + SPARE_BLOCKS) * _BLOCK_WORK
+        has_tightened = False
+        work_left = (2 * search.limit + SPARE_BLOCKS) * _BLOCK_WORK
         while heap and len(found) < search.limit:
             rank, key, begin, stop = heappop(heap)
             if begin == stop:
@@ -219,7 +225,8 @@ class SortedKeys:
             work_left -= 1 if self._is_by_age[number] else _BLOCK_WORK
             block = self._by_age(number, revision_of)
             if block and (exact := revision_of(next(reversed(block) if is_descending else iter(block)))) != sign * rank:
-                bounds[number], has_tightened = exact, True
+                bounds[number] = exact
+                has_tightened = True
                 self._summaries[number // GROUP_BLOCKS] = None
                 runs = [(begin, stop)]
             else:
@@ -235,7 +242,8 @@ class SortedKeys:
     def _by_age(self, number: int, revision_of: Callable[[bytes], int]) -> Block:
         if not self._is_by_age[number]:
             self._blocks[number] = dict.fromkeys(sorted(self._blocks[number], key=revision_of))
-            self._is_by_age[number], self._is_sorted[number] = True, False
+            self._is_by_age[number] = True
+            self._is_sorted[number] = False
         return self._blocks[number]
 
     def _groups(self, first: int, last: int) -> Iterator[Summary]:
@@ -268,7 +276,8 @@ class SortedKeys:
 
     def _join(self, number: int) -> None:
         """Merge a small block into the one before it, if both fit."""
-        before, block = self._blocks[number - 1], self._blocks[number]
+        before = self._blocks[number - 1]
+        block = self._blocks[number]
         if not block or len(before) + len(block) <= BLOCK_KEYS_MAX // 2:
             before.update(block)
             self._is_sorted[number - 1] &= self._is_sorted[number]

@@ -59,7 +59,8 @@ class KeyPage:
 
         A search for `MARKER` is exact, and costs what it finds.
         """
-        cursor, end = max(start, self.prefix), prefix_interval(self.prefix)[1]
+        cursor = max(start, self.prefix)
+        end = prefix_interval(self.prefix)[1]
         text, searched, only_markers = text.lower(), 0, text == MARKER
         while keys := (yield from self._first_keys(cursor, end, slicing.slice_keys(), only_markers)):
             del keys[bisect_left(list(accumulate(map(len, keys))), RANGE_SLICE_BYTES) + 1 :]

@@ -118,9 +118,11 @@ class RangeReader:
 
     def page(self, request: RangeRequest, revision: int) -> RangeSteps:
         """Collect the first slices of a range in key order. `more` is True if the page or the limit left keys out."""
-        count, limit = (yield from self._count(request, revision, None)), max(request.limit, 0)
+        count = yield from self._count(request, revision, None)
+        limit = max(request.limit, 0)
         records: list[bytes] = []
-        size_bytes, more = 0, False
+        size_bytes = 0
+        more = False
         # One more key shows whether there are more. The slices are left there, before they count the rest.
         for batch in map(list, self.slices(evolve(request, limit=limit and limit + 1), revision)):
             if not batch:
@@ -186,7 +188,8 @@ class RangeReader:
 
     def _only_keys(self, request: RangeRequest, revision: int) -> RangeSlices:
         start, end = request.interval
-        count, sizes = 0, _slice_sizes(request.limit)
+        count = 0
+        sizes = _slice_sizes(request.limit)
         while True:
             self._check_compacted(revision)
             found, changed, stop = self._index.list_at(start, end, next(sizes), revision)
@@ -292,7 +295,8 @@ class RangeReader:
                 break
             cut = bisect_left(found, stop)
             yield sorted({*found[:cut], *near})
-            start, found = stop, found[cut:]
+            start = stop
+            found = found[cut:]
         yield found
 
     def _add_runs(
@@ -348,7 +352,8 @@ class RangeReader:
 
     def _records(self, positions: Sequence[Position], revision: int) -> Iterator[list[bytes]]:
         """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""
-        begin, at_once = 0, _READ_RECORDS // 8
+        begin = 0
+        at_once = _READ_RECORDS // 8
         while begin < len(positions):
             self._check_compacted(revision)
             batch: list[bytes] = []
@@ -369,10 +374,12 @@ class RangeReader:
 
     def _filtered(self, request: RangeRequest, found: list[Found], revision: int) -> _Pauses[list[Found]]:
         """Return what passes the request's filters."""
-        low, high = request.min_mod_revision, request.max_mod_revision
+        low = request.min_mod_revision
+        high = request.max_mod_revision
         if low or high:
             found = [one for one in found if low <= one[1][0] and (not high or one[1][0] <= high)]
-        low, high = request.min_create_revision, request.max_create_revision
+        low = request.min_create_revision
+        high = request.max_create_revision
         if low or high:
             found = yield from self._with_versions(found, revision)
             found = [one for one in found if low <= one[2] and (not high or one[2] <= high)]

@@ -117,7 +117,8 @@ class Usages:
         self.count += 1
         if row.size_bytes + row.history_bytes > self._too_small_bytes:
             if row.only_key is not None:
-                row.name, row.kind = row.only_key, _KEY
+                row.name = row.only_key
+                row.kind = _KEY
             self.largest.append(row)
             if len(self.largest) > 2 * self.limit:
                 self._cut()
@@ -136,13 +137,16 @@ def sum_usage(
     Entries may be applied between two steps. The caller sees to it that no later compaction removes records.
     """
     versions = _versions(index, intervals, compacted, revision)
-    last, row, budget = None, rows.total, SliceBudget()
+    last = None
+    row = rows.total
+    budget = SliceBudget()
     while some := list(islice(versions, _RECORDS_AT_ONCE)):
         found = [version for version in some if version is not None]
         sizes = backend.sizes([position for _, position, _ in found])
         for (key, _, is_living), size_bytes in zip(found, sizes, strict=True):
             if key is not last:
-                last, row = key, rows.row_of(key)
+                last = key
+                row = rows.row_of(key)
             if is_living:
                 row.keys += 1
                 row.size_bytes += size_bytes

@@ -75,7 +75,8 @@ def events_of(records: Iterable[Stored], index: KeyIndex) -> Iterator[tuple[int,
         if mod != current:
             if events:
                 yield current, events
-            current, events = mod, []
+            current = mod
+            events = []
         key, create, _, version, _, _ = decode_record(record)
         previous = None if create == mod else index.position_at(key, mod - 1)
         events.append((key, _PUT if version else _DELETE, record, previous))

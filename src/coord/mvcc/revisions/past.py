@@ -67,7 +67,8 @@ def diff(machine: StateMachine, key: bytes, range_end: bytes, before: int, after
     if max(before, after) > machine.revision:
         raise errors.future_revision()
     changes: list[bytes] = []
-    budget, oldest = SliceBudget(), min(before, after)
+    budget = SliceBudget()
+    oldest = min(before, after)
     size_bytes = slices = 0
     rest = b""
     _check_compacted(machine, oldest)
@@ -75,7 +76,8 @@ def diff(machine: StateMachine, key: bytes, range_end: bytes, before: int, after
         if len(changes) == PAST_PAGE_ITEMS or size_bytes >= PAST_PAGE_BYTES or slices == DIFF_PAGE_SLICES:
             rest = one
             break
-        old, new = machine.index.position_at(one, before), machine.index.position_at(one, after)
+        old = machine.index.position_at(one, before)
+        new = machine.index.position_at(one, after)
         if old != new:
             records = [NULL if position is None else machine.backend.read(*position) for position in (old, new)]
             budget.work += 2 + (sum(map(len, records)) >> 10)

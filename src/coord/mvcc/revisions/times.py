@@ -70,7 +70,8 @@ class RevisionTimes:
 
     def time_ms(self, revision: int) -> int:
         """Return the Unix time of a revision, good to a second, or 0 if it is not known."""
-        spans, size = self._spans, _SPAN.size
+        spans = self._spans
+        size = _SPAN.size
         place = bisect_right(range(0, len(spans), size), revision, key=lambda at: _SPAN.unpack_from(spans, at)[0])
         if not place:
             return 0
@@ -139,7 +140,8 @@ class RevisionTimes:
 
     def _keep(self, begin: int, end: int) -> None:
         """Drop all spans but those at the places `begin … end - 1`."""
-        base, count = self._dropped, len(self)
+        base = self._dropped
+        count = len(self)
         del self._spans[end * _SPAN.size :]
         del self._spans[: begin * _SPAN.size]
         self._dropped += begin

@@ -120,7 +120,8 @@ class LeaseTable:
         That of a session ends with True.
         """
         row: list[Any] = [self._ttl[lease], self._granted[lease], self.remaining_ms(lease)]
-        holder, notes = self.holders.get(lease), self._notes.get(lease, {})
+        holder = self.holders.get(lease)
+        notes = self._notes.get(lease, {})
         if holder is not None or notes:
             row += holder and holder.to_wire(), [[key, *note] for key, note in notes.items()]
             return [*row, True] if lease in self.sessions else row
@@ -162,7 +163,8 @@ class LeaseTable:
             size_bytes = sum(map(len, notes)) + _NOTE_BYTES * len(notes)
             live[lease] = notes, size_bytes
         else:
-            notes, size_bytes = {}, 0
+            notes = {}
+            size_bytes = 0
         if key not in notes:
             size_bytes += len(key) + _NOTE_BYTES
         if size_bytes > LOCK_NOTES_BYTES_PER_LEASE:
@@ -170,7 +172,8 @@ class LeaseTable:
         notes[key] = note
         if self.saved:
             self.saved.discard(prefix_of(key))
-        self._notes[lease], live[lease] = notes, (notes, size_bytes)
+        self._notes[lease] = notes
+        live[lease] = (notes, size_bytes)
         return True
 
     def notes(self) -> list[dict[bytes, LockNote]]:
@@ -180,20 +183,26 @@ class LeaseTable:
     def forget_holders(self) -> list[int]:
         """Drop all holders and notes, for a lower cluster version. Return the leases that had any."""
         leases = sorted(self.holders.keys() | self._notes.keys())
-        self.holders, self._notes, self.saved, self.by_user = {}, {}, set(), {}
+        self.holders = {}
+        self._notes = {}
+        self.saved = set()
+        self.by_user = {}
         return leases
 
     def forget_sessions(self) -> list[int]:
         """Make all sessions plain leases, for a lower cluster version. Return them."""
-        leases, self.sessions = sorted(self.sessions), {}
+        leases = sorted(self.sessions)
+        self.sessions = {}
         return leases
 
     def prefixes_named_after(self, lease: int) -> list[bytes]:
         """Return the prefixes below which a lease has a key with its id."""
-        own, keys = b"%x" % lease, self._keys.get(lease, {})
+        own = b"%x" % lease
+        keys = self._keys.get(lease, {})
         if len(keys) > len(self.named):
             return [prefix for prefix in self.named if prefix + own in keys]
-        suffix, end = b"/" + own, -len(own)
+        suffix = b"/" + own
+        end = -len(own)
         return [key[:end] for key in keys if key.endswith(suffix)]
 
     def key_count(self, lease: int) -> int:
@@ -216,7 +225,8 @@ class LeaseTable:
 
         Lists take a third of the time of copying the tables, which have the same order.
         """
-        leases, remaining = list(self._ttl), self._remaining.copy()
+        leases = list(self._ttl)
+        remaining = self._remaining.copy()
         left = (remaining.get(lease, 0) for lease in leases)
         return zip(leases, list(self._ttl.values()), list(self._granted.values()), left, strict=True)
 
@@ -262,7 +272,8 @@ class LeaseTable:
             return
         # Each lock and unlock comes here, so operators stand in for calls.
         name, slash, own = key.rpartition(b"/")
-        prefix, named = name + slash, self.named
+        prefix = name + slash
+        named = self.named
         if prefix in self.saved:
             self.saved.remove(prefix)
         if old in self._keys and key in (keys := self._keys[old]):

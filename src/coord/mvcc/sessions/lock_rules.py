@@ -79,7 +79,8 @@ def _older_key(locks: Locks, one: Contender, budget: SliceBudget) -> Steps[bytes
         for key in keys:
             if (state := locks.index.state(key)) is not None and state[CREATE] < one.fence:
                 return key
-        start, has_more = keys[-1] + b"\0", len(keys) == slice_keys()
+        start = keys[-1] + b"\0"
+        has_more = len(keys) == slice_keys()
         if budget.should_yield(len(keys)):
             yield
     return b""

@@ -100,7 +100,9 @@ class Locks:
 
     def of_lease(self, lease: int, budget: SliceBudget) -> Steps[Iterator[LockId]]:
         """Return the locks that a lease holds or waits for, as `names` does."""
-        prefixes, at_once, runs = self.leases.prefixes_named_after(lease), slice_keys(), []
+        prefixes = self.leases.prefixes_named_after(lease)
+        at_once = slice_keys()
+        runs = []
         for begin in range(0, len(prefixes), at_once):
             some = prefixes[begin : begin + at_once]
             runs.append(sorted(filter(None, [self.lock_of(prefix, lease) for prefix in some])))
@@ -115,14 +117,18 @@ class Locks:
         """
         named = self.leases.named
         sides = [(mode, list(islice(named.get(prefix, ()), limit))) for mode, prefix in prefixes_of(lock).items()]
-        newest, contenders, own, is_election = self.index.keys_changed_at, [], {}, False
+        newest = self.index.keys_changed_at
+        contenders = []
+        own = {}
+        is_election = False
         for mode, keys in sides:
             is_long = len(keys) > slice_keys()
             for key in keys:
                 if (state := self.index.state(key)) is not None and state[CREATE] <= newest and state[LEASE]:
                     contenders.append(Contender(state[CREATE], key, state[LEASE], mode))
                     note = self.leases.note_of(state[LEASE], key, state[CREATE])
-                    own[key], is_election = note.permits, is_election or note.is_election
+                    own[key] = note.permits
+                    is_election = is_election or note.is_election
                 budget.work += 1
                 if is_long and budget.should_yield():
                     yield
@@ -143,7 +149,8 @@ class Locks:
 
     def has_other_keys(self, prefix: bytes) -> bool:
         """Return True if a key below `prefix` is no contender there. Clients of etcd wait for such a key too."""
-        keys, count = self.index.keys, len(self.leases.named.get(prefix, ()))
+        keys = self.index.keys
+        count = len(self.leases.named.get(prefix, ()))
         start, end = interval_of(prefix, LockKind.ETCD)
         # A short slice is several times as fast as a count.
         return (len(keys.slice(start, end, count + 1)) if count < slice_keys() else keys.count(start, end)) > count
@@ -154,7 +161,8 @@ class Locks:
         notes = yield from self._notes(asked, budget)
         open_ones = [one for one, note in zip(asked[: queue.held], notes, strict=False) if not note.is_held]
         gone = (yield from self._departures(queue, open_ones, compacted, budget)) if open_ones else []
-        writers, times = [one for one in gone if one[2] != "read"], []
+        writers = [one for one in gone if one[2] != "read"]
+        times = []
         for place, (one, note) in enumerate(zip(asked, notes, strict=True)):
             revision = 0
             if place < queue.held and not note.is_held:
@@ -175,7 +183,9 @@ class Locks:
 
     def save_times(self, compacted: int, next_compacted: int, budget: SliceBudget) -> Steps[set[int]]:
         """Note the times that the next compaction removes. Return the leases whose rows have changed."""
-        changed, searched, live = set[int](), 0, LiveNotes()
+        changed = set[int]()
+        searched = 0
+        live = LiveNotes()
 
         def save(lease: int, key: bytes, note: LockNote, since_ms: int, is_held: bool) -> None:
             new = LockNote(note.fence, note.permits, since_ms, is_held and since_ms > 0, note.is_election)
@@ -199,7 +209,9 @@ class Locks:
 
     def _unsaved(self, next_compacted: int, budget: SliceBudget) -> Steps[list[bytes]]:
         """Return at least the prefixes of the locks that have times to save."""
-        named, saved, state_of = self.leases.named, self.leases.saved, self.index.state
+        named = self.leases.named
+        saved = self.leases.saved
+        state_of = self.index.state
         prefixes = [one for one in named if one not in saved]
         # The newest locks come last. Those that are newer than the compaction lose nothing by it.
         while prefixes and not prefixes[-1].endswith(SIDES):
@@ -218,7 +230,8 @@ class Locks:
 
     def _save_uncontended(self, lock: LockId, compacted: int, next_compacted: int, save: _Save) -> bool | None:
         """Do what `_save_queue` does, in a fraction of its time. Return None if the lock has or had other keys."""
-        name, named = lock[0], self.leases.named
+        name = lock[0]
+        named = self.leases.named
         prefixes = (name + SIDES[0], name + SIDES[1]) if lock[1] else (name + b"/",)
         keys = named.get(prefixes[0]) or named[prefixes[-1]]
         if len(keys) > 1 or named.get(prefixes[-1], keys) is not keys:
@@ -257,7 +270,8 @@ class Locks:
 
     def _maybe_outdated(self, budget: SliceBudget) -> Steps[list[bytes]]:
         """Return the prefixes of the locks in which a contender with a saved time may have changed its role."""
-        named, found = self.leases.named, set[bytes]()
+        named = self.leases.named
+        found = set[bytes]()
         for notes in self.leases.notes():
             for key, note in notes.items():
                 if note.since_ms and (prefix := prefix_of(key)) not in self.leases.saved and prefix in named:
@@ -273,7 +287,8 @@ class Locks:
 
     def _noted_as_plain(self, budget: SliceBudget) -> Steps[set[bytes]]:
         """Return the prefixes of locks named like `x/party` or `x/read`. Only a note tells them from those recipes."""
-        named, found = self.leases.named, set[bytes]()
+        named = self.leases.named
+        found = set[bytes]()
         for notes in self.leases.notes():
             for key, note in notes.items():
                 is_claimed = note.permits and (prefix := prefix_of(key)).endswith(_AMBIGUOUS)
@@ -292,7 +307,8 @@ class Locks:
         return note.since_ms or (self.time_ms(note.fence) if note.fence >= compacted else 0)
 
     def _notes(self, contenders: list[Contender], budget: SliceBudget) -> Steps[list[LockNote]]:
-        notes, at_once = list[LockNote](), slice_keys()
+        notes = list[LockNote]()
+        at_once = slice_keys()
         for begin in range(0, len(contenders), at_once):
             notes += map(self._note, contenders[begin : begin + at_once])
             if budget.should_yield((len(notes) - begin) >> 2):

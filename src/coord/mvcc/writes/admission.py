@@ -36,7 +36,9 @@ REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
 }
 """Older members would refuse these writes while the others apply them (S15)."""
 _GROWING: Final = frozenset(map(int, (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART)))
-_PUT, _TXN, _REVERT = int(Op.PUT), int(Op.TXN), int(Op.REVERT)
+_PUT = int(Op.PUT)
+_TXN = int(Op.TXN)
+_REVERT = int(Op.REVERT)
 
 
 def grows(op: int, arguments: list[Any]) -> bool:

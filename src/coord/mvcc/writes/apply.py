@@ -160,9 +160,11 @@ class WriteApplier:
         """
         context = EntryContext(applied, max_txn_ops)
         if applied.is_awaited:
-            context.free_bytes, context.result_bytes_max = ENTRY_ANSWER_BYTES_MAX, ANSWER_BYTES_MAX
+            context.free_bytes = ENTRY_ANSWER_BYTES_MAX
+            context.result_bytes_max = ANSWER_BYTES_MAX
         for place, frame in enumerate(frames):
-            client, body = frame.client, frame.decoded
+            client = frame.client
+            body = frame.decoded
             self.writers[frame.principal] = None
             if client in context.clients:
                 # S18: the client's record must have the earlier puts before this frame closes or repeats some.
@@ -187,7 +189,8 @@ class WriteApplier:
                 self._apply_puts(context)
             context.user = frame.principal
             context.client = client
-            context.is_checked, context.is_large = frame.is_checked, len(frame.body) > ANSWER_BYTES_KEPT
+            context.is_checked = frame.is_checked
+            context.is_large = len(frame.body) > ANSWER_BYTES_KEPT
             for position, write in enumerate(writes_of(body)):
                 context.resolved = frame.resolved.get(position)
                 yield from self._apply_one(context, write, client, record)
@@ -209,10 +212,15 @@ class WriteApplier:
 
     def _apply_puts(self, context: EntryContext) -> None:
         """Apply the waiting puts."""
-        applied, keys, values, runs = context.applied, context.keys, context.values, context.runs
+        applied = context.applied
+        keys = context.keys
+        values = context.values
+        runs = context.runs
         if not runs:
             return
-        context.keys, context.values, context.runs = [], [], []
+        context.keys = []
+        context.values = []
+        context.runs = []
         context.clients.clear()
         puts = self.writer.put_each(keys, values)
         if self.quotas.by_prefix:
@@ -229,7 +237,8 @@ class WriteApplier:
                 record.keep_puts(number, puts, start, min(end, done))
             # There is nothing left unless a put has failed. Then each write from there on is applied by itself.
             for place in range(max(start, done), end):
-                context.resolved, context.user = None, SYSTEM.name  # its permission is checked already
+                context.resolved = None
+                context.user = SYSTEM.name  # its permission is checked already
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
                 run(self._apply_one(context, write, 0, record))
             start = end
@@ -371,7 +380,8 @@ class WriteApplier:
             context.applied.deletions.setdefault(context.position, []).append(deletion)
 
     def _failed(self, context: EntryContext, error: Exception) -> Answer:
-        applied, name = context.applied, type(error).__name__
+        applied = context.applied
+        name = type(error).__name__
         if not isinstance(error, ApiError):
             # S15: a bug raises the same error on all members, and must not crash them all.
             applied.notes.append(
@@ -464,9 +474,11 @@ class WriteApplier:
     def _grant(self, context: EntryContext, arguments: list[Any]) -> bytes:
         resolved = context.resolved
         if resolved is not None and resolved[0] == Resolved.LEASE:
-            lease, ttl_s = resolved[1], resolved[2]
+            lease = resolved[1]
+            ttl_s = resolved[2]
         else:
-            ttl_s, lease = max(arguments[0], 1), arguments[1] if len(arguments) > 1 else 0
+            ttl_s = max(arguments[0], 1)
+            lease = arguments[1] if len(arguments) > 1 else 0
         leases = self.writer.leases
         if not lease:
             raise errors.lease_not_found()
@@ -492,7 +504,8 @@ class WriteApplier:
         return encode([lease, ttl_s])
 
     def _revoke(self, context: EntryContext, arguments: list[Any]) -> Steps[bytes]:
-        lease, budget = arguments[0], self.writer.budget
+        lease = arguments[0]
+        budget = self.writer.budget
         if lease not in self.writer.leases:
             raise errors.lease_not_found()
         context.revoked = Victim.of(self.writer.leases, lease)

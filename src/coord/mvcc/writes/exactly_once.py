@@ -89,7 +89,8 @@ class KeptPuts:
 
     def kept(self, number: int) -> Kept:
         """Return what is recorded for one put."""
-        run, place = self.run, number - self.number
+        run = self.run
+        place = number - self.number
         return _put_digest(run.keys[place], run.values[place]), (run.first + place, True, NULL)
 
 
@@ -121,7 +122,8 @@ class ClientRecord:
 
     def close_below(self, low: int) -> None:
         """Raise `low`, and drop the answers below it. Nothing else drops them (S18)."""
-        old, answers = self.low, self.answers
+        old = self.low
+        answers = self.answers
         if low <= old:
             return
         self.low = low
@@ -175,8 +177,10 @@ class ClientRecord:
 
     def to_row(self) -> bytes:
         """Return the record as it is stored. From now on, digests replace the puts themselves."""
-        answers, pack = self.answers, _DONE.pack
-        done, others = [], []
+        answers = self.answers
+        pack = _DONE.pack
+        done = []
+        others = []
         for number in sorted(answers):
             answers[number] = write_digest, answer = _kept(number, answers[number])
             revision, ok, payload = answer
@@ -260,7 +264,8 @@ class ClientTable:
         The answers themselves are left out, because most never get a digest.
         """
         records = self._records.values()
-        used, lows = [record.used for record in records], [record.low for record in records]
+        used = [record.used for record in records]
+        lows = [record.low for record in records]
         counts = [len(record.answers) for record in records]
         return (
             (client, index, place, low, count)

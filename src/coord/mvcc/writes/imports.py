@@ -190,7 +190,8 @@ class Imports:
         puts, others = decode_trusted(found.parts[number])
         if not others:
             return None
-        first, rest = encode([[], others[:1]]), encode([puts, others[1:]])
+        first = encode([[], others[:1]])
+        rest = encode([puts, others[1:]])
         self._bytes += len(first) + len(rest) + _ROW_BYTES - len(found.parts[number])
         found.parts |= {_SPLIT_OFF: first, number: rest}
         return _SPLIT_OFF

@@ -43,14 +43,18 @@ def quota_refusal(error: QuotaExceeded) -> Note:
 
 def access_change(auth: AuthStore, op: int, arguments: list[Any]) -> Note:
     """Describe a change of users or roles before it is made. No hash of a password is taken from `arguments`."""
-    role, keys, users = None, None, list[str]()
+    role = None
+    keys = None
+    users = list[str]()
     is_loss = op in (Op.USER_DELETE, Op.USER_REVOKE, Op.ROLE_DELETE, Op.ROLE_REVOKE)
     if op in _OF_USER:
-        users, role = arguments[:1], arguments[1] if op in (Op.USER_GRANT, Op.USER_REVOKE) else None
+        users = arguments[:1]
+        role = arguments[1] if op in (Op.USER_GRANT, Op.USER_REVOKE) else None
         is_loss |= op == Op.USER_PASSWORD and arguments[2:] != [OldPassword.STAYS]
         is_loss |= op == Op.USER_KEY and not arguments[2]
     elif op not in (Op.AUTH_ENABLE, Op.AUTH_DISABLE):
-        role, users = arguments[0], list(islice(auth.holders(arguments[0]), _USERS_MAX))
+        role = arguments[0]
+        users = list(islice(auth.holders(arguments[0]), _USERS_MAX))
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
         key, range_end = [*arguments[1 + (op == Op.ROLE_GRANT) :], b""][:2]
         keys = format_interval(*interval(key, range_end))

@@ -170,7 +170,8 @@ class Transaction:
 
     def _pinned(self, steps: Steps[T]) -> Steps[T]:
         """Run steps between which entries may be applied."""
-        self._budget, self._is_read_only = SliceBudget(), True
+        self._budget = SliceBudget()
+        self._is_read_only = True
         while self._revision >= self._compacted():
             try:
                 next(steps)
@@ -225,7 +226,8 @@ class Transaction:
 
     def _compare_interval(self, compare: list[Any]) -> Steps[bool]:
         """Evaluate a compare of an interval. Without keys, it is that of an absent key."""
-        budget, found = self._budget, False
+        budget = self._budget
+        found = False
         budget.work += _RANGE_WORK
         target, _, first, _, range_end = compare[:5]
         start, end = interval(first, range_end)
@@ -286,7 +288,9 @@ class Transaction:
 
     def _run(self, plan: Plan) -> Steps[None]:
         succeeded, steps = plan
-        writer, result, budget = self._writer, self._result, self._budget
+        writer = self._writer
+        result = self._result
+        budget = self._budget
         result.add(b"\x82" + (b"\xf5" if succeeded else b"\xf4") + array_head(len(steps)))
         put_head = b"\x83\x01" + uint(self._revision + 1)
         put_done = put_head + NULL
@@ -323,7 +327,9 @@ class Transaction:
 
         S15: a range above `REPLY_BYTES_MAX` fails the transaction. So every member measures it, kept or not.
         """
-        request, result, budget = RangeRequest(*arguments), self._result, self._budget
+        request = RangeRequest(*arguments)
+        result = self._result
+        budget = self._budget
         revision = self._ranges.pin(request, self._visible_revision())
         budget.work += _RANGE_WORK if request.range_end else WRITE_WORK
         may_be_too_large = request.range_end and not request.count_only and request.limit != 1
@@ -331,7 +337,9 @@ class Transaction:
             result.give_up()
             return
         slices = self._ranges.slices(request, revision)
-        place, records, size = len(result.parts), 0, 0
+        place = len(result.parts)
+        records = 0
+        size = 0
         while True:
             try:
                 batch = next(slices)
@@ -399,7 +407,9 @@ def delete_one(writer: Writer, arguments: list[Any]) -> bytes:
 def delete_range(writer: Writer, arguments: list[Any], result: ResultBuffer) -> Steps[None]:
     """Delete an interval in the open draft, and add the result."""
     want_previous = len(arguments) > 2 and arguments[2]
-    budget, place, deleted = writer.budget, len(result.parts), 0
+    budget = writer.budget
+    place = len(result.parts)
+    deleted = 0
     records = bytearray()
     for key in writer.keys_in(arguments[0], arguments[1]):
         if want_previous and len(records) <= result.free_bytes:

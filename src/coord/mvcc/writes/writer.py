@@ -93,7 +93,8 @@ class Writer:
         """
         if lease and (state := self.index.state(key)) and state[LEASE] != lease and self._binds(key, lease):
             self.delete(key)
-        draft, mod = self.draft, self.revision + 1
+        draft = self.draft
+        mod = self.revision + 1
         create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease, len(key) + len(value))
         # S15: the draft has the change before anything else can raise, so that `rollback` finds it.
         draft += (key, _PUT, b"", packed)
@@ -121,7 +122,8 @@ class Writer:
 
     def delete(self, key: bytes) -> bool:
         """Delete a key. Return whether it existed."""
-        draft, mod = self.draft, self.revision + 1
+        draft = self.draft
+        mod = self.revision + 1
         self.budget.work += 1 + (len(key) >> 10)
         tombstone = encode_tombstone(key, mod)
         if (old := self.index.delete(key, mod, len(draft) >> 2)) is None:
@@ -147,12 +149,15 @@ class Writer:
 
     def growth(self) -> Iterator[Growth]:
         """Yield what the open draft adds to each key that it changes."""
-        draft, size = self.draft, self.index.size
+        draft = self.draft
+        size = self.index.size
         for place in range(0, len(draft), 4):
-            key, packed = draft[place], draft[place + 3]
+            key = draft[place]
+            packed = draft[place + 3]
             # Only the first change of a key has its state from before the draft.
             if packed is None or unpack_state(packed)[MOD] <= self.revision:
-                before, after = size_of(packed), size(key)
+                before = size_of(packed)
+                after = size(key)
                 yield key, after - before, (after > 0) - (before > 0)
 
     def adds_more(self, bytes_max: int) -> Steps[bool]:
@@ -169,7 +174,8 @@ class Writer:
         draft = self.draft
         added = 0
         for place in range(0, len(draft), 4):
-            key, packed = draft[place], draft[place + 3]
+            key = draft[place]
+            packed = draft[place + 3]
             before = None if packed is None else unpack_state(packed)
             if before is None or before[MOD] <= self.revision:
                 added += _lasting(self.index.state(key), self.index.size(key)) - _lasting(before, size_of(packed))
@@ -183,9 +189,12 @@ class Writer:
         If a put is refused, or a bug raises an error, the result has fewer puts than keys. The failed put and all after
         it have changed nothing (S15).
         """
-        put, leases = self.index.put, self.leases
+        put = self.index.put
+        leases = self.leases
         first = self.revision + 1
-        key, mod, old = b"", first, None
+        key = b""
+        mod = first
+        old = None
         records: list[bytes] = []
         old_states: list[bytes | None] = []
         sizes = map(add, map(len, keys), map(len, values))
@@ -213,8 +222,11 @@ class Writer:
 
         Of a large draft, this stores only a slice, and returns None. Yield, and call it again.
         """
-        draft, append, revision = self.draft, self._backend.append, self.revision + 1
-        begin, end = self._stored, len(draft) >> 2
+        draft = self.draft
+        append = self._backend.append
+        revision = self.revision + 1
+        begin = self._stored
+        end = len(draft) >> 2
         if is_large := end - begin > _COMMIT_RECORDS:
             end = self._stored = begin + _COMMIT_RECORDS
         for sub in range(begin, end):
@@ -229,7 +241,9 @@ class Writer:
                 return None
         if is_large:
             return None
-        self.revision, self.draft, self._stored = revision, [], 0
+        self.revision = revision
+        self.draft = []
+        self._stored = 0
         self.ranges.clear()
         return Changes(revision, draft)
 

@@ -87,7 +87,8 @@ class IssuedTokens(Part):
     def _send_pending(self) -> None:
         if not self._pending:
             return
-        auth, now = self.machine.auth, self.env.wall_clock()
+        auth = self.machine.auth
+        now = self.env.wall_clock()
         waiting = self._pending.items() if auth.is_enabled and self.is_on else ()
         self._pending = {digest: at for digest, at in waiting if max(auth.issued.get(digest, 0), now) < at}
         if self._pending:

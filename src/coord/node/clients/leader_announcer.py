@@ -79,13 +79,15 @@ class Announcer(Part):
             del self._due[-_NOTICES_PER_TURN:]
         # Not at the next tick: this member may have been removed by then.
         if self.machine.members is not self._members:
-            self._members, self._members_due = self.machine.members, list(self._wanting_members)
+            self._members = self.machine.members
+            self._members_due = list(self._wanting_members)
         if self._members_due:
             self._tell_members()
         return bool(self._due or self._members_due)
 
     def _tell_members(self) -> None:
-        auth, members = self.machine.auth, self.machine.members
+        auth = self.machine.auth
+        members = self.machine.members
         notice = members_notice([self.options.listing.to_wire(members[one]) for one in sorted(members)])
         for sink in self._members_due[-_NOTICES_PER_TURN:]:
             if (send := self._clients.get(sink)) is not None:
@@ -96,7 +98,8 @@ class Announcer(Part):
         del self._members_due[-_NOTICES_PER_TURN:]
 
     def _tick(self) -> None:
-        now, leader = self.clock(), self.raft.leader_id
+        now = self.clock()
+        leader = self.raft.leader_id
         if (passed_s := now - self._counted_at) >= _PERIOD_S:
             count = self.reader.queued_reads
             per_s, share = (_CALM_PER_S, _CALM_CPU_USAGE) if now < self._busy_until else (_BUSY_PER_S, _BUSY_CPU_USAGE)
@@ -105,9 +108,12 @@ class Announcer(Part):
                 self._spread_from = 1 if self.reader.is_overloaded else self._spread_from or _BATCH_CALLS
             elif now >= self._busy_until:
                 self._spread_from = 0
-            self._counted, self._counted_at, self.reader.is_overloaded = count, now, False
+            self._counted = count
+            self._counted_at = now
+            self.reader.is_overloaded = False
         news = self.raft.term, leader, self._spread_from if leader == self.member_id else 0
         if leader and news != self._announced:
-            self._announced, self._due = news, list(self._clients)
+            self._announced = news
+            self._due = list(self._clients)
             if self.turn():
                 self.wake()

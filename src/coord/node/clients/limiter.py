@@ -66,7 +66,9 @@ _EXCESS_S: Final = 5.0
 VERSION_BYTES: Final = 128
 """What a version takes in the store besides its key and value, with the delete that may follow. Without it, a loop of
 empty puts could fill the history."""
-_PUT, _DELETE, _TXN = int(Op.PUT), int(Op.DELETE_RANGE), int(Op.TXN)
+_PUT = int(Op.PUT)
+_DELETE = int(Op.DELETE_RANGE)
+_TXN = int(Op.TXN)
 
 
 def puts_of(op: int, arguments: list[Any]) -> Iterator[list[Any]]:
@@ -258,8 +260,11 @@ class Limiter(Part):
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
         """Pass on the writes of a frame that may go now."""
-        account, frame = self._account(sink.login.name), (client, low)
-        passed, writes, is_checked = list[_Request](), writes_of(decoded), is_run(decoded)
+        account = self._account(sink.login.name)
+        frame = (client, low)
+        passed = list[_Request]()
+        writes = writes_of(decoded)
+        is_checked = is_run(decoded)
         for (request_id, timeout_ms), write in zip(ids, writes, strict=True):
             if not is_checked and (error := check_write(write, self.options.max_txn_ops)) is not None:
                 self.outbox.refuse(sink, [(request_id, 0)], error)
@@ -282,7 +287,8 @@ class Limiter(Part):
             self._cancel(sink, arguments[0])
         if method in _FREE:
             return True
-        account, request = self._account(sink.login.name), _Request(sink, request_id, timeout_ms, method, arguments)
+        account = self._account(sink.login.name)
+        request = _Request(sink, request_id, timeout_ms, method, arguments)
         if method == Method.LIMIT_USE and account.take_spare():
             return True  # a refusal points to it
         return self._admit(account, request)
@@ -325,7 +331,9 @@ class Limiter(Part):
     def _tick(self) -> None:
         """Pass on the requests whose tokens have come, and refuse those whose time is up."""
         for name in [*self.backlog]:
-            account, passed, late = self._account(name), list[_Request](), list[tuple[_Request, str]]()
+            account = self._account(name)
+            passed = list[_Request]()
+            late = list[tuple[_Request, str]]()
             waiting, account.waiting, now = account.waiting, [], self.clock()
             account.awaited.clear()
             for request in waiting:
@@ -377,7 +385,8 @@ class Limiter(Part):
         With puts, it must delete the key of its own fence, as a worker does that gives an item back. It can do that
         only once for each put of that key, and this put has waited.
         """
-        machine, request.judged_at = self.machine, self.machine.applied_index
+        machine = self.machine
+        request.judged_at = self.machine.applied_index
         if request.code == Op.LEASE_REVOKE:
             return request.arguments[0] in machine.auth.leases
         deleted = [one for taken in self._operations_of(account.name, request) for one in deletes_of(*taken)]
@@ -436,7 +445,8 @@ class Limiter(Part):
 
     def _take(self, account: Account, request: _Request, *, is_late: bool = False) -> str:
         """Return the name of the limit that a request has to wait for. If there is none, take its tokens."""
-        connection, limits = _connection_of(request.sink), account.limits
+        connection = _connection_of(request.sink)
+        limits = account.limits
         if isinstance(connection, Activity) and connection.is_open and not self._serves(account, connection):
             return "connections"
         if request.code == Op.LEASE_GRANT and not is_late:
@@ -470,7 +480,8 @@ class Limiter(Part):
             self._refuse(account, request, missing)
             return False
         wait_s = min(USER_WAIT_S_MAX, request.timeout_ms / 1000 * _WAIT_SHARE or USER_WAIT_S_MAX)
-        request.deadline, request.memory_bytes = self.clock() + wait_s, size_of(request.write or request.arguments)
+        request.deadline = self.clock() + wait_s
+        request.memory_bytes = size_of(request.write or request.arguments)
         request.missing = missing
         account.enqueue(request, self.clock())
         if request.may_be_release:
@@ -516,7 +527,8 @@ class Limiter(Part):
             if first.frame is None:
                 self.pass_request(first.sink, first.request_id, first.code, _left_ms(first), first.arguments)
                 continue
-            ids, writes = [(one.request_id, _left_ms(one)) for one in some], [one.write for one in some]
+            ids = [(one.request_id, _left_ms(one)) for one in some]
+            writes = [one.write for one in some]
             self.pass_writes(first.sink, *first.frame, ids, encode(writes), writes)
             for one in some:
                 if one.lock_note is not None:
@@ -531,7 +543,8 @@ class Limiter(Part):
 
     def _count(self) -> None:
         """Renew the rates, and count the connections, among them those that ask for nothing."""
-        auth, now = self.machine.auth, self.clock()
+        auth = self.machine.auth
+        now = self.clock()
         if not (auth.limits or self.accounts) or (took_s := now - self._counted_at) < _COUNT_INTERVAL_S:
             return
         self._counted_at = now
@@ -544,14 +557,17 @@ class Limiter(Part):
         for name in {**self.accounts, **clients}:
             account = self._account(name)
             for place, average_s in enumerate(_AVERAGE_S):
-                rate, account.taken[place] = account.taken[place] / took_s, 0
+                rate = account.taken[place] / took_s
+                account.taken[place] = 0
                 account.rates[place] = rate + (account.rates[place] - rate) * exp(-took_s / average_s)
             self._count_connections(account, clients.get(name, []), now)
 
     def _count_connections(self, account: Account, clients: list[ConnectedClient], now: float) -> None:
         """Give the places to those that have one, then to the oldest. Close those that are not served."""
-        placed, found_at = account.connections, account.excess
-        account.connections, account.excess = set(), {}
+        placed = account.connections
+        found_at = account.excess
+        account.connections = set()
+        account.excess = {}
         for client in sorted(clients, key=lambda one: one.activity not in placed):
             if not self._serves(account, activity := client.activity):
                 since = account.excess[activity] = found_at.get(activity, now)

@@ -97,7 +97,8 @@ class Logins(Part):
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.forget)
-        self.connected, self.throttle = ConnectedClients(self.clock), LoginThrottle(self.env.login_worker)
+        self.connected = ConnectedClients(self.clock)
+        self.throttle = LoginThrottle(self.env.login_worker)
         self.schedule.second.add(lambda: self.throttle.tick(self.env.clock()))
         self.schedule.second.add(lambda: self.connected.tick(self.env.clock(), self.machine.is_lease_applied))
 
@@ -110,7 +111,8 @@ class Logins(Part):
                 self.check_host(sink.login)
         except ApiError as error:
             if not isinstance(error, errors.Unavailable):
-                login, code = sink.login, error.code.name.lower()
+                login = sink.login
+                code = error.code.name.lower()
                 self.log("client.write.denied", peer=login.address, user=login.name, code=code, reason=error.text)
             self.outbox.refuse(sink, ids, error)
             self.wake()
@@ -211,13 +213,16 @@ class Logins(Part):
             raise self._refused(*who, ResourceExhausted(text))
 
     def _authenticate(self, request: Request, name: str, password: str, digest: bytes) -> bytes | None:
-        auth, sink, who = self.machine.auth, request.sink, (name, request.sink.login.address)
+        auth = self.machine.auth
+        sink = request.sink
+        who = (name, request.sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_enabled:
             return encode("")  # clients may name their user before there is one
         # The time of an answer must not reveal whether there is such a user. So a wrong password is always hashed.
         passwords = {0: DUMMY_HASH} if user is None else user.passwords
-        attempts, key = self._attempts.get(who, {}), digest + encode(list(passwords))
+        attempts = self._attempts.get(who, {})
+        key = digest + encode(list(passwords))
         self._check_backoff(who, 0 if key in attempts else len(attempts))
         if generation := self._cached_generation(name, digest, passwords):
             return self._finish_login(sink, name, generation)
@@ -247,7 +252,8 @@ class Logins(Part):
                 self._count_unhashed(who)
             raise
         attempt.logins += 1
-        attempts[key], self._attempts[who] = attempt, attempts
+        attempts[key] = attempt
+        self._attempts[who] = attempts
         return None
 
     def _digest(self, password: str) -> bytes:
@@ -350,7 +356,8 @@ class Logins(Part):
     # ---- tokens
 
     def _token(self, login: Login, *, is_proven: bool = True) -> str:
-        auth, content = self.machine.auth, [self.machine.cluster_id, login.name, login.generation]
+        auth = self.machine.auth
+        content = [self.machine.cluster_id, login.name, login.generation]
         if auth.is_enabled and is_proven and self.issued.is_on:
             return self.issued.issue(content, self.token_life_s, self.random)
         if not auth.is_enabled or not auth.token_key:

@@ -19,7 +19,8 @@ class TokenBucket:
     def fill(self, rate: float, now: float) -> None:
         """Add the tokens since the last call. The rate may change between calls."""
         self.tokens = min(self.tokens + max(now - self._filled_at, 0.0) * rate, rate * self.burst_s) if rate else inf
-        self.rate, self._filled_at = rate, now
+        self.rate = rate
+        self._filled_at = now
 
     def has(self, cost: float) -> bool:
         """Return True if the bucket holds at least `cost` tokens."""

@@ -55,7 +55,8 @@ class UserLimits(Part):
         user = self._visible(request.sink.login.name, user)
 
         def serve() -> Steps[bytes]:
-            found, budget = list[LimitUse](), SliceBudget()
+            found = list[LimitUse]()
+            budget = SliceBudget()
             for name in [user] if user else list(self.machine.auth.limits):
                 found += self._use_of(name)
                 if budget.should_yield(4):
@@ -76,7 +77,8 @@ class UserLimits(Part):
 
     def nearest(self) -> dict[str, LimitUse]:
         """Return for each limit the user that is nearest to it. Idle users are left out."""
-        auth, found = self.machine.auth, dict[str, LimitUse]()
+        auth = self.machine.auth
+        found = dict[str, LimitUse]()
         for user in auth.limits.keys() & {*self.limiter.accounts, *auth.leases.by_user}:
             for one in self._use_of(user):
                 found[one.name] = max(one, found.get(one.name, one), key=lambda use: use.share)
@@ -93,7 +95,8 @@ class UserLimits(Part):
         return user
 
     def _use_of(self, user: str) -> Iterator[LimitUse]:
-        auth, account = self.machine.auth, self.limiter.accounts.get(user) or Account(user)
+        auth = self.machine.auth
+        account = self.limiter.accounts.get(user) or Account(user)
         counts = len(auth.leases.by_user.get(user, ())), self.watches.by_user[user], len(account.connections)
         uses = (*map(round, account.rates), *counts)
         for name, limit, use in zip(Limits._fields, auth.limits.get(user, NO_LIMITS), uses, strict=True):

@@ -69,5 +69,6 @@ class Activity:
         self.requests += other.requests
         self.received_bytes += other.received_bytes
         self.sent_bytes += other.sent_bytes
-        mine, theirs = self.before, other.before
+        mine = self.before
+        theirs = other.before
         self.before = mine[0] + theirs[0], mine[1] + theirs[1], mine[2] + theirs[2]

@@ -77,7 +77,8 @@ class Loop:
 
         `is_steady` returns False while a part waits for the progress of others. Then every pass runs all turns.
         """
-        self._steps, self._is_steady = steps, is_steady
+        self._steps = steps
+        self._is_steady = is_steady
         while True:
             if not self._is_dirty:
                 await self._sleep()

@@ -115,7 +115,8 @@ class Responder(Part):
 
 def size_of(arguments: list[Any]) -> int:
     """Return the memory of decoded arguments, or somewhat more. That can be thirty times their size on the wire."""
-    size, level = 0, arguments
+    size = 0
+    level = arguments
     while level:
         size += sum(map(getsizeof, level))
         level = [item for one in level if type(one) is list for item in one]
@@ -139,7 +140,8 @@ class ByteBudget:
         """Return True if a large request may wait. Urgent ones have a reserve, so that no flood ends a lease."""
         limit = 2 * READS_PENDING_BYTES_MAX if is_urgent else READS_PENDING_BYTES_MAX
         if self._bytes >= limit and self.clock() - self._counted_at >= _RECOUNT_INTERVAL_S:
-            self._bytes, self._counted_at = self.count(), self.clock()
+            self._bytes = self.count()
+            self._counted_at = self.clock()
         if self._bytes >= limit:
             return False
         self._bytes += size_bytes

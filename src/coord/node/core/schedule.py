@@ -58,7 +58,8 @@ class Schedule:
 
     def on_tick(self, is_heartbeat: bool, late_s: float) -> None:
         """Take a tick of the ticker."""
-        now, self.late_s = self.clock(), late_s
+        now = self.clock()
+        self.late_s = late_s
         self.tick.fire()
         if is_heartbeat:
             self.heartbeat.fire()

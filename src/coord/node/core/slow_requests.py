@@ -101,7 +101,8 @@ class SlowRequests:
         now = self.clock()
         if not self._admits(now):
             return
-        received_at, proposed_at = times[0], times[1] or now
+        received_at = times[0]
+        proposed_at = times[1] or now
         committed_at = self._committed_at(index, proposed_at) or now
         # Other members sync meanwhile. `quorum` is the wait for them that is left after this member's own sync.
         sync_s = self._synced_s(index, committed_at) - self._synced_s(index, proposed_at)
@@ -137,7 +138,8 @@ class SlowRequests:
     def turn(self) -> bool:
         """Log the slow ones of those whose answers have left. This follows the turn of the outbox."""
         now = self.clock()
-        answered, self.sending[:] = list(self.sending), []
+        answered = list(self.sending)
+        self.sending[:] = []
         for one in answered:
             send_s = now - one.answered_at
             if send_s < _SEND_S_MAX and one.sink is not None and one.sink.is_slow():
@@ -167,7 +169,8 @@ class SlowRequests:
     def _admits(self, now: float) -> bool:
         """Bound the work. Under overload every request is late, and to time them all would add to the load."""
         if int(now) != self._second:
-            self._second, self._count = int(now), 0
+            self._second = int(now)
+            self._count = 0
         self._count += 1
         return self._count <= SLOW_REQUESTS_PER_S_MAX
 

@@ -46,7 +46,9 @@ class Ticker:
         """Tick until cancelled."""
         ticked_at = trio.current_time()
         while True:
-            now, quiet, began = self.clock(), self._quiet_ticks(), trio.current_time()
+            now = self.clock()
+            quiet = self._quiet_ticks()
+            began = trio.current_time()
             if began - ticked_at > self.tick_s:
                 quiet = 0  # the cause of a stall can be found only just after it
             self.skipped[:] = [now + ticks * self.tick_s for ticks in range(quiet, 0, -1)]

@@ -54,13 +54,15 @@ class DiskHandover(Part):
 
     def turn(self) -> bool:
         """Compare the disks, about once a heartbeat."""
-        now, options = self.clock(), self.options
+        now = self.clock()
+        options = self.options
         if now < self._checked_at + options.heartbeat_s / 2:
             return False
         # A stall of this member says nothing of the others.
         self._time_others(min(now - self._checked_at, 2 * options.heartbeat_s), now)
         self._checked_at = now
-        log_s, others_s = self.disk.log_writer().writing_for_s, self._others_s.at(now)
+        log_s = self.disk.log_writer().writing_for_s
+        others_s = self._others_s.at(now)
         if log_s < options.heartbeat_s:
             self._syncs = 0
         elif self._timed_s is None and self._syncs < _SYNCS_MIN and log_s >= _MARGIN * others_s:
@@ -86,7 +88,8 @@ class DiskHandover(Part):
         raft = self.raft
         heard = {member: match for member, (match, is_active, _) in raft.progress().items() if is_active}
         if not raft.configuration.has_quorum(set(heard)):
-            self._timed_s, self._syncs = 0.0, 0
+            self._timed_s = 0.0
+            self._syncs = 0
             return
         if self._timed_s is not None:
             self._timed_s += passed_s
@@ -96,16 +99,19 @@ class DiskHandover(Part):
             self._timed_s = None
             self._syncs += 1
         if raft.log.last_index > self._timed_index:
-            self._timed_index, self._timed_s = raft.log.last_index, 0.0
+            self._timed_index = raft.log.last_index
+            self._timed_s = 0.0
 
     def _probe(self) -> None:
         """Give the others an empty entry to sync. Without clients that write, they would have nothing to show."""
         if self.propose(encode_entry(EntryKind.NOOP, None, b"")):
-            self._timed_index, self._timed_s = self.raft.log.last_index + 1, 0.0
+            self._timed_index = self.raft.log.last_index + 1
+            self._timed_s = 0.0
 
     def _compare_stores(self, answers: list[Answer]) -> None:
         """The log shows nothing of the others' stores. One good store is enough, since this member's log counts."""
-        store_s, configuration = self._store_s, self.raft.configuration
+        store_s = self._store_s
+        configuration = self.raft.configuration
         if not store_s:
             return
         for answer in answers:

@@ -366,7 +366,8 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
 def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
     """A network can hold up a hello until its member has started again. Only the sender knows that it still runs."""
     former = responder.evidence.former if responder.evidence is not None else ()
-    member, (incarnation, boot, _) = hello.member, responder.boot_id
+    member = hello.member
+    (incarnation, boot, _) = responder.boot_id
     is_earlier = hello.incarnation in former or (hello.incarnation == incarnation and hello.boot < boot)
     # A copy that runs an earlier release would not stop for this code.
     if is_earlier and numbers_of(hello.release.name) >= (0, 5):

@@ -36,7 +36,8 @@ class Keyring:
     @property
     def newest(self) -> MemberKeys:
         """The keys that count."""
-        applied, learned = self.applied(), self.learned
+        applied = self.applied()
+        learned = self.learned
         if learned is None or applied.cluster_id not in (0, learned.cluster_id) or learned.index <= applied.index:
             return applied
         return learned

@@ -42,7 +42,8 @@ class Connections(Part):
     def of_cluster(self, request: Request, column: str = "", limit: int = 0, is_reversed: bool = False) -> None:
         """Answer with the connections of all members, and name the members that gave no answer."""
         column, limit = _parse(column, limit)
-        login, sees_all = request.sink.login, self._sees_all(request.sink.login)
+        login = request.sink.login
+        sees_all = self._sees_all(request.sink.login)
 
         def merge(answers: list[Answer]) -> list[Any]:
             results = [answer.result for answer in answers if not answer.problem]
@@ -90,9 +91,11 @@ class Connections(Part):
         reason = f"closed by the user {asker}" if asker else "closed by an operator"
 
         def serve() -> Steps[bytes]:
-            closed, budget = 0, SliceBudget()
+            closed = 0
+            budget = SliceBudget()
             for client, _ in self.connected.opened():
-                users, host = users_of(client), client.peer.rpartition(":")[0]
+                users = users_of(client)
+                host = client.peer.rpartition(":")[0]
                 is_chosen = (not user or user in users) and address in ("", client.peer, host, host.strip("[]"))
                 if is_chosen and client.activity.is_open and client.peer != own:
                     who = {"client": client.name or None, "user": ",".join(users[:3]) or None, "peer": client.peer}
@@ -107,10 +110,13 @@ class Connections(Part):
 
     def _visible(self, login: Login) -> Steps[list[Connection]]:
         """Return the connections of this member that a user may see. Raises `ApiError` if there is no such user."""
-        sees_all, budget, found = self._sees_all(login), SliceBudget(), list[Connection]()
+        sees_all = self._sees_all(login)
+        budget = SliceBudget()
+        found = list[Connection]()
         behind = yield from self._lags(budget)
         for client, opened_at in self.connected.opened():
-            users, activity = users_of(client), client.activity
+            users = users_of(client)
+            activity = client.activity
             if sees_all or login.name in users:
                 leases = yield from self._leases(activity, budget)
                 who = client.name, ",".join(users[:3]) if sees_all else login.name, client.peer, client.protocol
@@ -141,7 +147,9 @@ class Connections(Part):
         return behind
 
     def _leases(self, activity: Activity, budget: SliceBudget) -> Steps[int]:
-        leases, count, at_once = list(activity.leases), 0, slicing.slice_keys()
+        leases = list(activity.leases)
+        count = 0
+        at_once = slicing.slice_keys()
         for begin in range(0, len(leases), at_once):
             some = leases[begin : begin + at_once]
             count += sum(lease in self.machine.auth.leases for lease in some)

@@ -74,22 +74,28 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
     if any(text.startswith(Kind.SPLIT_BRAIN) for report in reports.values() for text in report.warnings):
         troubles.append(Kind.SPLIT_BRAIN)
     if not configuration.voters:
-        state, summary = UNAVAILABLE, f"Not joined: {own_name} waits for the leader"
+        state = UNAVAILABLE
+        summary = f"Not joined: {own_name} waits for the leader"
     elif may_fail < 0 and _spare(configuration, reached) < 0:
         voters = configuration.all_voters
-        state, summary = UNAVAILABLE, f"No quorum: {own_name} reaches {len(reached & voters)} of {len(voters)} voters"
+        state = UNAVAILABLE
+        summary = f"No quorum: {own_name} reaches {len(reached & voters)} of {len(voters)} voters"
     elif not leader:
         # Members that give no report may have a leader, and then a candidate's pre-vote elects nobody.
         has_candidate = any(report.role == "candidate" for report in reports.values())
         is_electing = has_candidate and _spare(configuration, set(reports)) >= 0
         why = "an election is under way" if is_electing else f"{own_name} hears none"
-        state, summary = UNAVAILABLE, f"No leader: {why}"
+        state = UNAVAILABLE
+        summary = f"No leader: {why}"
     elif may_fail < 0 or "CORRUPT" in alarms:
-        state, summary = UNAVAILABLE, f"Unavailable: {', '.join(troubles)}"
+        state = UNAVAILABLE
+        summary = f"Unavailable: {', '.join(troubles)}"
     elif troubles:
-        state, summary = DEGRADED, f"Degraded: {', '.join(troubles)}; {_may_fail(may_fail, 'other')}"
+        state = DEGRADED
+        summary = f"Degraded: {', '.join(troubles)}; {_may_fail(may_fail, 'other')}"
     else:
-        state, summary = HEALTHY, f"Healthy{':' if may_fail else ', but'} {_may_fail(may_fail, '')}"
+        state = HEALTHY
+        summary = f"Healthy{':' if may_fail else ', but'} {_may_fail(may_fail, '')}"
     return Health(state, summary, may_fail, judged)
 
 

@@ -170,7 +170,9 @@ class Incidents:
 
     def _answer(self, user: str, limit: int, has_evidence: bool, question: Question | None) -> Steps[bytes | None]:
         if self._search is None and self._has_news and self.clock() >= self._next_search_at:
-            self._search, self._search_s, self._has_news = self._find(), 0.0, False
+            self._search = self._find()
+            self._search_s = 0.0
+            self._has_news = False
             self._has_news_of_users = False
         # The search belongs to no request. If this one is cancelled, the next one goes on with it.
         while self._search is not None:
@@ -210,7 +212,8 @@ class Incidents:
         self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
 
     def _find(self) -> Steps[None]:
-        explainer, budget = Explainer(), SliceBudget()
+        explainer = Explainer()
+        budget = SliceBudget()
         explainer.present = self._present
         for name, line in [
             (events.name, line) for events in self._events.values() for line in events.kept.lines.values()
@@ -224,7 +227,10 @@ class Incidents:
             for has_evidence, rows in encoded.items():
                 rows.append(encode(_to_wire(incident, has_evidence)))
             yield
-        self._encoded, self._count, self._read, self._unseen = encoded, len(found), explainer.read, explainer.unseen
+        self._encoded = encoded
+        self._count = len(found)
+        self._read = explainer.read
+        self._unseen = explainer.unseen
         self._besides = encode(explainer.unseen) + b"".join(
             encode([_to_wire(one, False) for one in others[-INCIDENTS_MAX:]])
             for others in (explainer.changes, explainer.warnings)

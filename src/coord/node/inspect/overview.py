@@ -49,7 +49,9 @@ class Overview:
 
     def _reading(self) -> Reading:
         node = self.node
-        now, writer, committed = node.env.clock(), node.log_writer, node.raft.log.committed
+        now = node.env.clock()
+        writer = node.log_writer
+        committed = node.raft.log.committed
         oldest = min([node.machine.applied_index, *(one.match for one in self._followers() if one.is_heard)])
         return Reading(
             now,
@@ -62,7 +64,8 @@ class Overview:
         )
 
     def _followers(self) -> list[Follower]:
-        is_linked, progress = self.node.peers.is_linked, self.node.raft.progress()
+        is_linked = self.node.peers.is_linked
+        progress = self.node.raft.progress()
         return [Follower(one, match, is_active and is_linked(one)) for one, (match, is_active, _) in progress.items()]
 
     def _sees_load(self, sink: Sink) -> bool:
@@ -75,7 +78,9 @@ class Overview:
         return True
 
     def _report(self, request: Request, with_samples: bool = False) -> None:
-        node, raft, sees_load = self.node, self.node.raft, self._sees_load(request.sink)
+        node = self.node
+        raft = self.node.raft
+        sees_load = self._sees_load(request.sink)
         why_not_ready = node.service.health()["linearizable_read"]
         report = Report(
             _ROLES[raft.role],
@@ -107,7 +112,8 @@ class Overview:
     def present(self, answers: list[Answer]) -> tuple[str, Present]:
         """Return the cluster's id, and the same judgement for the rules of `coord explain`."""
         members, alarms, health = self._judge(answers)
-        rows, cluster = self.node.members.by_id(), self.node.cluster_id
+        rows = self.node.members.by_id()
+        cluster = self.node.cluster_id
         # A learner that was never started is a change under way.
         awaited = {member for member, row in rows.items() if row.is_learner and not row.client_urls}
         problems = {
@@ -123,7 +129,8 @@ class Overview:
         return f"{cluster:x}" if cluster else "", now
 
     def _judge(self, answers: list[Answer]) -> tuple[list[Heard], set[tuple[str, str]], Health]:
-        node, members = self.node, list(map(_heard, answers))
+        node = self.node
+        members = list(map(_heard, answers))
         names = {one.member: one.name for one in members}
         alarms = {
             (names.get(member, f"{member:x}"), _ALARMS.get(alarm, str(alarm)))
@@ -133,7 +140,8 @@ class Overview:
         return members, alarms, judge(node.name, members, node.raft.configuration, {alarm for _, alarm in alarms})
 
     def _merge(self, sink: Sink, with_series: bool, asked_ms: int, answers: list[Answer]) -> list[Any]:
-        node, sees_load = self.node, self._sees_load(sink)
+        node = self.node
+        sees_load = self._sees_load(sink)
         members, alarms, health = self._judge(answers)
         reports = [(one, one.report) for one in members if one.report is not None]
         for one, report in reports:
@@ -175,7 +183,8 @@ class Overview:
         return [round(1e6 * quorum_s) if own and quorum_s < inf else None, each]
 
     def _row(self, one: Heard, health: MemberHealth, sees_load: bool) -> list[Any]:
-        listed, report = self.node.members.by_id().get(one.member), one.report
+        listed = self.node.members.by_id().get(one.member)
+        report = one.report
         detail = one.silence if report is None else report.problem
         row = [one.member, one.name, list(listed.client_urls) if listed else [], health.role, one.is_reachable]
         row += [health.problem, detail, health.lag]

@@ -72,9 +72,11 @@ class Sampler:
         self._recent.append(reading)
         self._step_lag = max(self._step_lag, reading.lag)
         if step_at(reading.at) > step_at(began.at):
-            rate, sync_us = reading.requests_per_s(began), reading.sync_us(began)
+            rate = reading.requests_per_s(began)
+            sync_us = reading.sync_us(began)
             self._samples.append((step_at(reading.at), Sample(0, rate, sync_us, self._step_lag, reading.size_bytes)))
-            self._step_began, self._step_lag = reading, 0
+            self._step_began = reading
+            self._step_lag = 0
 
     @property
     def last_step(self) -> int:

@@ -65,10 +65,13 @@ class Space:
         sink = request.sink
 
         def serve() -> Steps[bytes | None]:
-            auth, user = self.machine.auth, sink.login.name
+            auth = self.machine.auth
+            user = sink.login.name
             readable = yield from auth.readable(user)
             writable = auth.permissions_of(user).writes if auth.is_enabled else readable
-            rows, own, budget = [one.to_wire() for one in self.machine.quotas.by_prefix.values()], [], SliceBudget()
+            rows = [one.to_wire() for one in self.machine.quotas.by_prefix.values()]
+            own = []
+            budget = SliceBudget()
             for row in sorted(rows):
                 keys = prefix_interval(row[0])
                 if readable.covers(*keys) or next(writable.within(*keys), None):
@@ -81,7 +84,8 @@ class Space:
 
     def _sum(self, user: str, rows: Usages) -> Steps[bytes | None]:
         machine = self.machine
-        compacted, revision = machine.compact_revision, machine.revision
+        compacted = machine.compact_revision
+        revision = machine.revision
         view = self.reader.views.open(revision, ())
         # S7: history counts too, so any later compaction has to wait with its removals.
         view.oldest = compacted

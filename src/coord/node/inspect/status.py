@@ -67,7 +67,8 @@ def _status_errors(node: Node) -> list[str]:
 
 
 def _corrupt_remedy(node: Node) -> str:
-    alarms, members = node.machine.alarms, node.machine.members
+    alarms = node.machine.alarms
+    members = node.machine.members
     names = [
         row.name or f"{member:x}" for member, row in sorted(members.items()) if (member, AlarmType.CORRUPT) in alarms
     ]

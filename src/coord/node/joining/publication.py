@@ -34,7 +34,8 @@ class Publication(Part):
 
     def set_incarnation(self, incarnation: int) -> None:
         """Wait until another incarnation is published."""
-        self.incarnation, self.is_known = incarnation, False
+        self.incarnation = incarnation
+        self.is_known = False
 
     def on_welcome(self, welcome: Welcome) -> None:
         """Check whether the sender of a welcome has applied this member's incarnation.

@@ -135,7 +135,8 @@ class Rejoin(Part):
         if about != self.incarnation:
             # Several members refuse it at once. If it reacted to each, the others would learn of two incarnations.
             return
-        former, self.why = self.incarnation, why
+        former = self.incarnation
+        self.why = why
         try:
             incarnation = self.env.new_id()
             self.env.directory.set_new_incarnation(incarnation)
@@ -143,7 +144,8 @@ class Rejoin(Part):
             # Until the disk has space, this member counts in no quorum. It is refused again at its next hello.
             self._is_unwritten = True
         else:
-            self._is_unwritten, self.incarnation = False, incarnation
+            self._is_unwritten = False
+            self.incarnation = incarnation
         self.log("node.past.lost", reason=why, former=former, incarnation=self.incarnation)
         self.on_new_incarnation()
 

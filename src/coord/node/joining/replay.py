@@ -56,10 +56,12 @@ class Replay(Part):
         if method in _WITHOUT_DATA:
             dispatch()
             return
-        now, timeout_s = self.clock(), min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000
+        now = self.clock()
+        timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000
         read = Request(sink, request_id, now + (timeout_s or self.options.request_timeout_s), since=now)
         # Anybody may wait for that method. The dispatcher checks the permissions for the real one.
-        read.method, read.size_bytes = Method.AUTH_STATUS, size_of(arguments)
+        read.method = Method.AUTH_STATUS
+        read.size_bytes = size_of(arguments)
         dispatcher.reader.linearizable(read, dispatch)
 
     def _on_caught_up(self) -> None:

@@ -168,7 +168,8 @@ class ExpiryLog:
         return self.rates.admits(kind, holder.user, holder.name, first.lease)
 
     def _log_one(self, one: _Expiry) -> None:
-        holder, silence = one.holder, one.silence
+        holder = one.holder
+        silence = one.silence
         self.log(
             "lease.holder.expired",
             lease=one.lease,

@@ -32,10 +32,12 @@ class LeaseReaper(Part):
 
     def tick(self) -> None:
         """Check the leases that are due, and start a ReadIndex if some are overdue."""
-        lessor, now = self.lessor, self.clock()
+        lessor = self.lessor
+        now = self.clock()
         if not lessor.is_leading:
             return  # S9: the term has ended, and the cancellation is on its way
-        late_s, self._last_tick = now - self._last_tick - self.options.heartbeat_s, now
+        late_s = now - self._last_tick - self.options.heartbeat_s
+        self._last_tick = now
         if late_s > _STALL_S:
             # S22: clients could not renew while this process stalled, so that time does not count against them.
             lessor.stalls.add(late_s)

@@ -195,7 +195,8 @@ class Lessor(Part):
         self._timers.reset(now)
         self._expiries.forget()
         self.leader_heard()
-        previous, existed_at = self._terms.previous, self.machine.auth.leases.existed_at
+        previous = self._terms.previous
+        existed_at = self.machine.auth.leases.existed_at
         led_s = previous.led_s - self._terms.gap_s_max
         for lease, ttl_s in self.machine.leases():
             is_renewed = lease in self._deadlines
@@ -215,7 +216,8 @@ class Lessor(Part):
 
     def demote(self) -> None:
         """Stop counting. Only the leader's clock says what expires."""
-        self.is_leading, self.led_term = False, 0
+        self.is_leading = False
+        self.led_term = 0
         self._deadlines.clear()
         self._stalls_before.clear()
         self._suspects.clear()
@@ -359,7 +361,8 @@ class Lessor(Part):
         now = self.clock()
         missed: list[int] = []
         for lease in self._timers.pop_due(now, LEASES_PER_TICK):
-            deadline, ttl_s = self._deadline(lease), self.machine.lease_ttl(lease)
+            deadline = self._deadline(lease)
+            ttl_s = self.machine.lease_ttl(lease)
             missed_at = deadline - ttl_s + _silence_s_max(ttl_s)
             if deadline <= now:
                 self._overdue[lease] = now
@@ -424,7 +427,8 @@ class Lessor(Part):
             self._expiries.proposed({lease: self._silence(lease) for lease in due})
 
     def _silence(self, lease: int) -> Silence:
-        deadline, ttl_s = self._deadlines[lease], self.machine.lease_ttl(lease)
+        deadline = self._deadlines[lease]
+        ttl_s = self.machine.lease_ttl(lease)
         inherited = self._promoted_at + ttl_s
         counted_from = "renewal" if deadline > inherited else "election" if deadline == inherited else "checkpoint"
         return Silence(self.clock() - deadline + ttl_s, counted_from, self.stalls.total_s - self._stalls_before[lease])

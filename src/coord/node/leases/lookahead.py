@@ -72,10 +72,12 @@ class Lookahead:
 
     def scan(self) -> int:
         """Read committed entries for one turn. Return the index of the last one that is read or applied."""
-        applied, effects = self.machine.applied_index, self._effects
+        applied = self.machine.applied_index
+        effects = self._effects
         while effects and next(iter(effects.values()))[0] <= applied:
             effects.popitem(last=False)
-        self._seen, self._slices_left = max(self._seen, applied), _SLICES_PER_TURN
+        self._seen = max(self._seen, applied)
+        self._slices_left = _SLICES_PER_TURN
         ends = self.clock() + TURN_BUDGET_S
         # The log begins behind the applied index while a snapshot is installed.
         while self.log.base_index <= self._seen < self.log.committed:
@@ -98,7 +100,8 @@ class Lookahead:
         return partial(self._can_renew, leases, user, steps)
 
     def _can_renew(self, leases: Sequence[int], user: str, steps: Iterator[None] | None, index: int) -> bool:
-        machine, effects = self.machine, self._effects
+        machine = self.machine
+        effects = self._effects
         if steps is not None and not machine.auth.is_prepared(user, leases) and not self._advance(steps):
             return False
         if not self.lessor.led_term:
@@ -137,7 +140,8 @@ class Lookahead:
 
     def _keeps_permissions(self, leases: Sequence[int], user: str) -> bool:
         """Return True if the user may renew these leases now, and also after all committed entries."""
-        auth, effects = self.machine.auth, self._effects
+        auth = self.machine.auth
+        effects = self._effects
         if (_Effect.ENABLES_AUTH, None) in effects:
             return False
         if not auth.is_enabled:

@@ -38,7 +38,8 @@ _ITEM_BYTES_MAX: Final = LOCK_LIST_BYTES_MAX // 4
 
 def holder_for(machine: StateMachine, user: str, lease: int) -> list[Any] | None:
     """Return the holder of a lease, if it is known. A user sees its own, and those with a key that it may read."""
-    holder, auth = machine.lease_holder(lease), machine.auth
+    holder = machine.lease_holder(lease)
+    auth = machine.auth
     if holder is None:
         return None
     if auth.is_enabled and holder.user != user:
@@ -79,7 +80,9 @@ class LockLists:
             self.leader_proxy.forward(request)
 
     def _locks(self, user: str, prefix: bytes = b"", lease: int = 0, limit: int = 0) -> Steps[bytes]:
-        budget, locks, listed = SliceBudget(), self.machine.locks, _Listed()
+        budget = SliceBudget()
+        locks = self.machine.locks
+        listed = _Listed()
         if lease:
             names = yield from locks.of_lease(lease, budget)
         else:
@@ -116,10 +119,13 @@ class LockLists:
     def _lock(
         self, user: str, queue: LockQueue, known: dict[tuple[int, bytes], int], budget: SliceBudget
     ) -> Steps[list[Any]]:
-        machine, held = self.machine, queue.held
-        holders, waiters = queue.contenders[: min(held, LOCKS_LISTED_MAX)], queue.contenders[held:][:LOCKS_LISTED_MAX]
+        machine = self.machine
+        held = queue.held
+        holders = queue.contenders[: min(held, LOCKS_LISTED_MAX)]
+        waiters = queue.contenders[held:][:LOCKS_LISTED_MAX]
         # The rows come first: after a slice, a key or its lease may be gone.
-        holding, waiting = _fitting(map(self._contender, holders)), _fitting(map(self._contender, waiters))
+        holding = _fitting(map(self._contender, holders))
+        waiting = _fitting(map(self._contender, waiters))
         kind = "election" if queue.kind == "lock" and self._is_etcd_candidate(holders[0]) else queue.kind
         budget.work += 3 * (len(holding) + len(waiting))
         times = [self._since_ms.get(one[:2], 0) for one in holders]
@@ -129,7 +135,8 @@ class LockLists:
         # No older key can appear. So a single holder of the last list needs no search.
         is_settled = held == 1 and holders[0][:2] in self._since_ms
         ahead = {} if is_settled else (yield from obstacles(machine.locks, queue, calls, budget))
-        sure, behind = [], []
+        sure = []
+        behind = []
         for one, row, since_ms in zip(holders, holding, times, strict=False):
             if obstacle := ahead.get(one):
                 shown = obstacle.key[:LOCK_VALUE_BYTES_LISTED] if self._may_read(user, obstacle.key) else b""
@@ -153,7 +160,9 @@ class LockLists:
         return [one.key, one.fence, since_ms, value, self._status(one.lease), one.mode]
 
     def _services(self, user: str, prefix: bytes = b"") -> Steps[bytes]:
-        budget, named, listed = SliceBudget(), self.machine.auth.leases.named, _Listed()
+        budget = SliceBudget()
+        named = self.machine.auth.leases.named
+        listed = _Listed()
         found = [one[: -len(INSTANCES)] for one in named if one.endswith(INSTANCES)]
         for name in sorted(one for one in found if one.startswith(prefix)):
             instances = []
@@ -202,7 +211,8 @@ class _Listed:
 
 
 def _fitting(rows: Iterable[list[Any]]) -> list[list[Any]]:
-    fitting, size_bytes = [], 0
+    fitting = []
+    size_bytes = 0
     for row in rows:
         fitting.append(row)
         if (size_bytes := size_bytes + len(encode(row))) > _ITEM_BYTES_MAX:

@@ -71,7 +71,8 @@ class LockWaits(Part):
 
     def _is_alone(self, wait: LockWait) -> bool:
         """Return True if a key is the only contender of its lock, and nothing else is left to examine."""
-        machine, key = self.machine, wait.key
+        machine = self.machine
+        key = wait.key
         if wait.kind or self.is_paused or machine.is_applying:
             return False
         state = machine.index.state(key)
@@ -84,7 +85,8 @@ class LockWaits(Part):
 
     def _is_permitted(self, sink: Sink, wait: LockWait) -> bool:
         """Return False if the wait is refused, or its check takes slices. Both are left to the turn."""
-        auth, login = self.machine.auth, sink.login
+        auth = self.machine.auth
+        login = sink.login
         try:
             auth.check_login(login)
             if is_merged := login.name in auth.merged:
@@ -100,7 +102,9 @@ class LockWaits(Part):
         """
         if applied.auth_changed:
             self.due.update(dict.fromkeys(self._all()))
-        locks, changed, keys_left = self.machine.locks, dict[Queue, None](), slice_keys()
+        locks = self.machine.locks
+        changed = dict[Queue, None]()
+        keys_left = slice_keys()
         for change in applied.changes:
             for key in change.keys if isinstance(change, PutRun) else change.items[::4]:
                 for found in self._by_key.match(key):
@@ -127,7 +131,8 @@ class LockWaits(Part):
             self._by_key.remove(queue.rivals.prefix, prefix_end(queue.rivals.prefix), queue)
         self.queues.clear()
         for waiter in self._all():
-            waiter.queue, waiter.is_parked = None, False
+            waiter.queue = None
+            waiter.is_parked = False
             self.due[waiter] = None
 
     def turn(self) -> bool:
@@ -181,7 +186,8 @@ class LockWaits(Part):
 
     def _examine(self, waiter: LockWaiter) -> None:
         """Answer a waiter, park it, or make it due again. Raises `ApiError`."""
-        wait, auth = waiter.wait, self.machine.auth
+        wait = waiter.wait
+        auth = self.machine.auth
         if waiter.is_parked and waiter.queue is not None:
             waiter.queue.unpark(waiter)
         if auth.is_enabled:
@@ -230,7 +236,8 @@ class LockWaits(Part):
                 return None
             queue = self.queues[rivals] = Queue(rivals, self._keys_of(rivals))
             self._by_key.add(rivals.prefix, prefix_end(rivals.prefix), queue)
-        waiter.queue, queue.waiters[waiter] = queue, None
+        waiter.queue = queue
+        queue.waiters[waiter] = None
         return queue
 
     def _first_two(self, rivals: Rivals) -> list[bytes]:

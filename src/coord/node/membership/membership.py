@@ -178,7 +178,8 @@ class MembershipManager(Part):
 
     def on_moved(self, moves: dict[int, Move]) -> None:
         """Note where this leader reaches members that have left the URLs in the log."""
-        self._moved, self._is_dirty = moves, True
+        self._moved = moves
+        self._is_dirty = True
         self.wake()
 
     def on_keyless(self, known: Member, key: bytes) -> None:
@@ -232,7 +233,9 @@ class MembershipManager(Part):
         raft = self.raft
         if raft.role is not Role.LEADER:
             if self._empty or self._moved or self._keyless:
-                self._empty, self._moved, self._keyless = {}, {}, {}
+                self._empty = {}
+                self._moved = {}
+                self._keyless = {}
             while self._queue:
                 self._queue.popleft()[2](conf_change.NotLeader())
             return False
@@ -358,7 +361,8 @@ class MembershipManager(Part):
 
     def _expire(self) -> None:
         """End a change that no entry will end any more."""
-        pending, machine = self._pending, self.machine
+        pending = self._pending
+        machine = self.machine
         if pending is not None and (machine.applied_index >= pending.index or machine.applied_term > pending.term):
             # S13: another leader's entry took its place, or a snapshot replaced it.
             self._pending = None
@@ -386,7 +390,8 @@ class MembershipManager(Part):
 
     def _view(self, membership: Membership) -> View:
         match = self._match()
-        active, stuck = frozenset((self.member_id, *match)), self._stuck.find(match, self.clock())
+        active = frozenset((self.member_id, *match))
+        stuck = self._stuck.find(match, self.clock())
         return View(membership, active, match, self.raft.log.last_index, stuck)
 
     def _members(self) -> list[Any]:
@@ -395,7 +400,8 @@ class MembershipManager(Part):
 
     def _log_changes(self) -> None:
         """Log how the members changed."""
-        before, now = self._known, self.machine.members
+        before = self._known
+        now = self.machine.members
         self._known = now
         self._is_dirty = True
         for member_id in sorted(before.keys() - now.keys()):

@@ -57,14 +57,16 @@ class Moves(Part):
     async def run(self) -> None:
         """Ask as often as needed, until cancelled."""
         while True:
-            urls, self._listed = self._urls_to_ask(), {}
+            urls = self._urls_to_ask()
+            self._listed = {}
             if urls:
                 await ask_each(urls, self._look_at)
             self._publish()
             await trio.sleep(_PAUSE_S)
 
     def _urls_to_ask(self) -> list[str]:
-        rows, missing = self.members.by_id(), self.members.peers.missing()
+        rows = self.members.by_id()
+        missing = self.members.peers.missing()
         if (own := self.machine.members.get(self.member_id)) is None:
             return []
         is_moving = set(self.own_urls()) != set(own.peer_urls)
@@ -84,7 +86,8 @@ class Moves(Part):
     async def _look_at(self, url: str) -> None:
         if (welcome := await self._ask(url)) is None:
             return
-        peers, member = self.members.peers, welcome.member
+        peers = self.members.peers
+        member = welcome.member
         for row in welcome.members:
             if row.id == self.member_id:
                 self._on_own_row(member, row.peer_urls)

@@ -202,7 +202,9 @@ class Upgrade(Part):
                 for member, (release, _) in self._others.items():
                     if release.knows < version:
                         self.disconnect(member)
-            self._version, self._changed_at, self.is_new = version, self.clock(), False
+            self._version = version
+            self._changed_at = self.clock()
+            self.is_new = False
             self.hold_writes(False)
             self.check()
         if self._recording:

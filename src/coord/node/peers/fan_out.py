@@ -131,7 +131,9 @@ class FanOut(Part):
 
     def _answer(self, call: Call, reply: bytes) -> None:
         """Send a handler's reply to the member that asked. A large one never queues up before Raft's messages."""
-        to, size_bytes, error = call.sender, len(reply), None
+        to = call.sender
+        size_bytes = len(reply)
+        error = None
         if size_bytes > MEMBER_ANSWER_BYTES_MAX:
             error = _TOO_LARGE
         elif to != self.member_id and size_bytes > _SMALL_BYTES:

@@ -53,8 +53,10 @@ class KeyMonitor(Part):
             self.peers.broadcast_hello()
         if hello is None:
             return
-        self._caller, self._called_at = peer.rpartition(":")[0] or peer, now
-        known, log = hello.evidence, self.raft.log
+        self._caller = peer.rpartition(":")[0] or peer
+        self._called_at = now
+        known = hello.evidence
+        log = self.raft.log
         is_ahead = known is not None and known.committed > (log.last_term, log.last_index)
         if is_ahead and hello.purpose is Purpose.MESSAGES and hello.cluster_id == self.machine.cluster_id:
             # S34: a single voter may have been rolled back to before the others joined, and then knows none of them.

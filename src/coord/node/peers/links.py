@@ -136,7 +136,8 @@ class Peers:
     def _drop_other_incarnations(self, member: int, incarnation: int) -> None:
         # S1: a link was checked only when it began. Two data directories of a member that never joined may each have
         # been accepted. Once one is published, only that one counts, and acknowledgements of the other are void.
-        replicator, inbound = self._replicators.get(member), self._inbound.get(member)
+        replicator = self._replicators.get(member)
+        inbound = self._inbound.get(member)
         if replicator is not None and replicator.link is not None and replicator.incarnation != incarnation:
             replicator.drop()
         if inbound is not None and inbound.boot_id[0] != incarnation:
@@ -384,7 +385,8 @@ class Peers:
 
     def _check_answerer(self, link: Link, url: str, known: Member | None, answer: Welcome | Refusal) -> None:
         """S52: raise `LinkFailed` unless a member's key answers. Even a refusal can stop this node."""
-        keyring, key = self.keyring, link.key
+        keyring = self.keyring
+        key = link.key
         if isinstance(answer, Refusal):
             if keyring.knows(key):
                 return
@@ -487,7 +489,8 @@ class Peers:
             await _wait_end(link)
 
     def _welcome(self, link: Link, hello: Hello, welcome: Welcome) -> None:
-        keyring, keys = self.keyring, self.keyring.newest
+        keyring = self.keyring
+        keys = self.keyring.newest
         # That no keys are required is news to a member that has missed the lowering of the cluster version.
         has_keys = keys.cluster_id and (keyring.is_required or keyring.own_key)
         is_told = has_keys and MEMBER_KEYS.is_on(hello.release.knows)
@@ -496,7 +499,8 @@ class Peers:
     async def _answer(self, link: Link, hello: Hello) -> Hello | None:
         self._log_clones(link, hello)
         self.handler.on_hello(hello, link.key)
-        answer, responder = check_hello(hello, view := self.handler.local_view()), None
+        answer = check_hello(hello, view := self.handler.local_view())
+        responder = None
         if needs_probe(hello, answer, view):
             responder = await self._dial_back(link, hello)
             hello = refreshed(hello, responder)
@@ -623,7 +627,8 @@ class Peers:
         replicator.redial()
 
     async def _read(self, inbound: _Inbound, member: int) -> LinkClosed:
-        link, reported_at = inbound.link, self.clock()
+        link = inbound.link
+        reported_at = self.clock()
 
         def on_partial() -> None:
             nonlocal reported_at

@@ -194,10 +194,13 @@ class Replicator:
         link, welcome, url = await self._owner.open(self.member, self.urls, Purpose.MESSAGES)
         opened_at = self._owner.clock()
         try:
-            self.link, self.incarnation, self.boot = link, welcome.incarnation, welcome.boot
+            self.link = link
+            self.incarnation = welcome.incarnation
+            self.boot = welcome.boot
             link.measure_round_trips(self._on_round_trip)
             self._failures = Failures()
-            self._is_gone, self.refused_with = False, None
+            self._is_gone = False
+            self.refused_with = None
             self._owner.log("peer.link.opened", member=self.member, name=self.name, url=url, boot=welcome.boot)
             self._owner.handler.link_up(self.member)
             end = await _end_of(link)
@@ -281,7 +284,8 @@ def _frames(messages: list[PeerMessage]) -> Iterator[list[PeerMessage]]:
             size_bytes += _ITEM_BYTES * (len(encode(message.arguments)) + _MESSAGE_BYTES)
         if frame and frame_bytes + size_bytes > PEER_FRAME_BYTES:
             yield frame
-            frame, frame_bytes = [], 0
+            frame = []
+            frame_bytes = 0
         frame.append(message)
         frame_bytes += size_bytes
     if frame:

@@ -111,7 +111,8 @@ class Readiness(Part):
 
     def confirmed(self, began_at: float, index: int) -> None:
         """Note that a ReadIndex round of this member was confirmed. Its entries need not be applied yet."""
-        self._confirmed_at, self._unconfirmed_s = max(began_at, self._confirmed_at), 0.0
+        self._confirmed_at = max(began_at, self._confirmed_at)
+        self._unconfirmed_s = 0.0
         self._lag.confirmed_index = index
 
     def since_confirmed_s(self) -> float:
@@ -141,7 +142,8 @@ class Readiness(Part):
             return errors.not_current(f"{self.name} cannot write its log: {self.disk.problem()}")
         if not self.is_behind:
             return None
-        progress, confirmed = self._lag.progress, self._lag.confirmed_index
+        progress = self._lag.progress
+        confirmed = self._lag.confirmed_index
         has_entries = progress.committed > progress.applied
         cause = self.disk.problem() or ("it applies too slowly" if has_entries else "it waits for the leader's data")
         return errors.not_current(f"{self.name} has applied {progress.applied} of {confirmed} entries: {cause}")
@@ -149,7 +151,8 @@ class Readiness(Part):
     def _why_no_leader(self) -> str:
         if self.leader_id() and self.is_cut_off:
             return self._why_unconfirmed()
-        missing, others = self.missing(), self.others()
+        missing = self.missing()
+        others = self.others()
         reached = {member for member in others if self.is_linked(member)}
         if reached and (unheard := self.why_unheard()):
             return unheard
@@ -203,12 +206,15 @@ class Readiness(Part):
         """Ask for a round if none was confirmed lately. Report it if this member cannot serve."""
         now = self.clock()
         # S11: a member that stalled has had no chance to ask.
-        passed_s, self._ticked_at = min(now - self._ticked_at, self.tick_gap_s_max), now
+        passed_s = min(now - self._ticked_at, self.tick_gap_s_max)
+        self._ticked_at = now
         self._lag.tick(passed_s, self.progress())
         if self.raft.term != self._term:
-            self._term, self._election_ends_at = self.raft.term, now + 2 * self.election_s
+            self._term = self.raft.term
+            self._election_ends_at = now + 2 * self.election_s
         if self.leader_id():
-            self._leaderless_since, self._election_ends_at = None, -inf
+            self._leaderless_since = None
+            self._election_ends_at = -inf
             self._unconfirmed_s += passed_s
             if now - self._confirmed_at >= self._round_interval_s:
                 self.start_read_index()

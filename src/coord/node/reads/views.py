@@ -116,7 +116,8 @@ class Views:
         Views that hold it up for too long fail, so that a client that does not read cannot fill the disk.
         """
         if revision != self._held_revision:
-            self._held_revision, self._held_until = revision, self.clock() + COMPACTION_HELD_S_MAX
+            self._held_revision = revision
+            self._held_until = self.clock() + COMPACTION_HELD_S_MAX
         older = [view for view in self.open_views if view.holds_compaction and view.oldest < revision]
         if older and self.clock() < self._held_until:
             return True

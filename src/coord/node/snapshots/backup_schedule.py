@@ -168,17 +168,20 @@ class BackupSchedule(Part):
             if error is not None:
                 self._failed(error)
                 return
-            self._is_known, self._failure = True, ""
+            self._is_known = True
+            self._failure = ""
             if (last := found[0]) is not None:
                 # A time in the future comes from a clock that was wrong. The backup then counts as new.
                 self._last_at = now - max(0.0, self.env.wall_clock() - last.made_at)
                 self._schedule(self._last_at + self.interval_s)
 
-        self._is_busy, self._progress_at = True, now
+        self._is_busy = True
+        self._progress_at = now
         self.worker.submit(lambda: found.append(find_last(self.disk, self._series())), done)
 
     def _begin(self, now: float) -> None:
-        self._is_busy, self._progress_at = True, now
+        self._is_busy = True
+        self._progress_at = now
         self._send_claims(is_under_way=True)
         self.flush(partial(self._copy, now))
 
@@ -202,7 +205,9 @@ class BackupSchedule(Part):
 
     def _succeeded(self, job: BackupJob, began: float) -> None:
         assert job.backup is not None
-        self._last_at, self.last_bytes, self.last_took_s = began, job.size_bytes, self.clock() - began
+        self._last_at = began
+        self.last_bytes = job.size_bytes
+        self.last_took_s = self.clock() - began
         self._failure = ""
         self._schedule(began + self.interval_s)
         self.log(
@@ -231,7 +236,8 @@ class BackupSchedule(Part):
         self._warn(self.clock())
 
     def _schedule(self, due_at: float) -> None:
-        self._due_at, self._due_since = due_at, None
+        self._due_at = due_at
+        self._due_since = None
 
     def _warn(self, now: float) -> None:
         """Keep the warning in `endpoint status`, and log that a backup is late."""
@@ -255,7 +261,8 @@ def _age_text(seconds: int) -> str:
 
 def _with_remedy(error: BaseException, directory: Path | None) -> str:
     """Return what went wrong with a file in `directory`, and what to do."""
-    text, cause = str(error), error.__cause__
+    text = str(error)
+    cause = error.__cause__
     if isinstance(error, DiskFullError) and str(directory) in text:
         return f"{text}; or keep fewer backups (--backup-keep)"
     if not isinstance(cause, OSError):

@@ -106,7 +106,9 @@ class Backups(Part):
             raise FailedPrecondition("coord: this node does not have that backup (any more): begin a new one")
         if offset < 0:
             raise InvalidArgument(f"coord: snapshot: offset {offset} is negative")
-        backup.sink, backup.disconnected_at, backup.requested_at = sink, None, self.clock()
+        backup.sink = sink
+        backup.disconnected_at = None
+        backup.requested_at = self.clock()
         if not backup.is_flushed and self.clock() - backup.begun_at > BACKUP_IDLE_S:
             backup.failure = "this node's store takes no changes, see 'coord alarm list'; ask another node"
         if backup.failure:
@@ -131,7 +133,8 @@ class Backups(Part):
         """Learn that a connection has closed."""
         for backup in self._backups.values():
             if backup.sink is sink:
-                backup.sink, backup.disconnected_at = None, self.clock()
+                backup.sink = None
+                backup.disconnected_at = self.clock()
 
     def check(self) -> None:
         """Answer those who wait, and drop the backups that nobody has asked for in a while. Call it every second."""

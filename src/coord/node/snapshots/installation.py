@@ -64,7 +64,8 @@ class Installation(Part):
             self.log("snapshot.state.outdated", index=message.index, applied=self.machine.applied_index)
             done(False)
             return
-        self._message, self._done = message, done
+        self._message = message
+        self._done = done
         self._is_marked = False
         self._started = self.clock()
         self._revision_before = self.machine.revision
@@ -102,7 +103,8 @@ class Installation(Part):
             raise self._failure
         if self._job is None and self.flusher.is_idle:
             # S6: not earlier, because from here on a restart would find the marker and switch too.
-            self._job, self._is_prepared = self.store.switch_job(), False
+            self._job = self.store.switch_job()
+            self._is_prepared = False
             self.flusher.worker.submit(self._job.run, self._prepared)
         if self._job is None or not self._is_prepared:
             return False
@@ -112,7 +114,8 @@ class Installation(Part):
         return True
 
     def _prepared(self, error: BaseException | None) -> None:
-        self._is_prepared, self._failure = error is None, error
+        self._is_prepared = error is None
+        self._failure = error
         self.wake()
 
     def _may_continue(self) -> bool:

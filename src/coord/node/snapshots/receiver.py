@@ -206,7 +206,8 @@ class SnapshotReceiver(Part):
     async def _take(self, link: Link, head: SnapshotHead, part: _PartFile, began: float) -> None:
         async with _kept_alive(link) as nursery:
             await self._fetch(link, head, part)
-            self._fetching, self.is_installing = None, True
+            self._fetching = None
+            self.is_installing = True
             nursery.start_soon(_listen, link)
             try:
                 await self._install(head, part, began)

@@ -168,7 +168,8 @@ class Snapshotter(Part):
         S45: all tries offer the same file, even after the log has lost the entries behind it. A member that takes such
         a file needs one more snapshot, but one that refuses it has cost no copy of the store.
         """
-        pause_s, life_s = RETRY_S, FILE_LIFE_S
+        pause_s = RETRY_S
+        life_s = FILE_LIFE_S
         while transfer.is_wanted.is_set():
             began = self.clock()
             file = transfer.file = transfer.file or self._use_file(life_s)
@@ -279,7 +280,9 @@ class Snapshotter(Part):
         try:
             await run_on_worker(self.worker, job.run)
             # S6: index and term come from the file, and were read inside the transaction that it was copied from.
-            file.index, file.log_term, file.path = job.index, job.term, job.path
+            file.index = job.index
+            file.log_term = job.term
+            file.path = job.path
             file.size_bytes = await run_on_worker(self.worker, partial(_size, self.disk, job.path))
         except (DiskFullError, DamageError) as error:
             file.failure = error

@@ -141,7 +141,8 @@ class EmptyMember:
 
     async def _try(self, *, may_found: bool) -> bool:
         """Ask once. Return whether it is decided."""
-        flags, incarnation = self.flags, self.directory.identity.incarnation
+        flags = self.flags
+        incarnation = self.directory.identity.incarnation
         # The flags may be older than the cluster's members, so only the peer URL says which member this is.
         joining = self._hello(evolve(flags, is_existing=True))
         answers = await probe_all(self.dial, [*flags.other_urls, *self._later_urls], joining, self.timeouts.dial_s)
@@ -182,7 +183,8 @@ class EmptyMember:
     def _wait(self, why: str, answers: Mapping[str, Answer]) -> None:
         now = trio.current_time()
         if why != self.why or now - self._logged_at >= REMIND_S:
-            self.why, self._logged_at = why, now
+            self.why = why
+            self._logged_at = now
             reasons = [why, *(f"{url}: {_describe(answer)}" for url, answer in answers.items())]
             self.log("node.arrival.waiting", urls=list(answers), reasons=reasons)
 

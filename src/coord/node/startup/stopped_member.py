@@ -109,7 +109,8 @@ class StoppedMember:
         logged_at = float("-inf")
         while why := self._succession.cluster_status().stopped_by:
             if why.choice != self.cause.choice or trio.current_time() - logged_at >= _REMIND_S:
-                self.cause, logged_at = why, trio.current_time()
+                self.cause = why
+                logged_at = trio.current_time()
                 ids = {"stopped": why.stopped, "chosen": why.chosen}
                 self.log("node.cluster.stopped", **ids, reason=self.why, remedy=self.remedy)
             on_wait(f"{self.why}. {self.remedy}")

@@ -177,9 +177,11 @@ class Archiver(Part):
 
     def _end_chunk(self) -> None:
         """End the current chunk."""
-        entries, size_bytes = self._open, self._open_bytes
+        entries = self._open
+        size_bytes = self._open_bytes
         if entries:
-            self._open, self._open_bytes = [], 0
+            self._open = []
+            self._open_bytes = 0
             self._waiting.append(_Collected(EntryChunk(0, self._revision, self._before, entries), size_bytes))
             self._pending_bytes += size_bytes
             self._before = fingerprint(entries[-1])
@@ -187,7 +189,8 @@ class Archiver(Part):
     def _find_end(self) -> None:
         """Find out where the archive ends."""
         ends: list[tuple[int, int]] = []
-        writer, origin = self.writer, Origin(self.machine.cluster_id, self.member_id)
+        writer = self.writer
+        origin = Origin(self.machine.cluster_id, self.member_id)
 
         def done(error: BaseException | None) -> None:
             if not self._has_succeeded(error):
@@ -210,7 +213,8 @@ class Archiver(Part):
         todo = deque(rest for one in self._waiting if (rest := one.after(*end)) is not None)
         self._waiting.clear()
         self._pending_bytes = sum([one.size_bytes for one in todo])
-        writer, origin = self.writer, Origin(self.machine.cluster_id, self.member_id)
+        writer = self.writer
+        origin = Origin(self.machine.cluster_id, self.member_id)
         time_ms = int(self.wall_clock() * 1000)
         written: list[_Collected] = []
 
@@ -231,7 +235,8 @@ class Archiver(Part):
         self._submit(run, done)
 
     def _submit(self, job: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
-        self._is_working, self._submitted_at = True, self.clock()
+        self._is_working = True
+        self._submitted_at = self.clock()
         self.worker.submit(job, done)
 
     def _has_succeeded(self, error: BaseException | None) -> bool:
@@ -254,7 +259,8 @@ class Archiver(Part):
         """Drop what waits, because the archive's disk has taken nothing for too long."""
         if not self._waiting:
             return
-        first, last = self._waiting[0].chunk.first_index, self._waiting[-1].chunk.last_index
+        first = self._waiting[0].chunk.first_index
+        last = self._waiting[-1].chunk.last_index
         self._pending_bytes -= sum([one.size_bytes for one in self._waiting])
         self._waiting.clear()
         self._released_to = last

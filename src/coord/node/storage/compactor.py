@@ -142,7 +142,8 @@ class Compactor(Part):
         """Check whether there is other work, and resume after a pause if nothing else wakes the loop."""
         now = self.clock()
         if (work := self.work_done()) != self._work_seen or not self.is_caught_up():
-            self._work_seen, self._busy_until = work, now + _BUSY_S
+            self._work_seen = work
+            self._busy_until = now + _BUSY_S
         if not self.is_idle and now >= self._resumes_at:
             self.wake()
 
@@ -169,7 +170,8 @@ class Compactor(Part):
         self.wake()
 
     def _start(self) -> None:
-        self._revision, self._next = self.machine.compact_revision, 0
+        self._revision = self.machine.compact_revision
+        self._next = 0
         self._started = self.clock()
         self._removed_before = self.removed
         self._steps = self.machine.compaction_steps()

@@ -234,7 +234,8 @@ class HashCheck(Part):
             self._notify(compare(0, self.machine.members, {}))
 
     def _is_due(self) -> bool:
-        now, members = self.clock(), self.machine.members
+        now = self.clock()
+        members = self.machine.members
         if len(members) < 2:
             return False
         if self.interval_s and now - self._last_at >= self.interval_s:

@@ -190,7 +190,8 @@ class LogWriter(Part):
                 return
             self.is_write_full = False
             self._writing = None
-            took_s, count = self.worker.took_s, len(write.entries)
+            took_s = self.worker.took_s
+            count = len(write.entries)
             if took_s >= NOTED_S:
                 self.slow.synced(started, took_s, index - count)
             self._written(job, count, index, took_s)

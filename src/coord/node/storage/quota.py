@@ -169,7 +169,8 @@ class QuotaMonitor(Part):
     def measure(self) -> Space:
         """Read the sizes. Each flush does this too, so that what leaves the overlay is counted in the store at once."""
         space = self.store.space()
-        self.size_bytes, self.in_use_bytes = space.size_bytes, space.in_use_bytes
+        self.size_bytes = space.size_bytes
+        self.in_use_bytes = space.in_use_bytes
         return space
 
     def alarms_changed(self) -> None:
@@ -203,7 +204,8 @@ class QuotaMonitor(Part):
 
     def _full(self) -> Set[int]:
         """Return the members that have reported a full disk lately."""
-        now, members = self.clock(), self.machine.members
+        now = self.clock()
+        members = self.machine.members
         others = {
             member
             for member, (came_at, report) in self._reports.items()
@@ -242,7 +244,8 @@ class QuotaMonitor(Part):
         state = (report.to, _is_over(report, True), _is_clear(report, True), near_bytes)
         if state == self._last_report and now < self._report_at:
             return
-        self._last_report, self._report_at = state, now + SPACE_REPORT_INTERVAL_S
+        self._last_report = state
+        self._report_at = now + SPACE_REPORT_INTERVAL_S
         to = self.machine.members.keys() if report.is_full or has_changed else {report.to}
         if reports := [evolve(report, to=member) for member in sorted(to) if member not in (0, self.member_id)]:
             self.send(reports)

@@ -71,7 +71,8 @@ class QuotaCompaction(Part):
             self.log("compaction.history.filled", users=list(team.users), percent=round(100 * team.share))
 
     def _log_if_early(self) -> None:
-        revision, retention = self._compacted, self.options.compaction_retention
+        revision = self._compacted
+        retention = self.options.compaction_retention
         made_ms = self.machine.times.time_ms(revision)
         age_ms = max(self.env.wall_clock() * 1000 - made_ms, 0) if made_ms else None
         is_periodic = self.options.compaction_mode == "periodic"
@@ -96,7 +97,8 @@ class QuotaCompaction(Part):
 
     def _decide(self, share: float) -> None:
         if share < QUOTA_NEAR_RATIO:
-            self._mark, self._last_revision = QUOTA_NEAR_RATIO, 0
+            self._mark = QUOTA_NEAR_RATIO
+            self._last_revision = 0
             return
         if self.clock() < self._resumes_at or (share < self._mark and not self._last_revision):
             return
@@ -110,6 +112,7 @@ class QuotaCompaction(Part):
             self.propose(self._proposed)
         else:
             # The current data alone is above the mark. Watches need some history, so it gets half of what is left.
-            self._mark, self._last_revision = min((1 + share) / 2, QUOTA_CLEAR_RATIO), 0
+            self._mark = min((1 + share) / 2, QUOTA_CLEAR_RATIO)
+            self._last_revision = 0
             if share < self._mark:
                 self._resumes_at = 0.0

@@ -28,4 +28,5 @@ class RecentMax:
         window = int(now // self.window_s)
         if window != self._window:
             self._previous = self._current if window == self._window + 1 else 0.0
-            self._window, self._current = window, 0.0
+            self._window = window
+            self._current = 0.0

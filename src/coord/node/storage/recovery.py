@@ -23,7 +23,9 @@ def recovered_log(store: StorePort, recovery: Recovery, catch_up_entries: int) -
     if _entry_id(recovery, applied - recovery.start_index) != (applied, store.applied_term):
         # A released segment may have overwritten entries of an older one that is still there. Those are below the
         # store's entry, but are not what the store holds.
-        base_index, base_term, first = applied, store.applied_term, applied - recovery.start_index
+        base_index = applied
+        base_term = store.applied_term
+        first = applied - recovery.start_index
     log = RaftLog(base_index=base_index, base_term=base_term)
     for entry in recovery.entries[first:]:
         log.append(entry)

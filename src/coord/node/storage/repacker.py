@@ -68,7 +68,8 @@ class Repacker(Part):
             self._serving, self._asked, self._started = self._asked, None, self.clock()
             ratio = REPACK_RATIO_NEAR_QUOTA if self.quota.is_nearly_full() else REPACK_RATIO
             self._job = self.store.repack_job(ratio if self._serving is None else 0)
-        job, began = self._job, self.clock()
+        job = self._job
+        began = self.clock()
         self._is_working = True
         self.flusher.run_between(job.run, lambda error: self._on_step(job, error, self.clock() - began))
         return False

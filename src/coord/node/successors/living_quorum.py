@@ -40,7 +40,9 @@ async def living_quorum(
 
     With `counts_own`, it is enough that they are a quorum with the survivor, or have newer logs.
     """
-    own, machine, identity = survivor.member, survivor.machine, survivor.identity
+    own = survivor.member
+    machine = survivor.machine
+    identity = survivor.identity
     assert own is not None
     boot_id = identity.incarnation, identity.boot, identity.nonce
     hello = Hello(0, machine.cluster_id, 0, own.peer_urls, *boot_id, 0, own.name, (), 0, Purpose.PROBE, release=OWN)

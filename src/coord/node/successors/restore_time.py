@@ -62,7 +62,8 @@ class RestoreTime(Part):
             directory.remember_lineage(evolve(directory.lineage, restored_ms=self._now_ms(), restored_floor=floor))
 
     def _now_ms(self) -> int:
-        now_ms, times = int(self.wall_clock() * 1000), self.machine.times
+        now_ms = int(self.wall_clock() * 1000)
+        times = self.machine.times
         # A time that is too early repeats a run once the clock is corrected. Jobs see that one in the future is wrong.
         is_behind = len(times) > 0 and now_ms + _SKEW_MS_MAX < times[-1].time_ms
         return now_ms + _FAR_AHEAD_MS if is_behind else now_ms

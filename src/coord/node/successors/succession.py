@@ -164,7 +164,8 @@ class Succession:
         """Extend the time of service. Call it each second."""
         # A member that still waits for answers must not let others serve on its word.
         if self.may_serve and (ago_s := self.unconfirmed_s()) * 1000 <= self._break_ms:
-            at_ms, before = self._now_ms() - round(ago_s * 1000), self._served
+            at_ms = self._now_ms() - round(ago_s * 1000)
+            before = self._served
             self._served = joined(before, (at_ms, at_ms), self._break_ms)
             if before is None or at_ms - before[1] > self._break_ms:
                 self.ask_soon()  # the break may have been this member's alone
@@ -389,7 +390,8 @@ class Succession:
 
     def _own(self) -> ClusterStatus:
         self.note_quorum()
-        cluster_id, served = self.cluster_id(), self._served
+        cluster_id = self.cluster_id()
+        served = self._served
         lasts = served is not None and self._now_ms() - served[1] <= self._break_ms
         replacements = merged(cluster_id, self.directory.lineage.of(cluster_id))
         status = ClusterStatus(cluster_id, self._started_ms, replacements, served if lasts else None)

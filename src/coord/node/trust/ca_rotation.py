@@ -74,7 +74,8 @@ class CaRotation:
                 await self.files.save(wanted)
             if self.state is not None:
                 self.node.log("tls.ca.changed", step=wanted.step, phase=wanted.phase.name.lower())
-            self.state, self._problem = wanted, ""
+            self.state = wanted
+            self._problem = ""
             self._agreeing.clear()
             self._ask()
         elif self._to_replace is wanted:
@@ -93,7 +94,8 @@ class CaRotation:
         return self.state
 
     def _warn(self) -> None:
-        node, state = self.node, self.state
+        node = self.node
+        state = self.state
         if state is None or self._problem:
             return
         node.warnings.pop(_WARNING, None)
@@ -155,7 +157,8 @@ class CaRotation:
     def _tell(self, request: Request, step: int = 0, ca: bytes = b"", *_: Any) -> None:
         if not isinstance(request.sink, PeerCaller):
             raise PermissionDenied("coord: only members ask each other for the CA")
-        sender, state = request.sink.call.sender, self._current()
+        sender = request.sink.call.sender
+        state = self._current()
 
         def result(*, has_key: bool) -> list[Any]:
             return [*state.rank, list(self.node.machine.members), self.files.hint, state.text() * has_key]

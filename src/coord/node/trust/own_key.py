@@ -29,7 +29,8 @@ class OwnKey(Part):
 
     def tick(self) -> None:
         """Ask if the key is missing, and warn if the cluster has another."""
-        row, key = self.machine.members.get(self.member_id), self.options.key
+        row = self.machine.members.get(self.member_id)
+        key = self.options.key
         if row is None or row.key == key:
             self.warnings.pop(_WARNING, None)
         elif not self.is_current():

@@ -106,7 +106,8 @@ class Delivery:
         self, receivers: Sequence[R], revision: int, count: int, events: Sequence[bytes], more: bool | None = None
     ) -> None:
         """Send `count` events to receivers of one connection. For a fragment, `more` says if another follows."""
-        now, watches = self.clock(), 0
+        now = self.clock()
+        watches = 0
         for receiver in receivers:
             receiver.last_sent_at = now
             watches += len(receiver.watches)

@@ -95,7 +95,9 @@ class FragmentCache:
             oldest.encoded = None
 
     def _read(self, query: Query, sub: int) -> Fragment:
-        delivery, revision, last = self.delivery, query.revision, query.span[1]
+        delivery = self.delivery
+        revision = query.revision
+        last = query.span[1]
         count = min(WATCH_SLICE_RECORDS, last - sub + 1)
         records, after = read_slice(delivery.machine.backend, (revision, sub), revision, count)
         delivery.work += len(records)

@@ -144,7 +144,8 @@ class Transfers:
             # The last one: to take the first, a dict would pass over all that were removed before it.
             _, transfer = queue.waiting.popitem()
             if transfer.watches:
-                transfer.steps, queue.running = self._steps(transfer), transfer
+                transfer.steps = self._steps(transfer)
+                queue.running = transfer
         transfer = queue.running
         assert transfer.steps is not None
         try:
@@ -211,12 +212,15 @@ class Transfers:
         """
         while self._is_collecting or sink.is_slow():
             yield False
-        parts, count, size = [], 0, 0
+        parts = []
+        count = 0
+        size = 0
         self._is_collecting = True
         try:
             for fragment in self._fragments.of(transfer.query):
                 parts.append(fragment.events())
-                count, size = count + fragment.count, size + len(parts[-1])
+                count = count + fragment.count
+                size = size + len(parts[-1])
                 if size > REPLY_BYTES_MAX:
                     return _TOO_LARGE
                 yield True

@@ -54,7 +54,8 @@ class Progress:
 
     def schedule_all(self, revision: int) -> None:
         """Notify every client, once the synced watchers have reached `revision`."""
-        self._notified_revision, self._notified_at = revision, self.clock()
+        self._notified_revision = revision
+        self._notified_at = self.clock()
         self.due.update(dict.fromkeys(self.watch_sets))
 
     def turn(self, sent_revision: int) -> None:

@@ -79,7 +79,8 @@ class UnsyncedWatchers:
         _discard(self._scanned, watch)
         self.transfers.drop(watch)
         if not self._watches:
-            self._large, self._search = {}, None
+            self._large = {}
+            self._search = None
 
     def forget(self, sink: Sink) -> None:
         """Stop feeding the watches of a connection."""
@@ -87,7 +88,8 @@ class UnsyncedWatchers:
         self._scanned.pop(sink, None)
         self.transfers.forget(sink)
         if not self._watches:
-            self._large, self._search = {}, None
+            self._large = {}
+            self._search = None
 
     def is_reading_below(self, revision: int) -> bool:
         """Return True if the removal of history below `revision` should wait for a large revision."""
@@ -110,7 +112,8 @@ class UnsyncedWatchers:
             watches = self._large.pop(revision)
             self._search = revision, watches, self._start_transfers(revision, watches)
         if self._search is not None and next(self._search[2], self) is self:
-            self._search, goes_on = None, True
+            self._search = None
+            goes_on = True
         goes_on |= self.transfers.feed(delivery.work + 4 * WATCH_SLICE_RECORDS)
         return goes_on or self._search is not None or bool(self._large)
 

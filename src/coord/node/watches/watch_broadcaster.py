@@ -152,7 +152,8 @@ class WatchBroadcaster(Part):
             raise errors.ResourceExhausted(f"more than {WATCHES_PER_CONNECTION} watches on one connection")
         if not watches:
             watch.watch_set.user = watch.sink.login.name
-        user, auth = watch.watch_set.user, self.machine.auth
+        user = watch.watch_set.user
+        auth = self.machine.auth
         if auth.is_enabled and user in auth.limits and 0 < auth.limits[user].watches <= self.by_user[user]:
             raise self.refusal(watch.sink, user, "watches")
         start = watch.next_revision
@@ -325,7 +326,8 @@ class WatchBroadcaster(Part):
         self.wake()
 
     def _send_inbox(self) -> None:
-        deadline, work_max = self.clock() + WATCH_TURN_S, self.delivery.work + WATCH_TURN_WORK
+        deadline = self.clock() + WATCH_TURN_S
+        work_max = self.delivery.work + WATCH_TURN_WORK
         if self._unsent:
             # Watches may have ended since the last turn.
             if not self._send_unsent(deadline, work_max, is_stale=True):
@@ -350,11 +352,14 @@ class WatchBroadcaster(Part):
             self._search = self._start_transfers(revision)
         else:
             self.delivery.work += len(changes)
-            self._unsent, self._unsent_revision = list(wanted.items()), revision
+            self._unsent = list(wanted.items())
+            self._unsent_revision = revision
 
     def _send_unsent(self, deadline: float, work_max: int, *, is_stale: bool) -> bool:
         """Send a revision to connections while the turn lasts. Return True if all have it, and time is left."""
-        unsent, revision, delivery = self._unsent, self._unsent_revision, self.delivery
+        unsent = self._unsent
+        revision = self._unsent_revision
+        delivery = self.delivery
         while unsent:
             sink, wanted = unsent.pop()
             if is_stale:
@@ -372,7 +377,8 @@ class WatchBroadcaster(Part):
 
     def _fall_behind(self, slow: Sequence[Watch], large: Sequence[Watch]) -> list[Watch]:
         """Make the watchers unsynced that did not get their revision. Return those that do not fit into one step."""
-        revision, count = self._unsent_revision, _UNSYNCED_PER_STEP
+        revision = self._unsent_revision
+        count = _UNSYNCED_PER_STEP
         if lagging := slow[:count]:
             self.log("watch.client.lagging", **client_of(lagging[0].sink), watches=len(lagging), revision=revision)
             self._make_unsynced(lagging, revision)
@@ -388,7 +394,8 @@ class WatchBroadcaster(Part):
 
     def _clear_inbox(self) -> None:
         self.inbox.clear()
-        self._unsent, self._search = [], None
+        self._unsent = []
+        self._search = None
 
     def _start_transfers(self, revision: int) -> Steps[None]:
         """Give a transfer to each synced watcher that a large revision concerns."""

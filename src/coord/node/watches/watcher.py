@@ -110,7 +110,9 @@ class WatcherGroup(Receiver):
         self._encoded_ids = b""
         watch.group = self
         # Equal values are kept once, which saves a quarter of a watch's memory.
-        watch.key, watch.range_end, watch.last_sent_at = self.key, self.range_end, self.last_sent_at
+        watch.key = self.key
+        watch.range_end = self.range_end
+        watch.last_sent_at = self.last_sent_at
 
     def leave(self, watch: Watch) -> None:
         """Remove a watch."""

@@ -63,7 +63,8 @@ class Orders:
         request_id = next((one for one in self._open.get(sink, ()) if reply.startswith(uint(one), 1)), None)
         if request_id is None:
             return
-        order, (_, _, result, *error) = self._close(sink, request_id), decode_trusted(reply)
+        order = self._close(sink, request_id)
+        (_, _, result, *error) = decode_trusted(reply)
         if not error and order["operation"] == _BACKUP:
             self._backups[result[0]] = order
         else:

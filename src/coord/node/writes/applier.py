@@ -146,7 +146,8 @@ class Applier(Part):
                 self.slices += 1
                 break
             self._writers = ()
-            index, self._steps = self.machine.applied_index, None
+            index = self.machine.applied_index
+            self._steps = None
             # Reads and flushes have waited for a sliced entry. They get their turn before the next can begin.
             if is_sliced or now >= ends:
                 break
@@ -166,7 +167,8 @@ class Applier(Part):
 
     def _apply(self, index: int, term: int, data: bytes) -> Steps[None]:
         """Apply the first entry, and take it from the queue."""
-        waiters, machine = self.waiters, self.machine
+        waiters = self.waiters
+        machine = self.machine
         if term > machine.applied_term:
             waiters.term_began(term)
         proposal = waiters.take_placed(term, index, data)
@@ -204,7 +206,8 @@ class Applier(Part):
     def _answer(self, applied: ApplyResult, waiters: Sequence[Waiter]) -> None:
         outcomes = applied.outcomes
         if len(outcomes) == 1 and not (applied.physical or applied.compacted):
-            outcome, waiter = outcomes[0], waiters[0]
+            outcome = outcomes[0]
+            waiter = waiters[0]
             if isinstance(outcome, PutRun):
                 self._answer_puts(outcome.first, waiters)
             elif waiter.sink is not None:
@@ -213,9 +216,12 @@ class Applier(Part):
                     waiter.sink.reply(reply_answer(request_id, outcome))
                     self.outbox.touch(waiter.sink)
             return
-        answers, first, physical = applied.answers, 0, set(applied.physical)
+        answers = applied.answers
+        first = 0
+        physical = set(applied.physical)
         for waiter in waiters:
-            sink, ids = waiter.sink, waiter.ids
+            sink = waiter.sink
+            ids = waiter.ids
             last = first + len(ids)
             if sink is None:
                 pass
@@ -232,7 +238,8 @@ class Applier(Part):
     def _answer_puts(self, revision: int, waiters: Sequence[Waiter]) -> None:
         """Answer the frames of an entry that is one run of puts. The first put made `revision`."""
         for waiter in waiters:
-            sink, ids = waiter.sink, waiter.ids
+            sink = waiter.sink
+            ids = waiter.ids
             if sink is None:
                 pass
             elif isinstance(ids, IdRun):

@@ -52,7 +52,9 @@ class CopyLimiter:
     def begin(self) -> None:
         """Forget what was measured."""
         if self._pending_bytes is not None:
-            self._sizes, self._read_bytes, self._pending_bytes = {}, 0, None
+            self._sizes = {}
+            self._read_bytes = 0
+            self._pending_bytes = None
 
     def check(self, writes: Sequence[list[Any]], resolved: dict[int, Any]) -> dict[int, Copied]:
         """Return what checked writes copy, by position. Refuse in `resolved` those that copy too much."""
@@ -87,7 +89,9 @@ def split_frame(whole: Waiter, copied: dict[int, Copied]) -> Iterator[Waiter]:
     for position, one in copied.items():
         if worst_bytes and worst_bytes + one.worst_bytes > ENTRY_COPIED_BYTES_MAX:
             yield _part(whole, begin, position, size_bytes, worst_bytes)
-            begin, size_bytes, worst_bytes = position, 0, 0
+            begin = position
+            size_bytes = 0
+            worst_bytes = 0
         size_bytes += one.size_bytes
         worst_bytes += one.worst_bytes
     yield _part(whole, begin, len(whole.ids), size_bytes, worst_bytes)

@@ -242,7 +242,8 @@ class Forwarder(Part):
             self._dequeue(proposal)
             if batch and size + len(data) > APPEND_BYTES_MAX:
                 messages.append(Propose(self.raft.member_id, leader, batch))
-                batch, size = [], 0
+                batch = []
+                size = 0
             batch.append((proposal.number, data))
             size += len(data)
             self.waiters.send(proposal)

@@ -26,9 +26,11 @@ class Importer(Part):
         """Propose the next part, when the last one is applied."""
         if not self.machine.imports.committed or self.machine.alarms:
             return False
-        due, now = min(self.machine.imports.due()), self.clock()
+        due = min(self.machine.imports.due())
+        now = self.clock()
         # An alarm or another leader may have made the entry void. A second one for the same part does nothing.
         is_in_flight = due == self._proposed and now - self._proposed_at < _RETRY_S
         if not is_in_flight and self.propose(encode_import_step(*due, int(self.env.wall_clock() * 1000))):
-            self._proposed, self._proposed_at = due, now
+            self._proposed = due
+            self._proposed_at = now
         return False

@@ -27,9 +27,11 @@ class QuotaCounter(Part):
         quotas = self.machine.quotas
         if not quotas.counting:
             return False
-        prefix, now = min(quotas.counting), self.clock()
+        prefix = min(quotas.counting)
+        now = self.clock()
         due = prefix, quotas.by_prefix[prefix].cursor
         is_in_flight = due == self._proposed and now - self._proposed_at < _RETRY_S
         if not is_in_flight and self.propose(encode_count_step()):
-            self._proposed, self._proposed_at = due, now
+            self._proposed = due
+            self._proposed_at = now
         return False

@@ -143,7 +143,8 @@ class Waiters:
         """Remember where an entry stands in the log of the leader of `term`."""
         # S13: another entry that was known at this index has been overwritten.
         self._lose(self.placed.pop(index, None))
-        proposal.term, proposal.index = term, index
+        proposal.term = term
+        proposal.index = index
         self.placed[index] = proposal
         self.placed_load.add(proposal)
 

@@ -59,7 +59,8 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
         return True, support, difference
     if agreeing < 2:
         # A loaded host logs late. This difference is rough, so any that a third node gives must outweigh it.
-        (agreeing, _, difference), support = _densest(found, _NEAR_S), 1
+        (agreeing, _, difference) = _densest(found, _NEAR_S)
+        support = 1
     if agreeing > max(near, 1) and abs(difference) >= _NEAR_S:
         return False, support, difference
     return near > 1, near, 0.0
@@ -103,7 +104,8 @@ class _Partners:
         gone_s: dict[tuple[str, str], float] = {}
         links: set[Hashable] = set()
         for event in events:
-            node, at_s = event.node, event.logged_s
+            node = event.node
+            at_s = event.logged_s
             if event.name in ("node.identity.loaded", "node.arrival.joined"):
                 ids[node] = event.text("member")
                 self._names[ids[node]] = node
@@ -113,7 +115,8 @@ class _Partners:
             elif event.name in LINK_UP and event.number("boot"):
                 since_s = gone_s.get((node, self.other(event)), -inf)
                 if (start := starts.get(node)) and coverage.ran_until(node, start.logged_s) >= at_s:
-                    self._process[event], since_s = (ids[node], start.number("boot")), start.logged_s
+                    self._process[event] = (ids[node], start.number("boot"))
+                    since_s = start.logged_s
                 link = node, since_s, event.name, event.text("member"), event.number("boot")
                 if link not in links and coverage.ran_until(node, since_s) >= at_s:
                     self._first_links.add(event)

@@ -60,7 +60,8 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
             ids[run] = ids[before] if run.stretches[0].first_place == before.stretches[-1].last_place + 1 else ""
     for run in runs:
         if run.is_mixed and not only_cluster(""):
-            ids[run], run.stretches = "", [one for one in run.stretches if one.cluster]
+            ids[run] = ""
+            run.stretches = [one for one in run.stretches if one.cluster]
         if run.stretches:
             clusters[run.cluster or ids[run]].runs.append(run)
     for event in events:
@@ -88,7 +89,8 @@ def _drop_second_processes(cluster: Cluster) -> None:
     }
     lines: set[Event] = set()
     for run in second:
-        first, last = run.stretches[0], run.stretches[-1]
+        first = run.stretches[0]
+        last = run.stretches[-1]
         begin = bisect_left(cluster.events, first.first_s, key=_LOGGED)
         during = cluster.events[begin : bisect_right(cluster.events, last.last_s, key=_LOGGED)]
         lines.update(one for one in during if one.node == run.node and first.first_seq <= one.seq <= last.last_seq)

@@ -77,7 +77,8 @@ class Numbering:
                 (one.first_s <= last.last_s and last.first_seq <= one.first_seq <= last.last_seq)
                 or (one.cluster and one.first_seq == last.last_seq + 1)
             ):
-                last.last_s, last.last_seq = max(last.last_s, one.last_s), max(last.last_seq, one.last_seq)
+                last.last_s = max(last.last_s, one.last_s)
+                last.last_seq = max(last.last_seq, one.last_seq)
                 last.last_place = max(last.last_place, one.last_place)
                 last.has_info |= one.has_info
             else:
@@ -127,7 +128,8 @@ class Coverage:
 
     def __init__(self, runs: Iterable[Run], offsets: Mapping[str, float], kept_since_s: float) -> None:
         self._runs: dict[str, list[Run]] = defaultdict(list)
-        self._offsets, self._kept_since_s = offsets, kept_since_s
+        self._offsets = offsets
+        self._kept_since_s = kept_since_s
         self._running: dict[str, list[Span]] = defaultdict(list)
         self._whole: dict[str, list[Span]] = defaultdict(list)
         self._starts: dict[str, list[float]] = defaultdict(list)
@@ -137,14 +139,18 @@ class Coverage:
             self._add(run, offsets.get(run.node, 0.0))
 
     def _add(self, run: Run, offset_s: float) -> None:
-        node, seq = run.node, 0
-        running, whole = self._running[node], self._whole[node]
+        node = run.node
+        seq = 0
+        running = self._running[node]
+        whole = self._whole[node]
         if running and run.stretches[-1].last_s - offset_s < running[-1][1]:
             return  # a second process, which ended while the first went on
         self._runs[node].append(run)
         self._starts[node].append(run.stretches[0].first_s - offset_s)
         for one in run.stretches:
-            first_s, last_s, follows = one.first_s - offset_s, one.last_s - offset_s, one.first_seq == seq + 1
+            first_s = one.first_s - offset_s
+            last_s = one.last_s - offset_s
+            follows = one.first_seq == seq + 1
             running.append((running.pop()[0] if follows and seq else first_s, last_s))
             whole.append((whole.pop()[0] if follows and (seq or self._has_info.get(node)) else first_s, last_s))
             seq = one.last_seq

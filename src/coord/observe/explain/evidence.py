@@ -132,7 +132,8 @@ def _says(logs: Logs, event: Event) -> str:
         words[name] = logs.name(words[name])
     words["detail"] = event.text("detail")
     words["locks"] = ", ".join(event.texts("names") or event.texts("locks")) or "no lock"
-    words["ms"], words["reason"] = span(event.seconds()), event.text("reason")
+    words["ms"] = span(event.seconds())
+    words["reason"] = event.text("reason")
     words["pre"] = "pre-" if event.line.get("pre") is True else ""
     words["granted"] = "a yes" if event.line.get("granted") is True else "a no"
     text = SAYS[event.name].format_map(words).removesuffix(": ")
@@ -158,7 +159,8 @@ def evidence(logs: Logs, events: list[Event]) -> tuple[dict[str, Any], ...]:
     lanes: dict[str, list[Event]] = defaultdict(list)
     for event in reversed(ordered):
         lanes[event.node].append(event)
-    lines, at_s = [], 0.0
+    lines = []
+    at_s = 0.0
     while heads := [lane[-1] for lane in lanes.values() if lane]:
         first_s = min(event.at_s for event in heads)
         event = min((one for one in heads if one.at_s <= first_s + _SKEW_S), key=lambda one: (_step(one), one.at_s))

@@ -134,7 +134,9 @@ class Explainer:
 
     def feed(self, line: Mapping[str, object]) -> bool:
         """Take one decoded line. Return False if it is no event of coord. Never raises."""
-        name, node, at_s = line.get("event"), line.get("node"), parse_time(line.get("ts"))
+        name = line.get("event")
+        node = line.get("node")
+        at_s = parse_time(line.get("ts"))
         if not isinstance(name, str) or not isinstance(node, str) or at_s is None:
             return False
         if node not in self._nodes:
@@ -209,7 +211,10 @@ class Explainer:
                 yield
         clusters = {name: Cluster() for name in self.present} | split_clusters(runs, events)
         named = sorted(filter(None, clusters))
-        self.unseen, self.changes, self.warnings, self.notes = list(self._left_out(named)), [], [], []
+        self.unseen = list(self._left_out(named))
+        self.changes = []
+        self.warnings = []
+        self.notes = []
         incidents: list[Incident] = []
         read: dict[str, Logs] = {}
         for name, cluster in sorted(clusters.items()):

@@ -45,10 +45,12 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
         if event.seq <= before.seq:
             restart = before, event.at_s
         if event.name == STARTED:
-            directory, boot = event.text("incarnation"), event.number("boot")
+            directory = event.text("incarnation")
+            boot = event.number("boot")
             if restart and boot > boots.get(directory, boot) + 1:
                 yield restart
-            boots[directory], restart = boot, None
+            boots[directory] = boot
+            restart = None
 
 
 def _gap_across(logs: Logs, own: list[Event], before: Event, at_s: float) -> Iterator[Gap]:

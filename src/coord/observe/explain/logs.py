@@ -114,7 +114,10 @@ class Logs:
     """`events` are in the order of their times."""
 
     def __init__(self, name: str, cluster: Cluster, coverage: Coverage, offsets: Mapping[str, float]) -> None:
-        self.cluster, self.replaced_s, self.coverage, self.offsets = name, cluster.replaced_s, coverage, offsets
+        self.cluster = name
+        self.replaced_s = cluster.replaced_s
+        self.coverage = coverage
+        self.offsets = offsets
         self.events = sorted(cluster.events, key=_ORDER)
         self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
         """The members whose log is there."""
@@ -309,7 +312,8 @@ class Logs:
         condition = CONDITIONS.get(event.name)
         if condition is None or not condition.is_timed:
             return Interval(event.at_s - event.seconds(), self.end_of([event]))
-        took_s, others = event.seconds(), event.number("count") - 2
+        took_s = event.seconds()
+        others = event.number("count") - 2
         if event.is_end and others >= 0:
             # It has the time of the last repeat, and the length of the longest. The sum limits how short the last was.
             least_s = LONG_STALL_S if condition.is_stall and took_s >= LONG_STALL_S else 0

@@ -61,7 +61,8 @@ def _crash_loops(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
 
 
 def _join_deaths(series: list[Finding]) -> Finding:
-    began_s, ended_s = series[0].began_s, series[-1].ended_s
+    began_s = series[0].began_s
+    ended_s = series[-1].ended_s
     longest = span(max(one.ended_s - one.began_s for one in series))
     return evolve(
         series[0],
@@ -82,13 +83,18 @@ def _last_sign_s(finding: Finding) -> float:
 def _join(logs: Logs, series: list[Finding]) -> Finding:
     # The log of an idle member ends too soon to prove the last times, so `unknown` ones may be among them.
     proven = [one for one in series if one.kind != "unknown"] or series
-    first, links = proven[0], [link for one in proven for link in one.links]
-    names, in_all = frozenset.union(*links), sorted(frozenset.intersection(*links))
+    first = proven[0]
+    links = [link for one in proven for link in one.links]
+    names = frozenset.union(*links)
+    in_all = sorted(frozenset.intersection(*links))
     hub = in_all[0] if len(in_all) == 1 else None
     where = f"between {hub} and each of {listed(sorted(names - {hub}))}" if hub else f"between {listed(sorted(names))}"
-    kind, node, cause = first.kind, first.node, first.cause
+    kind = first.kind
+    node = first.node
+    cause = first.cause
     if any(one.cause != cause for one in proven):
-        node, cause = hub, f"The {'link' if len(names) == 2 else 'links'} {where} failed."
+        node = hub
+        cause = f"The {'link' if len(names) == 2 else 'links'} {where} failed."
         kind, cause = (kind, f"{cause} Cause unknown.") if kind == "unknown" else ("partition", cause)
     # A time whose end is among the missing lines must not swallow the later ones.
     ends_s = {

@@ -35,7 +35,8 @@ def _are_together(slow: list[Finding]) -> bool:
 
 
 def _join(logs: Logs, slow: list[Finding]) -> Finding:
-    names, began_s = frozenset(one.node or "" for one in slow), min(one.began_s for one in slow)
+    names = frozenset(one.node or "" for one in slow)
+    began_s = min(one.began_s for one in slow)
     whose = listed(sorted(names))
     whose = f"all members, {whose}," if names == logs.voters(began_s) else whose
     cause = " ".join([f"The disks of {whose} were slow at the same time.", *(one.cause for one in slow)])

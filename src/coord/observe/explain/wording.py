@@ -25,14 +25,19 @@ _RECOVER: Final = "Only if they are lost for good, run 'coord recover'."
 
 def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     """Return the incident. `now` is None if the lines come from files."""
-    ended_s, state, advice = finding.ended_s, "", finding.advice
+    ended_s = finding.ended_s
+    state = ""
+    advice = finding.advice
     holds = now.shows(finding) if now is not None and ended_s == inf else None
     if now is not None and holds is False:
-        ended_s, state = now.at_s, "It is over now."
+        ended_s = now.at_s
+        state = "It is over now."
     elif ended_s == inf and finding.began_s <= logs.replaced_s < inf:
-        ended_s, state = logs.replaced_s, "A restored cluster has taken the place of this one."
+        ended_s = logs.replaced_s
+        state = "A restored cluster has taken the place of this one."
     elif ended_s == inf and (holds or not finding.events or logs.would_show_end(finding)):
-        state, advice = finding.lasting, finding.remedy or advice
+        state = finding.lasting
+        advice = finding.remedy or advice
         if finding.is_beyond_repair and (now is None or not finding.away & now.answering):
             advice = RiskyAdvice(f"{advice} {_RECOVER}")
     elif ended_s == inf and finding.lasting:

@@ -71,8 +71,11 @@ def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidenc
     for incarnation in former:
         if type(incarnation) is not int or incarnation < 1:
             raise DecodeError(f"a former incarnation of {what} must be a positive integer, not {name_of(incarnation)}")
-    committed, last = (ids[0], ids[1]), (ids[2], ids[3])
-    term, is_voter, held = 0, False, committed if committed <= last else (0, 0)
+    committed = (ids[0], ids[1])
+    last = (ids[2], ids[3])
+    term = 0
+    is_voter = False
+    held = committed if committed <= last else (0, 0)
     if later := items[position][len(_FIELDS) :]:
         term, is_voter, held_term, held_index = read_fields(name, later, _LATER)
         held = held_term, held_index

@@ -27,7 +27,8 @@ async def wait_writable(fd: int) -> None:
 
 
 async def _wait_file(fd: int, add: Callable[..., object], remove: Callable[[int], object]) -> None:
-    task, waiting = current_task(), _awaited.setdefault(fd, {})
+    task = current_task()
+    waiting = _awaited.setdefault(fd, {})
     waiting[task] = remove
     is_ready = False
 

@@ -68,7 +68,8 @@ async def checkpoint_if_cancelled() -> None:
 
 async def finish(work: Awaitable[object]) -> None:
     """See `Loop.finish`. Only the task's count shows a cancellation that a child of the work has swallowed."""
-    task, error = current_task(), CancelledError()
+    task = current_task()
+    error = CancelledError()
     before = reached = task.cancelling()
 
     def note(given: object) -> None:

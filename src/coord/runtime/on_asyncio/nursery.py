@@ -117,7 +117,9 @@ class Nursery:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        raised, scope, self._parent = error, self.cancel_scope, current_task()
+        raised = error
+        scope = self.cancel_scope
+        self._parent = current_task()
         scope.end_block()
         while scope.tasks:
             if raised is not None:

@@ -63,7 +63,8 @@ async def wait(abort: Callable[[Any], Any]) -> None:
                 if shield is not None:
                     shield.holds_foreign |= is_foreign
                 else:
-                    is_held, holds_foreign = True, holds_foreign or is_foreign
+                    is_held = True
+                    holds_foreign = holds_foreign or is_foreign
                 if not parked.is_woken:
                     continue
             return

@@ -31,7 +31,8 @@ class _Pauses:
         await self._scheduler.wait(abort_at_once)
 
     async def sleep_until(self, deadline: float) -> None:
-        scheduler, task = self._scheduler, self._scheduler.current
+        scheduler = self._scheduler
+        task = self._scheduler.current
         assert task is not None
         timer = scheduler.at(deadline, partial(scheduler.wake, task))
         try:

@@ -81,7 +81,8 @@ class ClientKeys:
 
     async def run(self) -> None:
         """Close connections when their keys end, until cancelled. Their logins have ended in apply."""
-        machine, changed = self.node.machine, trio.lowlevel.ParkingLot()
+        machine = self.node.machine
+        changed = trio.lowlevel.ParkingLot()
         known: object = None
 
         def state() -> object:

@@ -114,7 +114,8 @@ class ClientListener:
 
     def __attrs_post_init__(self) -> None:
         self.budget = BufferBudget(self._on_evicted)
-        self._handshakes, self._admitted = FairLimit(self.handshakes_max), FairLimit(self.connections_max)
+        self._handshakes = FairLimit(self.handshakes_max)
+        self._admitted = FairLimit(self.connections_max)
         self._operators = OperatorReserve(min(OPERATOR_CONNECTIONS_MAX, self.handshakes_max), self._on_replaced)
         self._heads = FrameHeads(self.node.member_id)
         self._protobuf = ProtobufEncoding(self.node)
@@ -210,7 +211,8 @@ class ClientListener:
 
     def _router(self, is_tls: bool) -> Router:
         """Return the router for `https://` URLs, which allow only TLS, or that for `http://` URLs."""
-        pages, ui = Pages(self.node, self.metrics, self.log), Ui(self.ui)
+        pages = Pages(self.node, self.metrics, self.log)
+        ui = Ui(self.ui)
         urls = [url.host for url in self._listeners.urls]
         return Router(
             subprotocol=SUBPROTOCOL,
@@ -267,7 +269,8 @@ class ClientListener:
             sock.send(_FULL)
 
     async def _handshake(self, sock: socket.socket, peer: str, router: Router) -> None:
-        address, operator = host_of(peer), None
+        address = host_of(peer)
+        operator = None
         try:
             if (link := await router.route(sock)) is None:
                 return
@@ -356,7 +359,8 @@ class ClientListener:
 
     def _new_connection(self, link: Link) -> Connection | EtcdConnection:
         """Return what serves the link, by the protocol that is spoken on it."""
-        node, metrics = self.node, self.metrics
+        node = self.node
+        metrics = self.metrics
         message_bytes_max = node.max_request_bytes + _GRPC_OVERHEAD_BYTES
         # The name in a certificate is that of a user, unless a password or a token comes.
         name, key = (link.common_name, link.key) if self.has_certificate_users else ("", b"")

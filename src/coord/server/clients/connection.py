@@ -212,7 +212,8 @@ class Connection(ClientSink):
         wait = self._waits.pop(reply_id(reply), None)
         if wait is None or reply[0] == _IS_ERROR:
             return False
-        (request_id, revision, _), (key, kind, permits, tries_once) = decode_trusted(reply), wait
+        (request_id, revision, _) = decode_trusted(reply)
+        (key, kind, permits, tries_once) = wait
         self.node.wait_for_lock(self, request_id, LockWait(key, revision, kind, permits, tries_once))
         return True
 
@@ -229,7 +230,8 @@ class Connection(ClientSink):
         """Switch from replies to notifications, or back."""
         if self._parts:
             self._runs.append((self._is_notifying, self._parts, self._bytes))
-            self._parts, self._bytes = [], 0
+            self._parts = []
+            self._bytes = 0
         self._is_notifying = not self._is_notifying
 
     def flush(self) -> None:
@@ -238,12 +240,14 @@ class Connection(ClientSink):
             self._runs.clear()
             self._parts.clear()
             return
-        heads, context = self._heads, self.node.context
+        heads = self._heads
+        context = self.node.context
         if context != heads.context:
             heads.renew(context)
         if self._parts:
             self._runs.append((self._is_notifying, self._parts, self._bytes))
-            self._parts, self._bytes = [], 0
+            self._parts = []
+            self._bytes = 0
         runs, self._runs = self._runs, []
         frames = []
         for is_notifying, parts, size in runs:
@@ -258,7 +262,8 @@ class Connection(ClientSink):
 
     def is_slow(self) -> bool:
         """Return True if too much waits to be sent, to this client or to all together."""
-        link, budget = self.link, self.link.budget
+        link = self.link
+        budget = self.link.budget
         return link.buffered_bytes + self._bytes > SEND_BUFFER_HIGH_BYTES or (budget is not None and budget.is_full)
 
 
@@ -269,7 +274,8 @@ def _split(parts: list[bytes]) -> Iterator[list[bytes]]:
     for part in parts:
         if some and size + len(part) > FRAME_SPLIT_BYTES:
             yield some
-            some, size = [], 0
+            some = []
+            size = 0
         some.append(part)
         size += len(part)
     yield some

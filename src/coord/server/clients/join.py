@@ -72,7 +72,8 @@ class JoinService:
         """Answer a request that came by TLS. Raises `RefusedError`."""
         if request.method == "GET":
             peer_url = str(self.config.initial_advertise_peer_urls[0])
-            ca, earlier = certificates_in(await _read(self.config.ca_files[0])), ""
+            ca = certificates_in(await _read(self.config.ca_files[0]))
+            earlier = ""
             with suppress(OSError, ValueError):
                 if (state := await off_loop(partial(read_ca_state, self.config))).step:
                     ca, earlier = state.for_clients, "".join(state.certificates[1:])
@@ -149,12 +150,14 @@ class JoinService:
 
     def _is_claimed(self, token: Token, claim: str) -> bool:
         """Return whether this claim has the token already. Raises `RefusedError` if it cannot get the token."""
-        auth, record = self.node.machine.auth, token.record(self.node.cluster_id)
+        auth = self.node.machine.auth
+        record = token.record(self.node.cluster_id)
         if not auth.is_enabled:  # any client could have made the role
             raise RefusedError(403, "join tokens need authentication: run 'coord auth enable' on a member")
         if token.expires_at <= time.time():
             raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
-        user, removed = auth.users.get(record), self.node.machine.removed
+        user = auth.users.get(record)
+        removed = self.node.machine.removed
         if record not in auth.roles and token.maker in removed:
             text = f"the join token was used already, or has ended when its maker, member {token.maker:x}, was removed"
             raise RefusedError(403, f"{text}: {_ANOTHER}")

@@ -78,7 +78,10 @@ class CatalogCounter:
         return changed
 
     def _still_holds(self, entry: Entry, reading: _Reading) -> bool:
-        index, prefix, found, revision = self.node.machine.index, entry.prefix, reading.found, reading.revision
+        index = self.node.machine.index
+        prefix = entry.prefix
+        found = reading.found
+        revision = reading.revision
         # A compaction removes the traces of deleted keys.
         if self.node.machine.compact_revision > revision:
             return False
@@ -95,7 +98,8 @@ class CatalogCounter:
 
     async def _read(self, entries: list[Entry]) -> None:
         for start in range(0, len(entries), _AT_ONCE):
-            revision, now_s = self._revision, time.time()
+            revision = self._revision
+            now_s = time.time()
             counts: dict[Entry, Steps[QueueCounts | JobStatus | ValueError]] = {
                 entry: counts_at(entry.prefix, now_s) if entry.kind == catalog.QUEUE else status_or_error(entry.name)
                 for entry in entries[start : start + _AT_ONCE]
@@ -109,7 +113,9 @@ class CatalogCounter:
         return self.node.machine.revision - self.node.machine.is_applying
 
     def _publish(self) -> None:
-        metrics, now_s, readings = self.metrics, time.time(), self._readings.values()
+        metrics = self.metrics
+        now_s = time.time()
+        readings = self._readings.values()
         queues = [(one.found, one.read_at_s) for one in readings if isinstance(one.found, QueueCounts)]
         jobs = [one.found for one in readings if isinstance(one.found, JobStatus)]
         ages_s = [one.oldest_age_s + now_s - at_s for one, at_s in queues if one.oldest_age_s is not None]

@@ -24,9 +24,11 @@ def quotas(root: Path = Path("/")) -> Iterator[float]:
         return
     for controllers, path in re.findall(r"^\d+:([^:\n]*):(.*)$", text, re.MULTILINE):
         if not controllers:
-            mount, files = "sys/fs/cgroup", ["cpu.max"]
+            mount = "sys/fs/cgroup"
+            files = ["cpu.max"]
         elif "cpu" in controllers.split(","):
-            mount, files = "sys/fs/cgroup/cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
+            mount = "sys/fs/cgroup/cpu"
+            files = ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
         else:
             continue
         # A container may have its own cgroup at the top of the mount, whatever the path says.
@@ -52,7 +54,8 @@ class CpuUsage:
 
     def measure(self) -> float:
         """Return the share since an earlier call, at least a second ago. It is about 1 if the node is saturated."""
-        now, cpu_s = self.clock(), self.cpu_clock()
+        now = self.clock()
+        cpu_s = self.cpu_clock()
         if self._last is None:
             self._last = now, cpu_s
         elif (passed_s := now - self._last[0]) >= _PERIOD_S:

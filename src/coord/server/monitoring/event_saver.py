@@ -24,12 +24,14 @@ class EventSaver:
         self._log = log
         self._file: EventFile | None = None
         self._thread: threading.Thread | None = None
-        self._has_lines, self._is_stopping = threading.Event(), threading.Event()
+        self._has_lines = threading.Event()
+        self._is_stopping = threading.Event()
         self._busy_since = inf
 
     def start(self, disk: Disk, directory: DataDirectory) -> None:
         """Begin to save in a directory that this process has locked. Raises `RuntimeError` for lack of threads."""
-        path, boot = directory.path / EVENTS_NAME, directory.identity.boot
+        path = directory.path / EVENTS_NAME
+        boot = directory.identity.boot
         if self._file is not None:
             self._file.boot = boot  # S49: a node whose cluster has stopped begins again in the same process
             return
@@ -57,8 +59,10 @@ class EventSaver:
     def _run(self, file: EventFile) -> None:
         while True:
             self._has_lines.clear()
-            is_last, self._busy_since = self._is_stopping.is_set(), time.monotonic()
-            pause_s, self._busy_since = file.save(), inf
+            is_last = self._is_stopping.is_set()
+            self._busy_since = time.monotonic()
+            pause_s = file.save()
+            self._busy_since = inf
             if is_last:
                 file.close()
                 return

@@ -55,7 +55,9 @@ def _pause_after(took_s: float) -> float:
 
 def collect(metrics: Metrics, node: Node, log: Log) -> None:
     """Copy the figures of the node and of its log into `metrics`."""
-    raft, machine, store = node.raft, node.machine, node.store
+    raft = node.raft
+    machine = node.machine
+    store = node.store
     metrics.server_has_leader = int(raft.leader_id != 0)
     metrics.server_is_leader = int(raft.role is Role.LEADER)
     metrics.server_is_learner = int(raft.role is Role.LEARNER)
@@ -116,16 +118,19 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
 
 def _collect_quotas(metrics: Metrics, quotas: Quotas) -> None:
     """Strangers may read the metrics, so these name no prefix."""
-    metrics.quotas, metrics.quota_refusals_total = len(quotas.by_prefix), quotas.refusals
+    metrics.quotas = len(quotas.by_prefix)
+    metrics.quota_refusals_total = quotas.refusals
     every = quotas.by_prefix.values()
     for unit, measures in (("bytes", [one.size for one in every]), ("keys", [one.keys for one in every])):
         fullest = max((one for one in measures if one.limit), key=lambda one: one.used / one.limit, default=Measure())
-        metrics.quota_used[unit], metrics.quota_limit[unit] = fullest.used, fullest.limit
+        metrics.quota_used[unit] = fullest.used
+        metrics.quota_limit[unit] = fullest.limit
 
 
 def _collect_limits(metrics: Metrics, node: Node) -> None:
     """Anybody may read the metrics, so they name no user."""
-    nearest, zeros = node.user_limits.nearest(), dict.fromkeys(Limits._fields, 0)
+    nearest = node.user_limits.nearest()
+    zeros = dict.fromkeys(Limits._fields, 0)
     metrics.user_limit = zeros | {name: one.limit for name, one in nearest.items()}
     metrics.user_limit_use = zeros | {name: one.use for name, one in nearest.items()}
     metrics.user_limit_delayed_total = {name: node.limiter.delayed[name] for name in Limits._fields}

@@ -38,7 +38,8 @@ class Watchdog:
     def __attrs_post_init__(self) -> None:
         self._overload = Overload(lambda count: self.node.logins.connected.busiest(count), self.log)
         now = self.node.env.clock()
-        self._next_check, self._next_status = now + PERIOD_S, now + _STATUS_INTERVAL_S
+        self._next_check = now + PERIOD_S
+        self._next_status = now + _STATUS_INTERVAL_S
         self.stalls.sample()
 
     def on_tick(self, now: float, late_s: float) -> None:

@@ -36,7 +36,8 @@ def read_member_keys(config: ServeConfig) -> MemberKeys | None:
 
 async def record_member_keys(path: Path, node: Node) -> None:
     """Write the keys after each change, until cancelled. The file is absent while the cluster requires none."""
-    written, changed = MemberKeys(), trio.lowlevel.ParkingLot()
+    written = MemberKeys()
+    changed = trio.lowlevel.ParkingLot()
 
     def check() -> None:
         keys = node.keyring.newest
@@ -47,7 +48,8 @@ async def record_member_keys(path: Path, node: Node) -> None:
     while True:
         await changed.park()
         keys = node.keyring.newest
-        remove, write = partial(path.unlink, missing_ok=True), partial(write_atomically, path, keys.to_text(), 0o644)
+        remove = partial(path.unlink, missing_ok=True)
+        write = partial(write_atomically, path, keys.to_text(), 0o644)
         try:
             await trio.to_thread.run_sync(remove if keys.keys is None else write, abandon_on_cancel=True)
         except (OSError, RuntimeError) as error:

@@ -87,7 +87,9 @@ class WaitingProcess:
             why = self.platform.advise("", {"reason": why})["reason"]
             return answer_while_starting(request, why, self.start.life_cycle.state)
 
-        config, tls, monitors = self.config, self.tls, self.metrics_listener
+        config = self.config
+        tls = self.tls
+        monitors = self.metrics_listener
         hosts = (*(url.host for url in config.initial_advertise_peer_urls), *config.host_whitelist)
         peers = PeerListener(member, self.log, peer_timeouts_of(config), hosts, tls=tls.members)
         # The wait can be long, and a probe that finds the client port closed would have the process restarted.

@@ -112,7 +112,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
             raise DamageError(f"{data_dir / 'member'} is damaged: remove it, and restore the backup again")
         log("node.conversion.started", file=str(database))
         on_progress()
-        snapshot, reported_at = EtcdSnapshot(EtcdView(bolt, 0)), time.monotonic()
+        snapshot = EtcdSnapshot(EtcdView(bolt, 0))
+        reported_at = time.monotonic()
 
         def read(length: int) -> bytes:
             nonlocal reported_at
@@ -143,7 +144,8 @@ def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> Ne
 
     if len(restored.members) == 1 or config.force_new_cluster:
         # Many runbooks give the restore no flags, and so name a member `default` at localhost.
-        name, id_seed = config.name, secrets.token_bytes(32)
+        name = config.name
+        id_seed = secrets.token_bytes(32)
         listed = [(name, config.initial_advertise_peer_urls)]
     else:
         name = restored.name

@@ -51,11 +51,13 @@ class MonitoredFiles:
     _warned: dict[str, tuple[float, int]] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        self._context, self._trust = self.reloading.context(), self._read_trust()
+        self._context = self.reloading.context()
+        self._trust = self._read_trust()
 
     async def check(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
         """Read files that have changed, and end the links whose certificates may be revoked."""
-        context, key = self.reloading.context(), f"files for {self.used_for}"
+        context = self.reloading.context()
+        key = f"files for {self.used_for}"
         metrics.server_certificate_files_wrong[self.used_for] = int(bool(self.reloading.error))
         warnings.pop(key, None)
         if self.reloading.error:
@@ -65,10 +67,12 @@ class MonitoredFiles:
             self._checked_at = trio.current_time()
             await self._check_expiry(context, metrics, warnings, log)
         if is_new:
-            before, now = self._trust, await off_loop(self._read_trust)
+            before = self._trust
+            now = await off_loop(self._read_trust)
             if self.settings.ca_file == self.settings.rotated_ca_file and not self.settings.keeps_trusted_ca:
                 now = evolve(now, cas=before.cas)  # S52: an open connection counts by its key, whoever has signed it
-            self._context, self._trust = context, now
+            self._context = context
+            self._trust = now
             if now != before:
                 await self.disconnect(
                     lambda link: link.serial is not None and now.revokes(link.serial, before), REVOKED

@@ -137,7 +137,8 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
             requires_tls_1_3=requires_tls_1_3,
         )
     if config.peer_client_cert_file:
-        cert_file, key_file = config.peer_client_cert_file, config.peer_client_key_file
+        cert_file = config.peer_client_cert_file
+        key_file = config.peer_client_key_file
         found["calls"] = evolve(found["members"], cert_file=cert_file, key_file=key_file)
     return found
 
@@ -158,7 +159,8 @@ def _for_members(
     accepting = settings.get("members")
     if accepting is None:
         return None
-    calling, has_second = settings.get("calls", accepting), "calls" in settings
+    calling = settings.get("calls", accepting)
+    has_second = "calls" in settings
 
     def make() -> ssl.SSLContext:
         ca_file = calling.ca_file
@@ -177,7 +179,8 @@ def _reloading(
     make: Callable[[], ssl.SSLContext], settings: ServerTls, on_error: Callable[[str], None], *, as_client: bool = False
 ) -> ReloadingContext:
     """Return a context that follows its files. A valid certificate is never replaced by an invalid one."""
-    expires_at, hosts = 0.0, frozenset[str]()
+    expires_at = 0.0
+    hosts = frozenset[str]()
 
     def make_checked() -> ssl.SSLContext:
         nonlocal expires_at, hosts

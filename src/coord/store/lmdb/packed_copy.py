@@ -48,7 +48,8 @@ class PackedCopy:
 
     def step(self) -> bool:
         """Copy some more. Return True if the copy is equal to the store, until the next commit."""
-        slices, self._behind = 1 + round(self._behind), 0.0
+        slices = 1 + round(self._behind)
+        self._behind = 0.0
         with self._source.begin() as source, self.env.begin(write=True) as target:
             self._copy_changes(source, target)
             while self._left and slices:

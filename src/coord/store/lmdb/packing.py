@@ -68,13 +68,17 @@ def pairs_after(txn: Any, database: Any, last: bytes, steps: int = 1) -> Iterato
 def gap_bytes(env: Any, database: Any) -> Generator[None, None, int]:
     """Return how much space a database would save if it were packed. Commits may come between the steps."""
     with env.begin() as txn:
-        stat, cursor = txn.stat(database), txn.cursor(database)
+        stat = txn.stat(database)
+        cursor = txn.cursor(database)
         end = cursor.key() if cursor.last() else b""
     room = stat["psize"] - _PAGE_HEAD_BYTES
-    pages, left, last = 0, 0, b""
+    pages = 0
+    left = 0
+    last = b""
     while last < end:
         with env.begin(buffers=True) as txn:
-            found, last = pairs_after(txn, database, last, steps=4), end
+            found = pairs_after(txn, database, last, steps=4)
+            last = end
             for key, stored in found:
                 if (last := bytes(key)) > end:
                     break
@@ -83,7 +87,8 @@ def gap_bytes(env: Any, database: Any) -> Generator[None, None, int]:
                     size += _PAGE_NUMBER_BYTES - len(stored)
                 size += size & 1
                 if size > left:
-                    pages, left = pages + 1, room
+                    pages = pages + 1
+                    left = room
                 left -= size
         if last < end:
             yield

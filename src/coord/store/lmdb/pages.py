@@ -25,8 +25,10 @@ _NUMBER: Final = struct.Struct("<Q")
 _MAGIC: Final = 0xBEEFC0DE
 _VERSION: Final = 1
 _NO_ROOT: Final = 0xFFFFFFFFFFFFFFFF
-_BRANCH, _LEAF = 1, 2
-_BIG, _SUBTREE = 1, 2
+_BRANCH = 1
+_LEAF = 2
+_BIG = 1
+_SUBTREE = 2
 
 Buffer = bytes | mmap
 

@@ -71,11 +71,13 @@ class LmdbView:
         return chain.from_iterable(self._batches(name))
 
     def _batches(self, name: str) -> Iterator[list[Pair]]:
-        last, count = None, 0
+        last = None
+        count = 0
         while batch := self._batch(name, last):
             if batch[0][0] <= (last or b"") or any(starmap(ge, pairwise(batch))):
                 raise disorder(name)
-            last, count = batch[-1][0], count + len(batch)
+            last = batch[-1][0]
+            count = count + len(batch)
             yield batch
         # Otherwise a snapshot or a backup would pass on a loss as if it were the state.
         check_count(name, count, self._counts[name])
@@ -87,7 +89,8 @@ class LmdbView:
             cursor = self._txn.cursor(self._databases[name])
             if after is not None and not (cursor.set_key(after) and cursor.next()):
                 return []
-            batch, size = [], 0
+            batch = []
+            size = 0
             for pair in cursor.iternext():
                 batch.append(pair)
                 size += len(pair[1])
@@ -101,7 +104,8 @@ class LmdbView:
 
     def committed(self, size: tuple[int, int, int]) -> None:
         """Learn the store's size after a commit. If this view holds too much of it, it begins to move out."""
-        (file_before, data_bytes, limit), (file_bytes, in_use, _) = self._initial_size, size
+        (file_before, data_bytes, limit) = self._initial_size
+        (file_bytes, in_use, _) = size
         held = min(file_bytes - file_before, file_bytes - in_use)
         allowed = min(max(HELD_BYTES, data_bytes // 8), max(MIB, limit - file_before) // 4)
         if held > allowed and self._mover is None:

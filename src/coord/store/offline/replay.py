@@ -121,7 +121,8 @@ class _Replay:
 
     def run(self) -> None:
         """Apply entries up to the moment."""
-        machine, moment = self.machine, self.moment
+        machine = self.machine
+        moment = self.moment
         if moment.revision and moment.revision < machine.revision:
             raise NodeError(
                 f"{self.name} has revision {machine.revision} already: for revision {moment.revision}, take an older "
@@ -139,7 +140,8 @@ class _Replay:
 
     def _apply_all(self) -> bool:
         """Apply what the archive has. Return True if it reaches the moment."""
-        machine, moment = self.machine, self.moment
+        machine = self.machine
+        moment = self.moment
         start = machine.applied_index
         for chunk in self.archive.after(start, machine.applied_term):
             for index, term, data in chunk.entries:
@@ -189,7 +191,8 @@ class _Replay:
             self._flush()
 
     def _flush(self) -> None:
-        machine, store = self.machine, self.store
+        machine = self.machine
+        store = self.store
         machine.flush_rows()
         store.seal(machine.applied_index, machine.applied_term)
         self._run(store.flush_job(machine.applied_index))
@@ -218,7 +221,9 @@ class _Replay:
 
     def _check_end(self) -> None:
         """Raise `NodeError` if the archive should go on."""
-        archive, machine, moment = self.archive, self.machine, self.moment
+        archive = self.archive
+        machine = self.machine
+        moment = self.moment
         missing = machine.applied_index + 1
         later = archive.first_after(missing)
         damage = f" ({archive.damage})" if archive.damage else ""

@@ -130,7 +130,8 @@ class NewClusterWriter:
         else:
             if name == Table.IMPORTS:
                 kept = dict(self._imports.kept(zip(keys, values, strict=True)))
-                keys, values = list(kept), list(kept.values())
+                keys = list(kept)
+                values = list(kept.values())
             self.stage.put(name, keys, values)
             return
         self._put_rows(name, list(zip(keys, values, strict=True)))

@@ -27,7 +27,8 @@ class UnfinishedImports:
         for key, row in rows:
             if len(key) == ID_KEY.size:
                 is_committed = Import(*decode_trusted(row[CHECKSUM_BYTES:])).is_committed
-                self._head, self._is_kept = (key, row) if is_committed else None, False
+                self._head = (key, row) if is_committed else None
+                self._is_kept = False
             elif self._head is not None:
                 # Parts are applied from number 0 on, and their rows go then.
                 self._is_kept = any(key[ID_KEY.size :])

@@ -108,7 +108,8 @@ class BackupJob:
 
     def run(self) -> None:
         """Do it all. On an error, no new file has a name, and no old one is gone. Raises `NodeError`."""
-        disk, series = self.disk, self.series
+        disk = self.disk
+        series = self.series
         check_directory(disk, series.directory)
         remove_if_there(disk, series.part)
         with self.engine.view() as view:
@@ -123,7 +124,8 @@ class BackupJob:
         backup = series.backup(reader.meta.revision, self.made_at)
         disk.rename(series.part, series.directory / backup.name)
         disk.sync_directory(series.directory)
-        self.backup, self.size_bytes = backup, head.size_bytes
+        self.backup = backup
+        self.size_bytes = head.size_bytes
         try:
             self._remove_old(backup)
         except DiskError as error:

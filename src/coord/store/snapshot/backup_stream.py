@@ -56,5 +56,6 @@ class BackupStream:
                 self.size_bytes = max(guess if encoder.pairs else 0, encoder.size_bytes + 1)
                 for at in range(0, len(chunk), BACKUP_FRAGMENT_BYTES):
                     yield chunk[at : at + BACKUP_FRAGMENT_BYTES]
-        self.head, self.size_bytes = encoder.head, encoder.size_bytes
+        self.head = encoder.head
+        self.size_bytes = encoder.size_bytes
         yield chunk

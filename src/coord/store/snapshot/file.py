@@ -131,7 +131,8 @@ def write_snapshot(
     """Write a view into a new file and sync it. An unfinished file is removed."""
     file = disk.create(path)
     try:
-        encoder, offset = SnapshotEncoder(view, pause, is_backup), 0
+        encoder = SnapshotEncoder(view, pause, is_backup)
+        offset = 0
         for buffers in encoder.chunks():
             # Each chunk is synced. The log would have to wait for one large sync at the end.
             file.write_synced(offset, buffers)
@@ -251,7 +252,8 @@ def _scan_chunks(
             # The checksum is right, so this is no damage.
             raise TooNewError(f"{name} is of a later release, and this one does not know its part {part!r}")
         key_lengths, keys, value_lengths, values = items
-        key_sizes, value_sizes = _unpack_lengths(key_lengths, keys), _unpack_lengths(value_lengths, values)
+        key_sizes = _unpack_lengths(key_lengths, keys)
+        value_sizes = _unpack_lengths(value_lengths, values)
         if len(key_sizes) != len(value_sizes):
             raise ValueError("there are not as many values as keys")
         count += len(key_sizes)

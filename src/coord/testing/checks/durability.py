@@ -56,7 +56,8 @@ class DurableLog:
                 continue
             header = read_header(name, data[:WAL_BLOCK_BYTES], len(data))
             if number > self._segment:
-                self._segment, self.hard_state = number, header.hard_state
+                self._segment = number
+                self.hard_state = header.hard_state
                 if header.previous_batch != self._batch:
                     # The segments in between were released before they were read here: the store has their entries
                     # (S4).
@@ -75,7 +76,8 @@ class DurableLog:
         return index <= self._start_index or self._terms.get(index) == term
 
     def _add_batch(self, batch: Batch) -> None:
-        self._batch, self.hard_state = batch.number, batch.hard_state
+        self._batch = batch.number
+        self.hard_state = batch.hard_state
         if batch.snapshot is not None and not batch.snapshot.keeps_log:
             self._start_at(batch.snapshot.index)
         for index, term, _ in batch.entries:

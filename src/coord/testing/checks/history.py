@@ -149,15 +149,18 @@ class History:
     def done(self, operation: Operation, revision: int, result: Any, now: float) -> None:
         """Note an answer."""
         operation.outcome = Outcome.DONE
-        operation.revision, operation.result = revision, result
-        operation.returned_at, operation.returned_order = now, self.tick()
+        operation.revision = revision
+        operation.result = result
+        operation.returned_at = now
+        operation.returned_order = self.tick()
 
     def failed(self, operation: Operation, error: ApiError, now: float) -> None:
         """Note an error. If it leaves the outcome open, the operation stays open too."""
         operation.error = (str(error.code), error.text)
         if not isinstance(error, OutcomeUnknown):
             operation.outcome = Outcome.REFUSED
-            operation.returned_at, operation.returned_order = now, self.tick()
+            operation.returned_at = now
+            operation.returned_order = self.tick()
 
     def watch(self, record: WatchRecord) -> WatchRecord:
         """Note a watch, before it is requested."""

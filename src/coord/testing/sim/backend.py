@@ -96,7 +96,9 @@ class SimState:
             self.set_record(key, record)
         for table, name, value in reversed(undo.rows):
             self.set_row(table, name, value)
-        self.applied, self.removed, self.spilled = undo.applied, undo.removed, undo.spilled
+        self.applied = undo.applied
+        self.removed = undo.removed
+        self.spilled = undo.spilled
 
     def undo_removals(self, count: int) -> None:
         """Undo the last `count` removals."""

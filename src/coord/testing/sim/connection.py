@@ -111,7 +111,8 @@ class Connection:
             record.received = []
             raise
         record.start = made[1]
-        record.created_order, record.created_at = tick(), trio.current_time()
+        record.created_order = tick()
+        record.created_at = trio.current_time()
 
     async def progress(self) -> None:
         """Ask how far all watches of this connection have come, and note the answer for each."""

@@ -55,7 +55,8 @@ class _SimLink(MemoryLink):
     def send(self, message: bytes) -> None:
         if self.closed is None:
             self._network.on_send(self, message)
-        delay_s, now = self.delay_s, trio.current_time()
+        delay_s = self.delay_s
+        now = trio.current_time()
         if bytes_per_s := self._network.bytes_per_s(self.name, self.peer):
             self._busy_until = max(self._busy_until, now) + len(message) / bytes_per_s
             self.delay_s += self._busy_until - now
@@ -229,7 +230,8 @@ class SimNetwork:
         kind = _SimByteLink if subprotocol == HTTP2 else _SimLink
         near = kind(self, name, port.owner, subprotocol, ping_timeouts or self.ping_timeouts)
         far = kind(self, port.owner, name, subprotocol, ping_timeouts or self.ping_timeouts)
-        near.other, far.other = far, near
+        near.other = far
+        far.other = near
         self._links = {link: port for link, port in self._links.items() if link.closed is None or link.buffered_bytes}
         for link in (near, far):
             self._links[link] = url

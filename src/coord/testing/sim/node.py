@@ -116,7 +116,8 @@ class SimSettings:
     @property
     def flags(self) -> Flags:
         """The flags that `coord serve` would get."""
-        own, clients = (self.moved_to or peer_url(self.name),), (client_url(self.name),)
+        own = (self.moved_to or peer_url(self.name),)
+        clients = (client_url(self.name),)
         initial_cluster = tuple((name, own if name == self.name else (peer_url(name),)) for name in self.names)
         return Flags(self.name, own, clients, self.token, initial_cluster, self.is_existing, self.auto_rejoin)
 
@@ -194,7 +195,8 @@ class SimHost:
 
     def recover_node(self, workers: Workers) -> Node:
         """Build the node from an open directory that has its identity. Raises `NodeError`."""
-        settings, identity = self.settings, self.directory.identity
+        settings = self.settings
+        identity = self.directory.identity
         self.directory.close()
         if not self.disk.exists(_WAL):
             self.disk.make_directory(_WAL)
@@ -280,7 +282,8 @@ class SimHost:
     def repair_disk(self) -> None:
         """Undo `slow_down`, `hang_disk` and `fill_disk`."""
         self.slow_down(None, log_only=False)
-        self.disk.capacity_bytes, self.medium.capacity_bytes = None, GIB
+        self.disk.capacity_bytes = None
+        self.medium.capacity_bytes = GIB
         for worker in self._workers:
             worker.resume()
 
@@ -300,7 +303,8 @@ class SimHost:
             for worker in workers:
                 nursery.start_soon(worker.run)
             self.listener = ClientListener(node.service, self.log, self._metrics, connected=node.logins.connected)
-            name, at = settings.location, settings.network
+            name = settings.location
+            at = settings.network
             if at is not None:
                 nursery.start_soon(
                     self._accept, node.peers.accept, at.listen(name, settings.moved_to or peer_url(name))
@@ -362,7 +366,9 @@ class SimHost:
         The copy does not change, and can be used again.
         """
         again = copy.image()
-        self.disk, self.medium, self._empty_at = again.disk, again.medium, 0.0
+        self.disk = again.disk
+        self.medium = again.medium
+        self._empty_at = 0.0
 
     async def _accept(self, serve: Callable[[Link], Awaitable[None]], port: Port) -> None:
         async with trio.open_nursery() as nursery:

@@ -65,7 +65,8 @@ class SimWorker:
                 self._arrived = trio.Event()
                 await self._arrived.wait()
             job, done = self._jobs.popleft()
-            self._is_busy, self.took_s = True, 0.0
+            self._is_busy = True
+            self.took_s = 0.0
             await self._delay()
             while self._resumed is not None:
                 self._ends = math.inf

@@ -80,7 +80,8 @@ def sign_node(
     ca_file: Path, key_file: Path, directory: Path, hosts: Iterable[str], days: int, host: HostFiles | None = None
 ) -> None:
     """Write `node.crt` and `node.key`, and the `host`'s key and certificate of root. Raises `CommandError`."""
-    now, (path, key_path) = datetime.now(UTC), pair_paths(directory, "node")
+    now = datetime.now(UTC)
+    (path, key_path) = pair_paths(directory, "node")
     ca, newest = read_signers(*(host.current_ca(ca_file, key_file) if host else (ca_file, key_file)), now)
     with suppress(CommandError):
         now = _late_enough(now, read_certificates(path)[0], days)

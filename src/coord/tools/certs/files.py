@@ -74,7 +74,8 @@ def local_files(directory: Path) -> LocalFiles:
 def make_self_signed(directory: Path, hosts: Iterable[str], days: int) -> None:
     """Make a node's certificate, and a CA for it unless one is valid for as long. Raises `CommandError`."""
     now = datetime.now(UTC)
-    ca, made = None, {}
+    ca = None
+    made = {}
     with suppress(CommandError):
         ca = read_ca(directory, now)
     if ca is None or ca.certificate.not_valid_after_utc < now + timedelta(days=days):
@@ -85,7 +86,8 @@ def make_self_signed(directory: Path, hosts: Iterable[str], days: int) -> None:
 
 def _are_valid(files: LocalFiles, until: datetime) -> bool:
     try:
-        certificate, key = read_certificates(files.certificate)[0], read_key(files.key)
+        certificate = read_certificates(files.certificate)[0]
+        key = read_key(files.key)
         is_trusted = any(is_signed(certificate, ca) for ca in read_certificates(files.ca))
     except CommandError:
         return False

@@ -67,7 +67,8 @@ def cross_sign(old: KeyPair, new: KeyPair) -> x509.Certificate | None:
     """Return the new CA as an intermediate of the old one, or None if that allows none, as those of release 0.4."""
     if old.certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length == 0:
         return None
-    names, end = (new.certificate.subject, old.certificate.subject), old.certificate.not_valid_after_utc
+    names = (new.certificate.subject, old.certificate.subject)
+    end = old.certificate.not_valid_after_utc
     builder = _as_ca(_builder(*names, new.key.public_key(), ALWAYS, end), 0)
     return _signed(builder.add_extension(_authority_identifier(old.certificate), critical=False), old.key)
 

@@ -41,9 +41,11 @@ def _why_untrusted(cert_file: str, key_file: str, ca_file: str, *, as_client: bo
         server = ServerTls(cert_file=cert_file, key_file=key_file, trusted_ca_file=ca_file).context()
         client = Tls(cert_file=cert_file, key_file=key_file, verify=False).context()
     else:
-        server, client = ServerTls(cert_file=cert_file, key_file=key_file).context(), Tls(ca_file=ca_file).context()
+        server = ServerTls(cert_file=cert_file, key_file=key_file).context()
+        client = Tls(ca_file=ca_file).context()
         client.check_hostname = False
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    up = ssl.MemoryBIO()
+    down = ssl.MemoryBIO()
     try:
         for side in (client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)) * 2:
             with suppress(ssl.SSLWantReadError):

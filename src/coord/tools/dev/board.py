@@ -177,7 +177,8 @@ class Board:
             mark = "▸" if number == self.selected else ""
             parts.append((f"{mark}{node.name} {node.summary}", COLORS[number % len(COLORS)]))
         parts.append((_KEYS_SHOWN, ""))
-        line, left = "", width - 1
+        line = ""
+        left = width - 1
         for text, color in parts:
             shown = (f" │ {text}" if line else f" {text}")[:left]
             left -= len(shown)

@@ -93,11 +93,14 @@ class HelloReader:
             return None
         if not frame[1] & 0x80:
             raise ProtocolViolation("a dialer's frame is masked")
-        length, at = frame[1] & 0x7F, 2
+        length = frame[1] & 0x7F
+        at = 2
         extended = {126: 2, 127: 8}.get(length, 0)
         if extended:
-            length, at = int.from_bytes(frame[2 : 2 + extended], "big"), 2 + extended
-        mask, payload = frame[at : at + 4], frame[at + 4 : at + 4 + length]
+            length = int.from_bytes(frame[2 : 2 + extended], "big")
+            at = 2 + extended
+        mask = frame[at : at + 4]
+        payload = frame[at + 4 : at + 4 + length]
         if len(frame) < at + 4 + length:
             return None
         return bytes(byte ^ mask[position % 4] for position, byte in enumerate(payload))
@@ -239,7 +242,9 @@ class Relay:
             self._stop_listening()
 
     async def _forward_requests(self, connection: _Connection, scope: trio.CancelScope) -> None:
-        reader, message, held = HelloReader(), None, b""
+        reader = HelloReader()
+        message = None
+        held = b""
         while message is None:
             data = await connection.front.receive_some(_CHUNK_BYTES)
             if not data:
@@ -289,7 +294,8 @@ class Relay:
                 raise _InjectedReset
             connection.bytes_left -= len(data)
         while data and (bytes_per_s := self._fault_of(connection).bytes_per_s):
-            packet, data = data[:_PACKET_BYTES], data[_PACKET_BYTES:]
+            packet = data[:_PACKET_BYTES]
+            data = data[_PACKET_BYTES:]
             await trio.sleep(len(packet) / bytes_per_s)
             await target.send_all(packet)
         await target.send_all(data)

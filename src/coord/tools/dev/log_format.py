@@ -82,7 +82,8 @@ def format_event(record: Mapping[str, Any], color: str, names: Mapping[str, str]
     words = template.format_map(_Fields({**fields, "pre": "pre-" if record.get("pre") else ""}))
     rest = " ".join(f"{name}={value}" for name, value in fields.items() if name not in used)
     if record["event"] == "log.condition.ended":
-        words, rest = _ending(record, fields), ""
+        words = _ending(record, fields)
+        rest = ""
     clock = record["ts"][11:23] + "Z"
     text = colorize(words or record["event"], _LEVEL_COLORS.get(record["level"], ""), is_colored)
     about = " ".join(part for part in (record["event"] if words else "", f"term={record['term']}", rest) if part)

@@ -130,7 +130,8 @@ class ErrorRelay:
         self._tail = tail
         self._source, self.sink = os.pipe()
         self._keeps_until = _NEVER
-        self._keeping, self._passing = _thread.allocate_lock(), _thread.allocate_lock()
+        self._keeping = _thread.allocate_lock()
+        self._passing = _thread.allocate_lock()
 
     def start(self) -> None:
         """Begin, once the command has `sink`."""
@@ -163,7 +164,8 @@ class ErrorRelay:
         self._passing.release()
 
     def _keep_tail(self) -> None:
-        tail, is_last = b"", False
+        tail = b""
+        is_last = False
         while not is_last:
             # After a slow write, the command's last words may still be in the pipe. So one more read follows.
             is_last = time.clock_gettime(_CLOCK) >= self._keeps_until

@@ -125,8 +125,10 @@ class Batch:
                 self._sent.popleft().result()
             part = [lease, self._parts, puts, self._others]
             self._sent.append(self._pool.submit(self._through_limit, _call, self._client, Op.IMPORT_PART, part))
-            self._parts, self._others = self._parts + 1, []
-        self._puts, self._size_bytes = [], 0
+            self._parts = self._parts + 1
+            self._others = []
+        self._puts = []
+        self._size_bytes = 0
         self._locks.clear()
 
     def _through_limit(self, call: Callable[..., _Result], *arguments: object) -> _Result:
@@ -207,7 +209,8 @@ def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
         size_bytes += len(key) + len(value)
         if part and (len(part) == _PART or size_bytes > _PART_BYTES):
             yield part
-            part, size_bytes = [], len(key) + len(value)
+            part = []
+            size_bytes = len(key) + len(value)
         part.append([key, value, lease])
     yield part
 

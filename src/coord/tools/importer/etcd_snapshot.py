@@ -34,11 +34,13 @@ def import_etcd(
         )
     bolt.check()
     view = EtcdView(bolt, 1)
-    auth, leases = view.auth(), dict(view.leases())
+    auth = view.auth()
+    leases = dict(view.leases())
     with connect() as client:
         with batch(client) as changes:
             missing = LeaseGranter(changes, leases.__getitem__, set(client.leases() if leases else ()))
-            spared, existing = spared_in(client), existing_keys(client)
+            spared = spared_in(client)
+            existing = existing_keys(client)
             result = import_keys(client, changes, live_keys(bolt), is_dry_run, spared, missing, existing)
             # Also those without keys. A session that holds no lock at the moment has such a lease.
             for lease in () if is_dry_run else leases:

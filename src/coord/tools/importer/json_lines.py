@@ -194,7 +194,8 @@ class _Reader:
 
     def _settle(self, tool: _Tool, records: _CutOut) -> None:
         """Decide whether the records are in Base64, and say so wherever the other answer is possible."""
-        about, each = f"{self.text.name} has single records of {tool.name}", ".[] | " * records.is_in_list
+        about = f"{self.text.name} has single records of {tool.name}"
+        each = ".[] | " * records.is_in_list
         remedy = "import the whole output"
         if records.is_in_list and tool is _CONSUL:
             about = f"{self.text.name} has edited records of {tool.name} (flags is no number)"

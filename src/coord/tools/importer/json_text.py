@@ -133,7 +133,8 @@ class JsonText:
             hint = "unpack a compressed file first. A snapshot of etcd cannot be imported from a pipe"
             raise CommandError(f"{self.name} is no text: nothing was written", status=EXIT_INPUT, hint=hint)
         encoding = "UTF-16" if data.startswith(_OF_UTF16) else "UTF-8"
-        decoder, size_bytes = codecs.getincrementaldecoder(encoding)(), 0
+        decoder = codecs.getincrementaldecoder(encoding)()
+        size_bytes = 0
         while True:
             if (size_bytes := size_bytes + len(data)) > TEXT_BYTES_MAX:
                 raise too_large(self.name)

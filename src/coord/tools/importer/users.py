@@ -19,7 +19,8 @@ def import_users(
     """Add the users and roles that are missing to `changes`. Raises `CommandError` if they would be too many."""
     if not auth.users and not auth.roles:
         return
-    roles, users = set(client.role_list().names), set(client.user_list().names)
+    roles = set(client.role_list().names)
+    users = set(client.user_list().names)
     _check_limit(len(roles | auth.roles.keys()), USERS_MAX, "roles")
     _check_limit(len(users | auth.users.keys()), USERS_MAX, "users")
     for name, permissions in auth.roles.items():

@@ -159,5 +159,6 @@ class _Joined(io.RawIOBase):
         view = memoryview(buffer)
         self._left = self._left or next(self._chunks, b"")
         size = min(len(view), len(self._left))
-        view[:size], self._left = self._left[:size], self._left[size:]
+        view[:size] = self._left[:size]
+        self._left = self._left[size:]
         return size

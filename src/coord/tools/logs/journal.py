@@ -93,7 +93,8 @@ class Journal:
         known = self._sources.pop(node := str(event.get("node")), None)
         unit, pid = (known.unit, known.pid) if known else ("", "")
         if event.get("event") == "node.process.started":
-            unit, pid = unit or self._starting, str(event.get("pid"))
+            unit = unit or self._starting
+            pid = str(event.get("pid"))
         if len(self._sources) < _SOURCES_MAX:
             self._sources[node] = _Source(
                 event, line, unit, pid, has_ended=event.get("event") == "node.shutdown.finished"
@@ -124,11 +125,13 @@ class Journal:
         if entry.is_failure:
             if (source := self._source(entry, entry.unit.removesuffix(".service") or "coord", "")) is None:
                 return self._hold(entry)
-            source.is_restarting, self._error = True, entry.message
+            source.is_restarting = True
+            self._error = entry.message
             return [self._event(source, entry, "refused")]
         if entry.message.startswith("Error: ") and entry.program in ("coord", ""):
             return self._refused_start(entry) if self._sources or not entry.program else self._hold(entry)
-        about, killed = _ABOUT_UNIT.match(entry.message), _KILLED.search(entry.message)
+        about = _ABOUT_UNIT.match(entry.message)
+        killed = _KILLED.search(entry.message)
         if entry.program not in ("systemd", "kernel", "(coord)", "") or not (about or killed):
             return None
         is_start = bool(about and about[1] in ("Starting", "Started"))
@@ -170,7 +173,8 @@ class Journal:
 
     def _event(self, source: _Source, entry: Entry, cause: str) -> dict[str, Any]:
         near_s = parse_time(source.event.get("ts")) or self.now_s
-        at_s, own_s = _time_of(entry.stamp, near_s), _time_of(entry_of(source.line).stamp, near_s)
+        at_s = _time_of(entry.stamp, near_s)
+        own_s = _time_of(entry_of(source.line).stamp, near_s)
         if at_s is not None and own_s is not None:
             at_s -= round((own_s - near_s) / _ZONE_STEP_S) * _ZONE_STEP_S
         # A stamp of whole seconds can be earlier than the line before. Only `journalctl -r` goes further back.

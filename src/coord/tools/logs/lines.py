@@ -48,17 +48,21 @@ class LineReader:
 
     def read(self, chunks: Iterable[str]) -> None:
         """Read one file, which comes in chunks of any size."""
-        rest, is_too_long, self._journal = "", False, Journal(self.now_s)
+        rest = ""
+        is_too_long = False
+        self._journal = Journal(self.now_s)
         for chunk in chunks:
             # Zeros stand where a file was truncated under its writer, or where the power failed.
             *lines, rest = (rest + chunk.replace("\0", "").replace("\r", "\n")).split("\n")
             if lines and is_too_long:
-                lines[0], is_too_long = "", False
+                lines[0] = ""
+                is_too_long = False
             for line in lines:
                 self.take(line)
             if len(rest) > LINE_CHARACTERS_MAX:
                 self.foreign += not is_too_long
-                rest, is_too_long = "", True
+                rest = ""
+                is_too_long = True
         self.take("" if is_too_long else rest)
         self._end_block()
         self._take_part("", is_last=True)
@@ -70,7 +74,8 @@ class LineReader:
         if not bare or (self._block and self._joins_block(line)):
             return
         if bare == "{":
-            self._block, self._block_characters = [line], 0
+            self._block = [line]
+            self._block_characters = 0
         elif cri := _CRI.match(line):
             self._take_part(line[cri.end() :], is_last=cri[1] == "F")
         else:

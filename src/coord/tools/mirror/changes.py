@@ -59,7 +59,9 @@ class Reassembler:
         changes: list[Change] = []
         revision = 0
         if self._open is not None:
-            revision, changes, self._open = self._open.revision, list(self._open.changes), None
+            revision = self._open.revision
+            changes = list(self._open.changes)
+            self._open = None
         for at, change in events:
             if at != revision and changes:
                 yield RevisionChanges(revision, changes)
@@ -93,7 +95,8 @@ class TxnLimits:
             is_full = len(group) + is_nested >= self.ops or size > self.size_bytes
             if group and (is_full or group[-1].key == change.key):
                 yield group
-                group, size = [], change.size_bytes
+                group = []
+                size = change.size_bytes
                 is_nested = change.spared_lease > 0
             group.append(change)
         if group:
@@ -145,7 +148,8 @@ class Backlog:
             both = [*changes, *more]
             if self.txn_limits.fitting(both) < len(both) or not keys.isdisjoint(change.key for change in more):
                 break
-            step, changes = self._steps.popleft(), both
+            step = self._steps.popleft()
+            changes = both
             keys.update(change.key for change in more)
         return Batch(changes, step.revision, 0)
 

@@ -59,7 +59,8 @@ class Mirror:
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
         """Take over from whoever has written the current checkpoint at `revision`, which is 0 if there is none."""
-        self.checkpoint, self._checkpoint_revision = evolve(checkpoint, owner=self.owner), revision
+        self.checkpoint = evolve(checkpoint, owner=self.owner)
+        self._checkpoint_revision = revision
         behind_s = max(time.time() - checkpoint.synced_at_s, 0) if checkpoint.synced_at_s else 0
         self.lag = Lag(time.monotonic() - behind_s, checkpoint.revision)
         try:
@@ -114,7 +115,8 @@ class Mirror:
         found = self.target.get(self.mapping.checkpoint_key)
         if found is None or (checkpoint := Checkpoint.from_value(found[0])).owner != self.owner:
             raise CommandError("another mirror writes these keys now, so this one has ended")
-        self.checkpoint, self._checkpoint_revision = checkpoint, found[1]
+        self.checkpoint = checkpoint
+        self._checkpoint_revision = found[1]
 
     def _sync(self) -> NoReturn:
         while True:
@@ -148,7 +150,8 @@ class Mirror:
         while True:
             revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
-            before, self.keys = self.written, 0
+            before = self.written
+            self.keys = 0
             self.left_alone.clear()
             try:
                 changes = differences(
@@ -185,8 +188,10 @@ class Mirror:
 
     def _follow(self, stream: Stream) -> None:
         """Write the events of the watch. Return if its node no longer answers, but another one does."""
-        reassembler, backlog = Reassembler(), Backlog(self.txn_limits)
-        polled_at_s, may_omit_deletes = 0.0, self.source.may_omit_deletes()
+        reassembler = Reassembler()
+        backlog = Backlog(self.txn_limits)
+        polled_at_s = 0.0
+        may_omit_deletes = self.source.may_omit_deletes()
         whole = self.checkpoint.since - 1
         while stream.endpoint == self.source.endpoint:
             message = stream.next(TICK_S)

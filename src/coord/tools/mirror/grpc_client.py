@@ -64,7 +64,8 @@ class GrpcConnection:
     def _exchange(
         self, method: str, token: str, unsent: bytes
     ) -> Iterator[events.DataReceived | events.ResponseReceived | events.TrailersReceived]:
-        http, stream = self._http, self._http.get_next_available_stream_id()
+        http = self._http
+        stream = self._http.get_next_available_stream_id()
         headers = {
             ":method": "POST",
             ":scheme": self._scheme,
@@ -75,7 +76,8 @@ class GrpcConnection:
             "hasleader": "true",
         }
         http.send_headers(stream, [*headers.items(), *([("token", token)] if token else [])])
-        rest, is_ended = memoryview(unsent), False
+        rest = memoryview(unsent)
+        is_ended = False
         while not is_ended:
             while rest and (size := min(http.local_flow_control_window(stream), http.max_outbound_frame_size)) > 0:
                 http.send_data(stream, bytes(rest[:size]), end_stream=size >= len(rest))

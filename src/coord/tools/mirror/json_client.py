@@ -255,7 +255,8 @@ class Cluster:
 
     def _with_failover(self, call: Callable[[], Answer]) -> Answer:
         """Make a call, through each endpoint if need be."""
-        failures, hint = [], ""
+        failures = []
+        hint = ""
         for _ in self.endpoints:
             try:
                 return self._with_login(call)
@@ -291,7 +292,9 @@ class Cluster:
     def _reload(self) -> None:
         if (file := self.profile) is not None:
             file.reload()
-            self.tls, self.user, self.password = file.tls, file.credentials.user, file.credentials.password
+            self.tls = file.tls
+            self.user = file.credentials.user
+            self.password = file.credentials.password
 
     def _login(self) -> None:
         self._reload()
@@ -338,7 +341,8 @@ class Cluster:
         return answer
 
     def _exchange(self, path: str, body: Json, bytes_max: int) -> list[Json]:
-        is_reused, self._connection = self._connection is not None, self._connection or self._connect()
+        is_reused = self._connection is not None
+        self._connection = self._connection or self._connect()
         try:
             if answers := list(islice(self._connection[1].call(path, body, self._token, bytes_max), 2)):
                 return answers
@@ -352,7 +356,8 @@ class Cluster:
 
     def _connect(self) -> tuple[socket.socket, Connection]:
         self._reload()
-        endpoint, is_grpc = self.endpoint, self._lacks_gateway
+        endpoint = self.endpoint
+        is_grpc = self._lacks_gateway
         context = (self.tls or Tls()).context() if endpoint.is_tls or self.tls is not None else None
         sock = socket.create_connection(endpoint.address or (endpoint.host, endpoint.port), self.connect_timeout_s)
         try:
@@ -374,7 +379,8 @@ class Cluster:
             return sock, GrpcConnection(sock, f"{'https' if context else 'http'}://{host}:{endpoint.port}")
         http = HTTPConnection(endpoint.host, endpoint.port)
         # It would open the next connection by itself, and without TLS.
-        http.sock, http.auto_open = sock, 0
+        http.sock = sock
+        http.auto_open = 0
         return sock, _Gateway(http)
 
     def _open(self, path: str, body: Json) -> Stream:

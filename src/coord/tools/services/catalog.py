@@ -185,7 +185,8 @@ class Catalog:
 
     async def _follow(self, entry: _Entry) -> None:
         # Not by `client.discover`, which would go on showing a service after the permission is revoked.
-        state, prefix = CacheState(), entry.view._prefix
+        state = CacheState()
+        prefix = entry.view._prefix
         state.replace(await self._client.range_response(prefix, prefix=True))
         entry.update(state.kvs)  # a limit may refuse the watch
         async with self._client.watch(prefix, prefix=True, since=state.revision + 1) as watch:

@@ -24,7 +24,8 @@ _UNKNOWN: Final = Records(is_unresolved=True)
 async def with_aliases(own: Records, find: _Find, ttl_s: int) -> Records:
     """Return the records of a service with the addresses that its aliases lead to."""
     found = await _all_behind(own.aliases, find)
-    hosts, is_unresolved = dict(own.hosts), own.is_unresolved
+    hosts = dict(own.hosts)
+    is_unresolved = own.is_unresolved
     for alias in own.aliases:
         chain = _chain(alias, found)
         hosts[alias] = sorted({ip for one in chain for ip in one.ips})
@@ -52,7 +53,8 @@ async def _all_behind(aliases: Set[str], find: _Find) -> dict[str, Records]:
 
 def _chain(alias: str, found: Mapping[str, Records]) -> list[Records]:
     """Return the records of each name that an alias leads to, once."""
-    chain, seen = [found.get(alias, _UNKNOWN)], {alias}
+    chain = [found.get(alias, _UNKNOWN)]
+    seen = {alias}
     for records in chain:
         chain += [found.get(further, _UNKNOWN) for further in records.aliases - seen]
         seen |= records.aliases

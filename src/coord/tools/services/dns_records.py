@@ -79,7 +79,8 @@ def address_records(ips: Collection[bytes], ttl_s: int) -> Records:
 
 def service_records(places: Collection[Place], hosts: Mapping[str, Sequence[bytes]], ttl_s: int) -> Records:
     """Return the records of a service. `hosts` has the addresses of the host names that are resolved."""
-    ips, additional = set[bytes](), {}
+    ips = set[bytes]()
+    additional = {}
     for place in places:
         own = [place.ip] if place.ip else hosts.get(place.host_name, ())
         ips.update(own)

@@ -41,7 +41,8 @@ async def serve(
     """Answer queries until cancelled. Raises `CommandError` if it cannot listen."""
     catalog: Catalog | None = None
     # The first queries should not fail only because they came before the connection.
-    is_connected, ready_by = trio.Event(), trio.current_time() + FIRST_READ_S
+    is_connected = trio.Event()
+    ready_by = trio.current_time() + FIRST_READ_S
 
     async def lookup(name: bytes, is_leaf: bool) -> Records | Rcode:
         if not is_connected.is_set():
@@ -79,7 +80,8 @@ def _receive_destinations(udp: trio.socket.SocketType) -> None:
 
 async def _serve_udp(udp: trio.socket.SocketType, zone: Zone) -> None:
     # Queries that wait for the cluster take at most half, so known services are always answered.
-    room, sending = trio.Semaphore(2 * WAITERS_MAX), trio.Lock()
+    room = trio.Semaphore(2 * WAITERS_MAX)
+    sending = trio.Lock()
 
     async def answer(query: bytes, ancillary: list[tuple[int, int, bytes]], _: int, sender: Any) -> None:
         # A client drops a response from another address than it has asked. On 0.0.0.0, the route would choose one.

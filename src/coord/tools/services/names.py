@@ -49,7 +49,8 @@ class Names:
     def refresh(self) -> None:
         """Ask for a new list if the last one is old."""
         if self.listed.is_set() and trio.current_time() >= self.asked_at + LIST_AGE_S:
-            self.asked_at, self.listed = trio.current_time(), trio.Event()
+            self.asked_at = trio.current_time()
+            self.listed = trio.Event()
             self._nursery.start_soon(self._list)
 
     async def _list(self) -> None:

@@ -99,12 +99,15 @@ async def keep_rendering(
     A command that is due waits neither for the cluster nor for the next file.
     """
     retry = partial(target.retry, max(RETRY_S, interval_s))
-    cluster, file = Status(report, REACHABLE), Status(report, "the file is up to date again")
+    cluster = Status(report, REACHABLE)
+    file = Status(report, "the file is up to date again")
     has_begun = False
     async with _connected(connection, retry) as client:
         while True:
             await trio.sleep_until(target.changed_at + interval_s)
-            reads, reloaded, retry_s = Reads(client), template.reloaded, math.inf
+            reads = Reads(client)
+            reloaded = template.reloaded
+            retry_s = math.inf
             try:
                 await target.update(await reads.render(template))
                 file.set("")
@@ -132,7 +135,8 @@ async def _connected(
     connection: AbstractAsyncContextManager[Client], meanwhile: Callable[[], Awaitable[None]]
 ) -> AsyncIterator[Client]:
     """Enter the connection, and call `meanwhile` again and again while that takes."""
-    is_connected, has_ended = trio.Event(), trio.Event()
+    is_connected = trio.Event()
+    has_ended = trio.Event()
 
     async def repeat() -> None:
         while not is_connected.is_set():

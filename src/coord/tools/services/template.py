@@ -134,8 +134,12 @@ class Template:
 
     def render(self, read: Read) -> bytes:
         """Return the content of the file. Raises `CommandError`, and the errors of the cluster."""
-        output, left_out, missing = bytearray(), list[str](), dict[str, _MissingKey]()
-        key, keys, service = partial(_key, read, missing), partial(_keys, read), partial(_service, read, left_out)
+        output = bytearray()
+        left_out = list[str]()
+        missing = dict[str, _MissingKey]()
+        key = partial(_key, read, missing)
+        keys = partial(_keys, read)
+        service = partial(_service, read, left_out)
         try:
             # The sandbox would let a template reach the public attributes of a `partial`.
             for text in self._template.generate(

@@ -53,7 +53,8 @@ def request(url: Url, context: ssl.SSLContext, path: str, headers: Mapping[str, 
             connection.sock.settimeout(_ANSWER_S if headers else _DIAL_S)
             connection.request("POST" if headers else "GET", path, headers=headers or {})
             with connection.getresponse() as response:
-                status, body = response.status, response.read(MIB)
+                status = response.status
+                body = response.read(MIB)
     except ssl.SSLCertVerificationError as error:
         raise CommandError(f"{url.authority} has no certificate of the cluster's CA: {error.verify_message}") from None
     except (OSError, HTTPException) as error:
@@ -84,7 +85,8 @@ def members_in(token: Token) -> list[Url]:
 
 def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
     """Return the members that answer with the token's CA, at least one. Nothing of the token is sent."""
-    found, problems = [], []
+    found = []
+    problems = []
     for url in members_in(token):
         try:
             member = contact(url, Tls(verify=False).context(), token.ca_pin)

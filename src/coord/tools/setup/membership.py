@@ -68,7 +68,8 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
         hint = "they are for clusters from 'coord init', with 'coord auth enable'; others use 'coord member add'"
         raise CommandError("join tokens need authentication", hint=hint)
     tls = tls or Tls()
-    roles, listed = client.role_list().names, client.member_list()
+    roles = client.role_list().names
+    listed = client.member_list()
     dead = _find_dead(client, listed.members, replace) if replace else None
     # The member that has just answered comes first.
     members = sorted(listed.members, key=lambda one: one.id != listed.header.member_id)
@@ -77,7 +78,8 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
     local = [url for url in map(parse_url, client.endpoints) if url.is_loopback]
     member = _first_contact(list(dict.fromkeys(url.plain for url in (*local, *urls))), tls.context())
     maker = _own_member(members, tls)
-    now, taken = time.time() - member.ahead_s, {one.name for one in members}
+    now = time.time() - member.ahead_s
+    taken = {one.name for one in members}
     users = set(client.user_list().names)
     # By the user of an expired token, the leader knows the learner of an abandoned join.
     kept = users if any(one.is_learner for one in members) else ()
@@ -87,7 +89,8 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
                 revoke(client, record)
             else:
                 taken.add(found[0])
-    pin, endpoints = ca_pin(member.ca), [url.authority for url in urls]
+    pin = ca_pin(member.ca)
+    endpoints = [url.authority for url in urls]
     wanted = (dead and dead.name) or wanted
     while True:
         name = wanted or next(f"n{number}" for number in count(1) if f"n{number}" not in taken)

@@ -47,7 +47,8 @@ def serving_members(host: Host) -> list[str]:
     def serves(member: MemberUrls) -> bool:
         return any(is_ready(host.local_url if url == host.url else url) for url in map(parse_url, member.client_urls))
 
-    members, context = {}, host.context()
+    members = {}
+    context = host.context()
     with suppress(ValueError):
         members = read_members(Path(host.config.members_file))
     with ThreadPoolExecutor() as pool:
@@ -98,7 +99,8 @@ class Recovery(Host):
                 self.say(f"{self.config.name} was recovered already, so its data stay as they are")
                 return
             confirm(survivor)
-            machine, gone = survivor.machine, survivor.machine.removed | {survivor.identity.member}
+            machine = survivor.machine
+            gone = survivor.machine.removed | {survivor.identity.member}
             # The new cluster does not list them, so a repeated command would not know their names.
             lost = {one.name for one in machine.members.values() if one.name and one.id not in gone}
             self._save(lost=sorted(lost | set(self._progress().lost)))

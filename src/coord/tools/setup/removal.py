@@ -56,7 +56,8 @@ class Removal:
 
     def run(self) -> Outcome:
         """Remove the member, unless that costs the quorum. Raises `CommandError` if it may still be a member."""
-        host, is_member = self.host, self.progress.stage in (Stage.MEMBER, Stage.DONE)
+        host = self.host
+        is_member = self.progress.stage in (Stage.MEMBER, Stage.DONE)
         if copies.runs_elsewhere(host.config):
             return Outcome.COPY
         if self.progress.command == "init" and not is_member:
@@ -81,7 +82,8 @@ class Removal:
 
     def _try(self, others: Sequence[Url]) -> Outcome:
         """Ask the other members first: the own node ends with the removal, and a removed one may not know of it."""
-        host, problems = self.host, []
+        host = self.host
+        problems = []
         for urls in filter(None, (others, [host.local_url] * host.is_running())):
             try:
                 return self._ask(urls)
@@ -165,7 +167,8 @@ class Removal:
 
     def _own(self, members: Sequence[Member], running: set[int]) -> Member | None:
         """Return this host's member. Its address alone proves little: its successor may have the same."""
-        host, member_id = self.host, 0
+        host = self.host
+        member_id = 0
         key = key_in(host.root().cert.encode())
         with suppress(NodeError):
             member_id = read_data_directory(RealDisk(), Path(host.config.data_dir))[0].member

@@ -78,7 +78,8 @@ class Renumbering(Host):
         exchange.request(self.local_url, self.context(), "/livez")
 
     def _check(self, old: Host) -> None:
-        found, config = read_progress(self.layout.progress), self.config
+        found = read_progress(self.layout.progress)
+        config = self.config
         if found is not None and found.stage is not Stage.DONE:
             hint = "repeat it at the old address, or begin anew after 'coord leave'"
             raise CommandError(f"'coord {found.command}' has not finished on this host", hint=hint)
@@ -91,7 +92,8 @@ class Renumbering(Host):
 
     def _write(self, old: Host, seeds: Sequence[Url]) -> None:
         """The settings come last, because a repetition finds the old address in them."""
-        layout, files = self.layout, self.config.host_files
+        layout = self.layout
+        files = self.config.host_files
         if seeds and files is not None:
             write_atomically(files.seeds, "".join(f"{url}\n" for url in seeds), 0o644, self.owner())
         if layout.profile.exists():

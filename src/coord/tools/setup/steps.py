@@ -108,7 +108,8 @@ class Setup(Host):
 
     def _restore(self, backup: Backup, ca: tuple[str, str] | None) -> None:
         """Make the data directory, unless an earlier run has. A host that is set up keeps its keys and settings."""
-        data, is_set_up = Path(self.config.data_dir), self.layout.ca.exists()
+        data = Path(self.config.data_dir)
+        is_set_up = self.layout.ca.exists()
         # An interrupted restore leaves no identity.
         if checks.has_data(self.config) and (data / IDENTITY_NAME).exists():
             if self._progress.command != "init" or self._progress.token_sha256 != backup.sha256:
@@ -183,7 +184,8 @@ class Setup(Host):
 
     def _take(self, token: Token) -> None:
         """Begin anew if the token is new, and the host has no data: the last token has expired, or a disk is lost."""
-        layout, digest = self.layout, sha256(token.text().encode()).hexdigest()
+        layout = self.layout
+        digest = sha256(token.text().encode()).hexdigest()
         if digest == self._progress.token_sha256:
             return
         ca = self.config.ca_files[0]
@@ -287,7 +289,8 @@ class Setup(Host):
             yield
 
     def _resumed(self, command: str, replaces: bool) -> Progress:
-        layout, found = self.layout, read_progress(self.layout.progress)
+        layout = self.layout
+        found = read_progress(self.layout.progress)
         if found is None or (found.stage is Stage.BEGUN and not layout.ca.exists()):
             taken = [Path(self.config.data_dir)] if checks.has_data(self.config) else []
             if found is None:

@@ -116,9 +116,11 @@ def depends_on_itself(stream: int, priority: bytes) -> bool:
 
 def without_padding(flags: int, payload: bytes) -> bytes:
     """Return the content of a DATA or HEADERS frame without padding and priority, which are ignored."""
-    start, stop = 0, len(payload)
+    start = 0
+    stop = len(payload)
     if flags & PADDED:
-        start, stop = 1, stop - (payload[0] if payload else 0)
+        start = 1
+        stop = stop - (payload[0] if payload else 0)
     if flags & WITH_PRIORITY:
         start += 5
     if start > stop:

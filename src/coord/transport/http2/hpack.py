@@ -59,7 +59,8 @@ class HeaderTable:
     def _decode(self, block: bytes) -> list[Field]:
         fields: list[Field] = []
         known = self._fields
-        at, end = 0, len(block)
+        at = 0
+        end = len(block)
         for _ in range(_FIELDS_MAX):
             if at >= end:
                 return fields
@@ -124,7 +125,8 @@ def _long_integer(block: bytes, at: int, number: int) -> tuple[int, int]:
 def _string(block: bytes, at: int) -> tuple[str, int]:
     """Return the string at `at`, and where the next one begins."""
     byte = block[at]
-    size, at = byte & 0x7F, at + 1
+    size = byte & 0x7F
+    at = at + 1
     if size == 0x7F:
         size, at = _long_integer(block, at, size)
     end = at + size

@@ -37,7 +37,9 @@ _BY_LENGTH: Final = {
 
 def _codes() -> dict[int, str]:
     """Return the byte for each code. Each code has an extra leading 1, so that leading zeros are kept."""
-    codes, code, length = {}, 0, 0
+    codes = {}
+    code = 0
+    length = 0
     for next_length, row in _BY_LENGTH.items():
         code <<= next_length - length
         length = next_length
@@ -59,7 +61,9 @@ class _Steps(dict[int, tuple[int, str]]):
     """
 
     def __missing__(self, key: int) -> tuple[int, str]:
-        left, byte, text = key >> 8, key & 0xFF, ""
+        left = key >> 8
+        byte = key & 0xFF
+        text = ""
         for shift in range(7, -1, -1):
             left = left << 1 | byte >> shift & 1
             if left in _CODES:
@@ -76,7 +80,8 @@ _steps: Final = _Steps()
 
 def decode(data: bytes) -> str:
     """Decode a string, with one character for each byte. Raises `ValueError` if it is invalid."""
-    left, texts = 1, []
+    left = 1
+    texts = []
     for byte in data:
         left, text = _steps[left << 8 | byte]
         texts.append(text)

@@ -27,7 +27,8 @@ def _string(data: bytes) -> bytes:
     size = len(data)
     if size < 0x7F:
         return bytes((size,)) + data
-    prefix, size = bytearray((0x7F,)), size - 0x7F
+    prefix = bytearray((0x7F,))
+    size = size - 0x7F
     while size >= 0x80:
         prefix.append(size & 0x7F | 0x80)
         size >>= 7

@@ -69,9 +69,11 @@ def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -
         stream.incomplete += payload
         if len(stream.incomplete) < stream.needed_bytes:
             return []
-        payload, stream.incomplete = bytes(stream.incomplete), None
+        payload = bytes(stream.incomplete)
+        stream.incomplete = None
     messages: list[Message | Compressed] = []
-    at, end = 0, len(payload)
+    at = 0
+    end = len(payload)
     needed = PREFIX_BYTES
     while end - at >= PREFIX_BYTES:
         is_compressed, length = unpack_prefix(payload, at)
@@ -88,13 +90,15 @@ def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -
         at += needed
         needed = PREFIX_BYTES
     if at < end:
-        stream.incomplete, stream.needed_bytes = bytearray(payload[at:]), needed
+        stream.incomplete = bytearray(payload[at:])
+        stream.needed_bytes = needed
     return messages
 
 
 def inflate(data: bytes, bytes_max: int) -> Generator[None, None, bytes | None]:
     """Return the message in gzip `data`, in steps, or None if it is above `bytes_max`. Raises `CallFault`."""
-    inflater, message = zlib.decompressobj(_GZIP), bytearray()
+    inflater = zlib.decompressobj(_GZIP)
+    message = bytearray()
     try:
         for start in range(0, len(data), _INFLATE_STEP_BYTES):
             if start:

@@ -37,15 +37,15 @@ def read_certificate(cert_file: str, key_file: str, *, as_client: bool = False) 
     client.check_hostname = False
     if as_client:
         client.load_cert_chain(cert_file, key_file)
-        client.verify_mode, server.verify_mode = ssl.CERT_NONE, ssl.CERT_REQUIRED
+        client.verify_mode = ssl.CERT_NONE
+        server.verify_mode = ssl.CERT_REQUIRED
     verifier = server if as_client else client
     verifier.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     verifier.load_verify_locations(cert_file)
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_side, server_side = (
-        client.wrap_bio(to_client, to_server),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    client_side = client.wrap_bio(to_client, to_server)
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
     try:
         for side in (client_side, server_side) * 2:
             with suppress(ssl.SSLWantReadError):

@@ -189,7 +189,8 @@ class ReloadingContext:
         found = self._stamps()
         # Invalid files can become valid without a change of their content: by their mode, or by the date.
         if found != self._seen or (self.error and self.clock() >= self._retry_at):
-            self._seen, self._retry_at = found, self.clock() + _RETRY_S
+            self._seen = found
+            self._retry_at = self.clock() + _RETRY_S
             try:
                 self._context = self.make()
                 self.error = ""

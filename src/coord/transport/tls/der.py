@@ -40,9 +40,12 @@ def items(der: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and the content of each item that follows another."""
     at = 0
     while at < len(der):
-        tag, size, at = der[at], der[at + 1], at + 2
+        tag = der[at]
+        size = der[at + 1]
+        at = at + 2
         if digits := size & 0x80 and size & 0x7F:
-            size, at = int.from_bytes(der[at : at + digits], "big"), at + digits
+            size = int.from_bytes(der[at : at + digits], "big")
+            at = at + digits
         if at + size > len(der):
             raise ValueError("an item is cut off")
         yield tag, der[at : at + size]

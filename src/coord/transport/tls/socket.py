@@ -120,10 +120,13 @@ class TlsSocket(socket.socket):
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
         """Take over `sock`. `host` is the name that the certificate must have; None means that this is the server."""
-        family, kind, number = sock.family, sock.type, sock.proto
+        family = sock.family
+        kind = sock.type
+        number = sock.proto
         super().__init__(family, kind, number, sock.detach())
         self.setblocking(False)
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._host = host
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=host is None, server_hostname=host)
         self._unsent = b""
@@ -230,7 +233,8 @@ class TlsSocket(socket.socket):
 
     def _decrypt(self) -> bytes | None:
         """Return what has arrived in whole records; None if the other side has sent close_notify."""
-        incoming, read = self._incoming, self._tls.read
+        incoming = self._incoming
+        read = self._tls.read
         parts: list[bytes] = []
         try:
             # OpenSSL takes whole records. To ask it for one that is not there costs more than to decrypt one.
@@ -257,7 +261,8 @@ class TlsSocket(socket.socket):
         if self._has_byte_pending:
             self._has_byte_pending = False
             return 1
-        taken, size = 0, len(data)
+        taken = 0
+        size = len(data)
         while taken < size:
             taken += self._tls.write(data if size <= _ENCRYPT_BYTES_MAX else data[taken : taken + _ENCRYPT_BYTES_MAX])
             encrypted = self._outgoing.read()
@@ -266,7 +271,8 @@ class TlsSocket(socket.socket):
             except BlockingIOError:
                 sent = 0
             if sent < len(encrypted):
-                self._unsent, self._has_byte_pending = encrypted[sent:], True
+                self._unsent = encrypted[sent:]
+                self._has_byte_pending = True
                 return taken - 1
         return taken
 

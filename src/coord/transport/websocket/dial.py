@@ -102,7 +102,8 @@ async def open_link(
                 sock = await _secure(sock, host, tls)
             is_open, answer, received = await handshake(sock, host, port, subprotocol)
             if not is_open:
-                why, cause = _why_declined(answer, received, subprotocol), _cause_of(answer, received)
+                why = _why_declined(answer, received, subprotocol)
+                cause = _cause_of(answer, received)
                 raise LinkFailed(f"{where}: {why}", cause, status=status_of(answer), has_hung_up=not answer)
             link = WebSocketLink(
                 sock,
@@ -131,7 +132,8 @@ def _failure(where: str, error: OSError, cert_file: str) -> LinkFailed:
     if cert_file:
         text = text.replace("this side's certificate", f"the certificate in {cert_file}")
     cause = error.cause if isinstance(error, TlsFailed) else ConnectionCause.UNREACHABLE
-    reason, is_reset = Reason(f"{where}: {text}", code_of(error)), isinstance(error, ConnectionResetError)
+    reason = Reason(f"{where}: {text}", code_of(error))
+    is_reset = isinstance(error, ConnectionResetError)
     return LinkFailed(reason, cause, is_refused=is_refused(error), has_hung_up=is_reset)
 
 

@@ -59,7 +59,8 @@ def long_frame_head(length: int) -> bytes:
 
 def masked_binary_frame(message: bytes) -> bytes:
     """Return a client's frame with `message`."""
-    length, mask = len(message), _masks.pop() if _masks else new_mask()
+    length = len(message)
+    mask = _masks.pop() if _masks else new_mask()
     if length < LENGTH_16:
         head = _MASKED_HEADS[length]
     elif length < 0x10000:

@@ -183,10 +183,14 @@ class WebSocketLink(SocketStream):
                 if self.on_partial is not None:
                     self.on_partial()
                 return
-            data, self._rest = rest, bytearray()
+            data = rest
+            self._rest = bytearray()
             rest = self._rest
-        start, end, has_frames = 0, len(data), False
-        mask_bit, mask_bytes = self._mask_bit, MASK_BYTES if self._mask_bit else 0
+        start = 0
+        end = len(data)
+        has_frames = False
+        mask_bit = self._mask_bit
+        mask_bytes = MASK_BYTES if self._mask_bit else 0
         while start < end:
             head, length = frame_size(data, start)
             if head and (data[start + 1] & MASKED != mask_bit or length > self._max_message_bytes):
@@ -307,7 +311,8 @@ class WebSocketLink(SocketStream):
 
     def _finish(self, code: int, reason: str, end: LinkEnd, silent_s: float | None = None) -> None:
         super()._finish(code, reason, end, silent_s)
-        self._rest, self._fragments = bytearray(), None
+        self._rest = bytearray()
+        self._fragments = None
 
     def _send_close(self, code: int, reason: str) -> None:
         self._push(close_frame(code, reason, is_masked=not self._mask_bit))
@@ -335,7 +340,8 @@ class WebSocketLink(SocketStream):
         if self.closed is None and self._partial_since is not None:
             size_bytes = self._incomplete_bytes()
             if size_bytes >= self._partial_bytes + PROGRESS_BYTES or not self._is_reading:
-                self._partial_since, self._partial_bytes = tick, size_bytes
+                self._partial_since = tick
+                self._partial_bytes = size_bytes
             elif tick - self._partial_since > _MESSAGE_COMPLETE_TICKS:
                 reason = f"a message was not completed, and has hardly grown for {MESSAGE_COMPLETE_TIMEOUT_S:g} s"
                 self._fail(CLOSE_POLICY, reason)

@@ -37,7 +37,8 @@ class ArchiveReader:
 
     def after(self, index: int, term: int) -> Iterator[EntryChunk]:
         """Yield what follows an entry, without gaps, as far as any member has it."""
-        before, has_more = (term, 0), True
+        before = (term, 0)
+        has_more = True
         while has_more:
             has_more = False
             for name in self._candidates(index + 1):
@@ -47,7 +48,9 @@ class ArchiveReader:
                     rest = _entries_after(chunk, index, before)
                     if rest is None:
                         break
-                    index, before, has_more = rest.last_index, fingerprint(rest.entries[-1]), True
+                    index = rest.last_index
+                    before = fingerprint(rest.entries[-1])
+                    has_more = True
                     self.damage = ""
                     yield rest
                 if has_more:

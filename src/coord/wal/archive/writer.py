@@ -130,5 +130,7 @@ class ArchiveWriter:
             file.close()
             self.disk.remove(path)
             raise
-        self._file, self._origin = file, origin
-        self._offset, self._began_ms = len(head) + len(data), chunk.time_ms
+        self._file = file
+        self._origin = origin
+        self._offset = len(head) + len(data)
+        self._began_ms = chunk.time_ms

@@ -213,7 +213,8 @@ def test_a_killed_import_leaves_nothing_or_all(
     count: int, value: bytes, has_more: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(time, "sleep", lambda _: None)
-    nothing, whole = (0, 0, 0), (count, int(has_more), int(has_more))
+    nothing = (0, 0, 0)
+    whole = (count, int(has_more), int(has_more))
     found = []
     for left in range(100):
         cluster = Cluster(left)

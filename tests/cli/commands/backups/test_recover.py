@@ -191,7 +191,8 @@ def test_a_living_quorum_is_given_up_only_by_force(
     """S49."""
     shutil.copytree(made, path := tmp_path / "n1")
     others |= {member.peer_urls[0]: answer for member, answer in zip(OTHERS, answers, strict=False)}
-    line, before = ["recover", "--yes", f"--data-dir={path}"], contents(path)
+    line = ["recover", "--yes", f"--data-dir={path}"]
+    before = contents(path)
     if lives_on:
         assert main(line) == 1
         assert f"the cluster still has a quorum: it runs on {lives_on}\n" in capfd.readouterr().err

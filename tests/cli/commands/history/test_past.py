@@ -211,7 +211,9 @@ def test_a_command_says_which_moment_it_has_read(client: coord.BlockingClient, l
 
 def test_a_version_that_a_compaction_has_kept_is_put_back(tmp_path: Path) -> None:
     with node(tmp_path / "n1") as server, coord.connect_sync(server.endpoint) as client:
-        gone, first, last = client.put("c/a", b"0"), client.put("c/a", b"1"), client.put("c/ab", b"1")
+        gone = client.put("c/a", b"0")
+        first = client.put("c/a", b"1")
+        last = client.put("c/ab", b"1")
         client.compact(client.put("other", b""))
         client.put_many({"c/a": b"2", "c/ab": b"2"})
         for line, status, words, values in (

@@ -151,7 +151,8 @@ def test_an_unfinished_restore_founds_no_empty_cluster(
 @pytest.fixture
 def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Set up a service whose node runs, and whose two other members are lost. Return what systemd is asked."""
-    home, asked = tmp_path / "etc/coord", []
+    home = tmp_path / "etc/coord"
+    asked = []
     home.mkdir(parents=True)
     (home / "ca.crt").write_text(new_ca()[0])
     settings = f'data-dir = "{tmp_path}/data"\nmembers-file = "{tmp_path}/members.json"'

@@ -30,7 +30,8 @@ from coord.tools.setup.layout import Layout, render_settings
 from coord.tools.setup.progress import Progress, Stage
 
 Capture = pytest.CaptureFixture[str]
-CA, (KEY, FINGERPRINT) = new_ca(), new_host_key()
+CA = new_ca()
+(KEY, FINGERPRINT) = new_host_key()
 ENDED = ConnectionFailed(unregistered_key("root").text)
 
 
@@ -68,7 +69,8 @@ class World:
 
     def member_remove(self, member_id: int) -> None:
         if not isinstance(self.answer, Unavailable) or isinstance(self.answer, OutcomeUnknown):
-            self.members, self.failure = [one for one in self.members if one.id != member_id], ENDED
+            self.members = [one for one in self.members if one.id != member_id]
+            self.failure = ENDED
         if self.answer:
             raise self.answer
 
@@ -117,7 +119,8 @@ WITH_CA = KEPT | {"var/lib/coord/left/setup/ca.crt", "var/lib/coord/left/setup/c
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
-    made, now = World(tmp_path, Layout.of_system(tmp_path)), count()
+    made = World(tmp_path, Layout.of_system(tmp_path))
+    now = count()
     monkeypatch.setattr(setup, "SYSTEMD", systemd.Systemd(tmp_path))
     monkeypatch.setattr(systemd.Systemd, "check", lambda *_: None)
     monkeypatch.setattr(systemd, "_run", lambda *words: made.calls.append(words[1]))
@@ -178,7 +181,8 @@ def test_nothing_changes_unless_the_cluster_agrees(world: World, state: dict, sa
 
 
 def test_a_learner_leaves_while_a_voter_is_down(world: World) -> None:
-    world.members[0], world.down = evolve(member(1), is_learner=True), {3}
+    world.members[0] = evolve(member(1), is_learner=True)
+    world.down = {3}
     world.set_up(stage=Stage.MEMBER)
     assert main(["leave"]) == 0
     assert world.ids == [2, 3]
@@ -193,7 +197,8 @@ def test_the_refusal_of_a_new_key_proves_no_removal(world: World) -> None:
 
 @pytest.mark.parametrize(("key", "down", "ids"), [(b"", {1}, [2, 3]), (b"", set(), [1, 2, 3]), (b"x", {1}, [1, 2, 3])])
 def test_a_successor_at_the_same_address_stays(world: World, key: bytes, down: set[int], ids: list[int]) -> None:
-    world.members[0], world.down = evolve(member(1), key=key), down
+    world.members[0] = evolve(member(1), key=key)
+    world.down = down
     world.runs_elsewhere = True
     world.set_up()
     assert main(["leave"]) == 0

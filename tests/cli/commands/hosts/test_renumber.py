@@ -146,7 +146,8 @@ def finish(monkeypatch: pytest.MonkeyPatch, answer: str, row: Member) -> tuple[l
         if answer:
             raise NotYetError(answer)
 
-    said, updates = [], []
+    said = []
+    updates = []
     listed = SimpleNamespace(members=[row, Member(2, "n2", (), ())], header=SimpleNamespace(member_id=1))
     client = SimpleNamespace(member_list=lambda **_: listed, member_update=lambda *given: updates.append(given))
     monkeypatch.setattr(exchange, "request", request)

@@ -100,7 +100,8 @@ def test_only_a_host_that_has_joined_needs_no_token(
     Path("ca.crt").touch()
     Path("coord.toml").write_text(f'data-dir = "{Path.cwd()}/data"')
     Path("data", "wal" if has_data else "").mkdir(parents=True)
-    lines, tokens = (line.replace("TOKEN", TOKEN.text()) for line in typed), []
+    lines = (line.replace("TOKEN", TOKEN.text()) for line in typed)
+    tokens = []
     monkeypatch.setattr("coord.cli.join_token.read_password", lambda: next(lines, None))
     monkeypatch.setattr(Setup, "join", lambda _, token: tokens.append(token))
     assert (main(["join", "--dir=."]) == 0) == bool(taken)
@@ -173,7 +174,8 @@ async def test_a_host_joins_while_a_voter_is_down_and_costs_no_quorum(coord_clus
     await trio.sleep(5)
     async with coord_cluster.client(endpoints=[leader]) as client:
         # The step blocks, and virtual time does not wait for a thread. So its request is sent afterwards.
-        listed, blocking = await client.member_list(), Mock()
+        listed = await client.member_list()
+        blocking = Mock()
         blocking.member_list.return_value = listed
         add_learner(blocking, parse_url("http://n4:2380"), replaces=0)
         await client.member_add(*blocking.member_add.call_args.args, **blocking.member_add.call_args.kwargs)

@@ -21,7 +21,8 @@ from tests.client.fake_node import FakeNode
 from tests.client.threaded_fakes import Listener, listening
 
 LEADER = 7
-NOSPACE, CORRUPT = 1, 2
+NOSPACE = 1
+CORRUPT = 2
 
 
 @define
@@ -88,7 +89,8 @@ class FakeCluster:
 
     def run_first_release(self, *names: str) -> None:
         for name in names:
-            self.nodes[name].release, self.nodes[name].versions = "0.1.0", []
+            self.nodes[name].release = "0.1.0"
+            self.nodes[name].versions = []
 
     def add_stranger(self) -> None:
         self.nodes["n1"].others.append(Member(member_id=99, name=""))
@@ -104,7 +106,8 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
     nodes = [Member(member_id=LEADER + number, name=f"n{number + 1}", leader_id=LEADER) for number in range(3)]
     with listening(*nodes) as listeners:
         for node, listener in zip(nodes, listeners, strict=True):
-            node.others, node.url = nodes, f"http://{listener.endpoint}"
+            node.others = nodes
+            node.url = f"http://{listener.endpoint}"
         yield FakeCluster(listeners, {node.name: node for node in nodes})
 
 
@@ -118,7 +121,8 @@ def test_status_names_each_step_of_an_upgrade(fake: FakeCluster) -> None:
     # The leader comes last, because it hands over its leadership when it stops.
     assert step == f"next: install coord {__version__} on n2, then on n3, n1; 'coord upgrade check' tells when"
     for name in ("n2", "n3", "n1"):
-        fake.nodes[name].release, fake.nodes[name].versions = __version__, [1, 2, 1, 3600 * 23 + 5]
+        fake.nodes[name].release = __version__
+        fake.nodes[name].versions = [1, 2, 1, 3600 * 23 + 5]
     status, output, _ = fake.coord("status")
     assert output.splitlines()[0].endswith(f", {__version__}, cluster version 2")
     assert output.endswith(
@@ -238,10 +242,8 @@ def test_check_names_the_member_and_what_to_do(
 )
 def test_check_reports_alarms_once(fake: FakeCluster, alarm: int, finding: str) -> None:
     for node in fake.nodes.values():
-        node.alarms, node.errors = (
-            [[LEADER + 1, alarm]],
-            ["memberID:8 alarm:NOSPACE ", "etcdserver: corrupt cluster: …"],
-        )
+        node.alarms = [[LEADER + 1, alarm]]
+        node.errors = ["memberID:8 alarm:NOSPACE ", "etcdserver: corrupt cluster: …"]
     status, said, _ = fake.coord("check -w simple")
     assert (status, len(said.splitlines()), said.startswith(finding)) == (1, 1, True), said
 

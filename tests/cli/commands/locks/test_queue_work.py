@@ -40,7 +40,8 @@ class Team(ExitStack):
 
     def __init__(self, profiles, directory):
         super().__init__()
-        self.directory, self.name = directory, f"q{next(NUMBERS)}"
+        self.directory = directory
+        self.name = f"q{next(NUMBERS)}"
         (directory / "profile").write_text((profiles / "shop").read_text())
         self.environ = clean_environ(
             COORD_PROFILE=str(directory / "profile"), COORD_COMMAND_TIMEOUT="60s", PYTHONPATH=str(SOURCE)

@@ -363,7 +363,8 @@ def test_refresh_warns_of_each_endpoint_that_would_refuse_the_profile(strict):
 
 def test_refresh_asks_for_no_password_of_another_user(strict, monkeypatch):
     other, files, _ = strict
-    asked, port = [], free_port()
+    asked = []
+    port = free_port()
     monkeypatch.setattr("coord.cli.global_flags.ask_password", lambda *words: asked.append(words) or "sesame")
     urls = [f"https://127.0.0.1:{one}" for one in (port, other.client_port)]
     with tls_node(files, "asking", f"--advertise-client-urls={','.join(urls)}", port=port):
@@ -394,7 +395,8 @@ def test_a_proxy_before_a_member_that_is_down_causes_no_warning(strict):
 
 
 def test_a_node_that_only_lags_causes_no_warning(root, monkeypatch):
-    has_read, member_list = [], BlockingClient.member_list
+    has_read = []
+    member_list = BlockingClient.member_list
 
     def get_page(*_):
         if has_read:

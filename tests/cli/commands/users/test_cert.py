@@ -25,7 +25,8 @@ from coord.tools.certs.issue import make_ca, make_client
 from coord.transport.tls.context import ServerTls
 from tests.cli.runners import SOURCE, clean_environ, run_here
 
-SERVER, CLIENT = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
+SERVER = ssl.PROTOCOL_TLS_SERVER
+CLIENT = ssl.PROTOCOL_TLS_CLIENT
 FILES = ("n1.crt", "n1.key", "ca.crt")
 
 
@@ -59,7 +60,8 @@ def context(protocol: int, name: str, directory: str = "certs") -> ssl.SSLContex
 
 def shake_hands(client: str, server: str, host: str) -> str:
     """Connect in memory, each side with its certificate. Return the client's name as the server sees it."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     caller = context(CLIENT, client).wrap_bio(to_client, to_server, server_hostname=host)
     callee = context(SERVER, server).wrap_bio(to_server, to_client, server_side=True)
     left = [caller, callee]

@@ -26,7 +26,8 @@ PATIENT = "--command-timeout=60s", "--dial-timeout=60s"
 
 
 def test_an_update_keeps_all_else(tmp_path):
-    file, link = tmp_path / "file", tmp_path / "link"
+    file = tmp_path / "file"
+    link = tmp_path / "link"
     rest = "# mine\r\nuser = 'a#b'\npassword = '''\nendpoints = 1\n'''"
     file.write_text(f'"endpoints" = [\n  "a#", # gone\n]  # the # hosts\n{rest}')
     file.chmod(0o640)
@@ -85,7 +86,9 @@ def put(path):
 def test_refresh_takes_the_members_and_the_current_cas(host, path, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("coord.cli.global_flags._REFUSED_TIMEOUT_S", 0.3)
     monkeypatch.setenv("COORD_USER", "root:wrong")
-    good, gone, ended = read_profile(path), f"https://127.0.0.1:{free_port()}", Files(tmp_path).ca.read_text()
+    good = read_profile(path)
+    gone = f"https://127.0.0.1:{free_port()}"
+    ended = Files(tmp_path).ca.read_text()
     text = render_profile(evolve(good, endpoints=(gone,), cacert=ended + good.cacert)) + "# mine\n"
     path.write_text(text)
     assert main(["profile", "refresh", str(path)]) == 1
@@ -118,7 +121,8 @@ def test_a_repeated_user_add_leaves_no_stale_profile(host, path, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("step", [(BlockingClient, "user_password"), (saving_profiles, "update_profile")])
 def test_a_new_password_has_no_gap_and_outlasts_a_crash(host, path, step, monkeypatch, capsys):
-    old, line = read_profile(path), ("user", "passwd", path.name, f"--save-profile={path}")
+    old = read_profile(path)
+    line = ("user", "passwd", path.name, f"--save-profile={path}")
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
         patch.setattr(*step, lambda *_, **__: 1 / 0)
         host.run(*line)

@@ -39,7 +39,8 @@ def test_steps_that_retry_end_at_their_timeout(how: str) -> None:
 
 def test_when_sent_is_called_once_after_the_first_request() -> None:
     async def scenario(node: MachineNode, network: Network, opened: list[Client]) -> None:
-        driver, sent = opened[0]._driver, []
+        driver = opened[0]._driver
+        sent = []
         read = requests.range_("k", {}, 0)
 
         async def ask_twice(shielded_s: float) -> None:

@@ -42,7 +42,8 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     if line.number("max-txn-ops") < 2:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
-    here, there = _source_settings(line), settings_with("dest-", line, settings)
+    here = _source_settings(line)
+    there = settings_with("dest-", line, settings)
     # Its checkpoint lies outside any namespace, and --replace must not reach further than the line shows.
     here.refuse_namespace("a mirror copies whole keys", f"give --namespace= and --prefix={here.namespace}")
     there.refuse_namespace("a mirror copies whole keys", "give a --dest-profile without one, and --dest-prefix")
@@ -157,15 +158,18 @@ class _Progress:
         """Show a new error or its end once, and the lag."""
         if error != self._error:
             show_message(f"{error}; trying again" if error else "both sides answer again")
-            self._error, self._next_s = error, 0.0
+            self._error = error
+            self._next_s = 0.0
         now_s = time.monotonic()
-        lag, written = self.mirror.lag, self.mirror.written
+        lag = self.mirror.lag
+        written = self.mirror.written
         seconds = round(lag.seconds(now_s), 1)
         is_behind = lag.revisions > 0 or seconds > _JUST_NOW_S
         state = lag.revision, written, is_behind
         if now_s < self._next_s or (state == self._shown and not is_behind):
             return
-        self._next_s, self._shown = now_s + self.interval_s, state
+        self._next_s = now_s + self.interval_s
+        self._shown = state
         summary = {"revision": lag.revision, "lag_revisions": lag.revisions, "lag_seconds": seconds, "written": written}
         behind = f"{lag.revisions} revisions and {seconds:g} s behind" if is_behind else "up to date"
         place = f"Revision {lag.revision}, {behind}" if lag.revision else "Comparing all keys"

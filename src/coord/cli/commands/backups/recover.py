@@ -54,7 +54,8 @@ def _recover(line: Parsed, settings: Settings) -> None:
     if _is_on_host(line):
         _recover_host(line)
         return
-    printer, path = settings.printer("report"), _data_dir(line)
+    printer = settings.printer("report")
+    path = _data_dir(line)
     with file_errors(), open_member(RealDisk(), path) as survivor:
         check_recovery(survivor, _config(line), BY_HAND, is_forced=line.on("force"))
         _confirm(survivor, line)
@@ -165,7 +166,8 @@ def _confirm(survivor: OfflineMember, line: Parsed) -> None:
 
 
 def _describe(survivor: OfflineMember) -> str:
-    (term, index), written = survivor.place, _time(survivor)
+    (term, index) = survivor.place
+    written = _time(survivor)
     when = f", last written at {written}" if written else ""
     return f"term {term}, entry {index}, revision {survivor.machine.revision}, {survivor.keys} keys{when}"
 
@@ -232,7 +234,8 @@ def _show(line: Parsed, settings: Settings) -> None:
 def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
     name = survivor.member.name if survivor.member else "a removed member"
     others = _others(survivor)
-    (term, index), machine = survivor.place, survivor.machine
+    (term, index) = survivor.place
+    machine = survivor.machine
     row = (str(path), name, str(term), str(index), str(machine.revision), str(survivor.keys), _time(survivor))
     words = [f"{path}, {name}{f' beside {others}' if others else ''}: {_describe(survivor)}"]
     if survivor.is_alone:

@@ -18,7 +18,9 @@ _USAGE: Final = 'coord diff --from "10m ago" cfg/'
 def _diff(line: Parsed, settings: Settings) -> None:
     if "from" not in line.given:
         raise bad_arguments("diff needs --from, with a revision or a time", _USAGE)
-    prefix, output, counts = prefix_of(line, _USAGE), Output(settings, "changes"), Counter[str]()
+    prefix = prefix_of(line, _USAGE)
+    output = Output(settings, "changes")
+    counts = Counter[str]()
     with settings.client() as client:
         before = revision_of(client, line, "from")
         after = revision_of(client, line, "to") if "to" in line.given else 0

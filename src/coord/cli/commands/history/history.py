@@ -15,18 +15,22 @@ from coord.tools.quoting import quote
 
 
 def _history(line: Parsed, settings: Settings) -> None:
-    limit, revision = line.number("limit"), line.number("rev")
+    limit = line.number("limit")
+    revision = line.number("rev")
     if len(line.words) != 1 or not line.words[0]:
         raise bad_arguments("history takes one key", "coord history <key>")
     if limit < 0 or revision < 0:
         raise bad_arguments("--limit and --rev cannot be negative")
-    key, output, count = os.fsencode(line.words[0]), Output(settings, "versions"), 0
+    key = os.fsencode(line.words[0])
+    output = Output(settings, "versions")
+    count = 0
     with settings.client() as client:
         while True:
             page = client.history(key, revision=revision, limit=limit and limit - count)
             for version, older in zip(page.versions, [*page.versions[1:], None], strict=False):
                 _add(output, version, older)
-            count, revision = count + len(page.versions), page.next_revision
+            count = count + len(page.versions)
+            revision = page.next_revision
             if not page.more or 0 < limit <= count:
                 break
     until = f" up to revision {line.number('rev')}" if line.number("rev") else ""

@@ -90,7 +90,8 @@ def lease_text(lease: int) -> str:
 
 def change_object(change: KeyChange) -> dict[str, Any]:
     """Return a change for programs."""
-    before, after = _pair_object(change.before), _pair_object(change.after)
+    before = _pair_object(change.before)
+    after = _pair_object(change.after)
     return {"change": kind_of(change), "key": change.key, "before": before, "after": after}
 
 

@@ -23,7 +23,8 @@ _USAGE: Final = 'coord revert --to "10m ago" cfg/'
 
 
 def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
-    target, known = revision_of(client, line, "to"), spared(client, line)
+    target = revision_of(client, line, "to")
+    known = spared(client, line)
     while True:
         plan = make_plan(client, prefix, target, known, is_one_key=line.on("one-key"))
         # A queue or a job may have begun between the two reads.
@@ -35,7 +36,8 @@ def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
 def _revert(line: Parsed, settings: Settings) -> None:
     if "to" not in line.given:
         raise bad_arguments("revert needs --to, with a revision or a time", _USAGE)
-    prefix, output = prefix_of(line, _USAGE), Output(settings, "changes")
+    prefix = prefix_of(line, _USAGE)
+    output = Output(settings, "changes")
     if line.on("one-key") and not prefix:
         raise bad_arguments("--one-key needs a key", "coord revert --to 1200 --one-key cfg/port")
     with settings.client() as client:
@@ -52,7 +54,8 @@ def _revert(line: Parsed, settings: Settings) -> None:
         show_message("That key holds or awaits a lock, or has done so. Only its owner puts it.")
     elif prefix in plan.leased:
         show_message("With --one-key, a key is put back in spite of a lease.")
-    counts, revision = counts_text(Counter(map(kind_of, plan.changes.values()))), None
+    counts = counts_text(Counter(map(kind_of, plan.changes.values())))
+    revision = None
     if not plan.changes:
         words = f"There is nothing to revert to revision {plan.target}."
     elif line.on("dry-run"):

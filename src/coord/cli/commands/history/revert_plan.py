@@ -100,7 +100,8 @@ def _of_prefix(client: BlockingClient, plan: Plan) -> Plan:
 
 
 def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
-    key, with_leases = plan.prefix, plan.is_one_key
+    key = plan.prefix
+    with_leases = plan.is_one_key
     change = KeyChange(key, client.get(key), then)
     if (
         with_leases
@@ -118,7 +119,9 @@ def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
 
 def _before_compaction(client: BlockingClient, plan: Plan, oldest: int) -> Plan:
     """A compaction keeps the last version of each key, however old. It keeps no trace of a deleted key."""
-    prefix, target, is_one_key = plan.prefix, plan.target, plan.is_one_key
+    prefix = plan.prefix
+    target = plan.target
+    is_one_key = plan.is_one_key
     compacted = f"the history at revision {target} is compacted"
     if prefix and (then := _pair_at(client, prefix, oldest)) and then.mod_revision <= target:
         if not is_one_key:

@@ -83,7 +83,8 @@ def _remove(line: Parsed, settings: Settings) -> None:
 
 
 def _update(line: Parsed, settings: Settings) -> None:
-    word, peer_urls = _only_word(line), _peer_urls(line)
+    word = _only_word(line)
+    peer_urls = _peer_urls(line)
     printer = settings.printer("member_update")
     with settings.client() as client:
         chosen = member_id(client.member_list().members, word)

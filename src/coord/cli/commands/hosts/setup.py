@@ -71,7 +71,8 @@ def _join(line: Parsed, settings: Settings) -> None:
 
 def _invite(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
-    ttl_s, replace = line.seconds("ttl"), line.text("replace")
+    ttl_s = line.seconds("ttl")
+    replace = line.text("replace")
     if not 1 <= ttl_s <= _TTL_S_MAX:
         raise bad_arguments("--ttl takes 1s to 24h")
     if "replace" in line.given and not replace:
@@ -179,7 +180,8 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
 
 def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
     """Return the host with the settings `text`. It only checks that these are its own."""
-    layout, systemd = layout_of(line), None if "dir" in line.given else SYSTEMD
+    layout = layout_of(line)
+    systemd = None if "dir" in line.given else SYSTEMD
 
     def run(node: ServeConfig) -> None:
         run_node(node, (), lambda: load({"config-file": str(layout.settings)}, {}, read_file))
@@ -190,13 +192,15 @@ def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
 
 
 def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url]) -> str:
-    host, port = address_of(line) or checks.own_address(members), line.number("port")
+    host = address_of(line) or checks.own_address(members)
+    port = line.number("port")
     if not 1 <= port <= _PORT_MAX:
         raise bad_arguments(f"--port takes 1 to {_PORT_MAX}")
     listen = [checks.listen_host(host, show_message)]
     if "dir" not in line.given and not Url(host, port).is_loopback and listen != [checks.ALL_INTERFACES]:
         listen.append(CLIENT_URL_DEFAULT.host)
-    url, peer_port = Url(host, port, is_tls=True), line.number("peer-port") or port + 1
+    url = Url(host, port, is_tls=True)
+    peer_port = line.number("peer-port") or port + 1
     text = render_settings(layout, line.text("name") or name, url, peer_port, listen, _more(line))
     if not all(url.is_tls for url in _load(layout, text).listen_client_urls):
         raise bad_arguments("listen-client-urls takes only https:// here")
@@ -209,7 +213,8 @@ def _new_settings(line: Parsed, layout: Layout, name: str, members: Sequence[Url
 def _kept_settings(line: Parsed, layout: Layout) -> str:
     text = read_file(str(layout.settings))
     config = _load(layout, text)
-    url, peer = config.advertise_client_urls[0], config.initial_advertise_peer_urls[0]
+    url = config.advertise_client_urls[0]
+    peer = config.initial_advertise_peer_urls[0]
     given = {**line.given, "address": address_of(line)}
     for flag, value in (("address", url.host), ("port", url.port), ("peer-port", peer.port), ("name", config.name)):
         if (given.get(flag) or value) != value:

@@ -79,7 +79,8 @@ def parse_get(line: Parsed) -> GetArguments:
     if consistency not in ("l", "s"):
         raise CommandError(f'unknown consistency flag "{consistency}"', status=EXIT_FEATURE, hint="use l or s")
     key, range_end = key_range(line)
-    order, target = line.text("order"), line.text("sort-by")
+    order = line.text("order")
+    target = line.text("sort-by")
     if order.upper() not in _SORT_ORDERS:
         raise CommandError(f"bad sort order {order}", status=EXIT_FEATURE, hint="use ASCEND or DESCEND")
     if target.upper() not in _SORT_TARGETS:
@@ -105,7 +106,8 @@ def parse_get(line: Parsed) -> GetArguments:
 def key_range(line: Parsed) -> tuple[bytes, bytes | None]:
     """Return the key and the range end that the arguments, `--prefix` and `--from-key` name."""
     words = [os.fsencode(word) for word in line.words]
-    key, range_end = words[0], words[1] if len(words) > 1 else None
+    key = words[0]
+    range_end = words[1] if len(words) > 1 else None
     is_open = line.on("prefix") or line.on("from-key")
     if is_open and range_end is not None:
         raise bad_arguments(_ONE_KEY)

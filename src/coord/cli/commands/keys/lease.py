@@ -58,7 +58,8 @@ def _grant(line: Parsed, settings: Settings) -> None:
 def _revoke_all(line: Parsed, settings: Settings) -> None:
     if line.words or not (user := line.text("of-user")):
         raise bad_arguments("--of-user takes the name of a user, and no lease id", "coord lease revoke --of-user shop")
-    printer, revoked = settings.printer("report"), 0
+    printer = settings.printer("report")
+    revoked = 0
     with settings.client() as client, cluster_errors(template="failed to revoke lease ({})"):
         # A program that still leaks must not keep this going for ever.
         found = client.user_leases(user)

@@ -41,7 +41,9 @@ def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
     usage = "put command needs 1 argument and input from stdin or 2 arguments"
     if not words:
         raise bad_arguments(usage, "coord put <key> <value>, or: echo value | coord put <key>")
-    prev_kv, ignore_value, ignore_lease = line.on("prev-kv"), line.on("ignore-value"), line.on("ignore-lease")
+    prev_kv = line.on("prev-kv")
+    ignore_value = line.on("ignore-value")
+    ignore_lease = line.on("ignore-lease")
     if ignore_value and len(words) > 1:
         raise bad_arguments("put command needs only 1 argument when 'ignore-value' is set")
     refuse_extra_arguments(line, 2, "a value of several words stands in quotes")

@@ -61,7 +61,9 @@ def split_words(line: str) -> list[str]:
     """
     words: list[str] = []
     for match in _WORD.finditer(line):
-        word, plain, broken = match[0], match[1], match[2]
+        word = match[0]
+        plain = match[1]
+        broken = match[2]
         if broken:
             raise _bad_input(
                 f"the quotes do not enclose a whole word: {word}", "close them, and leave a blank after them"
@@ -114,7 +116,9 @@ def parse_compare(line: str) -> Compare:
 
 def _compare_parts(text: str) -> tuple[bytes, str, bytes, str | None]:
     """Return key, relation and operand of `"key") = "value"` as far as they can be read, and the rest if all could."""
-    key, relation, operand = b"", "", b""
+    key = b""
+    relation = ""
+    operand = b""
     with suppress(ValueError):
         if match := _QUOTED.match(text):
             key = unquote(match[1])

@@ -26,7 +26,8 @@ def _lock(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments(_BAD_NUMBER, "coord lock <name> [-- command [arguments]]")
     name, *command = line.words
-    key, ttl_s = os.fsencode(name), ttl_of(line)
+    key = os.fsencode(name)
+    ttl_s = ttl_of(line)
     wait_s = line.seconds("wait") if "wait" in line.given else None
     conflict_status = _conflict_status(line)
     printer = settings.printer("get")

@@ -79,7 +79,8 @@ def _follow(client: BlockingClient, prefix: bytes, settings: Settings) -> None:
                     ]
                     if state != before or is_stale:
                         show(_listing(response, prefix, settings, is_update=True))
-                    before, is_stale = state, False
+                    before = state
+                    is_stale = False
                 threading.Event().wait(_POLL_S)
     except Interrupted:
         return

@@ -45,7 +45,8 @@ def _once(line: Parsed, settings: Settings) -> None:
     if sum(flag in line.given for flag in ("cron", "every", "id")) != 1:
         raise bad_arguments("once takes exactly one of --cron, --every and --id", f"coord once {_USAGE}")
     name, *command = line.words
-    every, cron = line.given.get("every"), line.given.get("cron")
+    every = line.given.get("every")
+    cron = line.given.get("cron")
     timezone = line.given.get("timezone")
     with cluster_errors():
         job = job_of(name, every, line.given.get("id"), line.on("at-most-once"), time.time, cron, timezone)
@@ -54,7 +55,8 @@ def _once(line: Parsed, settings: Settings) -> None:
             f"Warning: no line of a crontab fires evenly with --every {every}. If two firings fall into one period, "
             "the second is skipped: give the line's own schedule with --cron."
         )
-    ttl_s, wait_s = ttl_of(line), line.seconds("wait") if "wait" in line.given else job.default_wait_s
+    ttl_s = ttl_of(line)
+    wait_s = line.seconds("wait") if "wait" in line.given else job.default_wait_s
     limit_s = line.seconds("time-limit") if "time-limit" in line.given else None
     if limit_s is not None and limit_s <= 0:
         raise bad_arguments("--time-limit must be longer than 0s: leave it out for no limit", f"coord once {_USAGE}")
@@ -85,7 +87,8 @@ def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[i
     if limit_s is None:
         yield lambda _: None
         return
-    error, passed = TimeLimitExceeded(limit_s), threading.Event()
+    error = TimeLimitExceeded(limit_s)
+    passed = threading.Event()
 
     def end() -> None:
         passed.set()

@@ -31,7 +31,8 @@ def _queues(line: Parsed, settings: Settings) -> None:
         found = {name: client.queue(name).counts() for name in map(os.fsencode, line.words)}
         found = found or for_commands.queue_counts(client)
     named = [(name.decode("utf-8", "backslashreplace"), counts) for name, counts in found.items()]
-    rows, items = [_row(*one) for one in named], [{"name": name, **asdict(counts)} for name, counts in named]
+    rows = [_row(*one) for one in named]
+    items = [{"name": name, **asdict(counts)} for name, counts in named]
     show(printer.report(Report("queues", _HEADER, rows, {}, [] if rows else ["No queue was found."], items)))
 
 
@@ -43,13 +44,17 @@ def _row(name: str, counts: QueueCounts) -> list[str]:
 def _set_aside(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments("set-aside takes the name of one queue", "coord queue set-aside mail")
-    name, output, count, after = os.fsencode(line.words[0]), Output(settings, "items"), 0, ""
+    name = os.fsencode(line.words[0])
+    output = Output(settings, "items")
+    count = 0
+    after = ""
     with settings.client() as client:
         while page := client.queue(name).list_set_aside(after=after):
             for item in page:
                 why = f"attempts: {item.attempts}, last error: {item.error}" if item.error else "no error is on record"
                 output.row(f"{item.id}  {value_text(item.value)}  {why}", asdict(item))
-            count, after = count + len(page), page[-1].id
+            count = count + len(page)
+            after = page[-1].id
     output.end([] if count else [f"The queue {quote(name)} has set no item aside."], count=count)
 
 
@@ -57,7 +62,9 @@ def put_back(line: Parsed, settings: Settings) -> None:
     """Run `coord queue put-back`."""
     if not line.words or (len(line.words) > 1) == line.on("all"):
         raise bad_arguments("put-back takes a queue, and either ids or --all", "coord queue put-back mail --all")
-    printer, name, ids = settings.printer("report"), os.fsencode(line.words[0]), set(line.words[1:])
+    printer = settings.printer("report")
+    name = os.fsencode(line.words[0])
+    ids = set(line.words[1:])
     if wrong := [one for one in sorted(ids) if not is_id(os.fsencode(one))]:
         raise bad_arguments(f"put-back takes ids of 16 hexadecimal digits, not {wrong[0]!r:.40}", _WHERE_IDS_ARE)
     with settings.client(exactly_once=True) as client:

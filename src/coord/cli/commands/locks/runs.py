@@ -27,7 +27,9 @@ _HEADER: Final = ("name", "for", "status", "client", "began", ">took", ">fence")
 
 def _runs(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line, 1)
-    printer, rows, items = settings.printer("report"), [], []
+    printer = settings.printer("report")
+    rows = []
+    items = []
     with settings.client() as client:
         jobs = [(name, for_commands.run_steps(client, status_of(name))) for name in line.words] or _all_jobs(client)
         for name, job in jobs:

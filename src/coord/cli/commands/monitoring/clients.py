@@ -24,7 +24,8 @@ def _row(one: Connection) -> list[str]:
 
 
 def _close(line: Parsed, settings: Settings) -> None:
-    user, addresses = line.text("of-user"), line.words[1:]
+    user = line.text("of-user")
+    addresses = line.words[1:]
     if len(addresses) > 1 or "" in (*addresses, line.given.get("of-user")) or not (user or addresses):
         raise bad_arguments("clients close takes one address, or --of-user", "'coord clients' lists both")
     printer = settings.printer("report")
@@ -47,7 +48,8 @@ def _clients(line: Parsed, settings: Settings) -> None:
     if "of-user" in line.given:
         raise bad_arguments("--of-user belongs to 'coord clients close'")
     printer = settings.printer("report")
-    column, limit = line.text("sort").lower().removesuffix("/s"), line.number("limit")
+    column = line.text("sort").lower().removesuffix("/s")
+    limit = line.number("limit")
     if column not in ORDERS:
         raise bad_arguments(f"--sort takes one of {', '.join(ORDERS)}")
     if not 1 <= limit <= LISTED_MAX:

@@ -34,7 +34,9 @@ def _object(one: Usage) -> dict[str, Any]:
 def _du(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line, 1)
     printer = settings.printer("report")
-    prefix, depth, limit = line.words[0] if line.words else "", line.number("depth"), line.number("limit")
+    prefix = line.words[0] if line.words else ""
+    depth = line.number("depth")
+    limit = line.number("limit")
     if depth < 1:
         raise bad_arguments("--depth takes a number from 1 on")
     if not 1 <= limit <= LISTED_MAX:

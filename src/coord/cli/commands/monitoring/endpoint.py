@@ -93,7 +93,8 @@ def _query_each(
     endpoints: Sequence[str], settings: Settings, what: str, query: Callable[[BlockingClient, str], T]
 ) -> tuple[list[T], dict[str, CommandError]]:
     """Query every endpoint. Return the answers, and the failures by endpoint. Each failure is printed to stderr."""
-    answers, failures = [], {}
+    answers = []
+    failures = {}
     with settings.client() as client:
         for endpoint in endpoints:
             try:

@@ -58,7 +58,8 @@ def _explain(line: Parsed, settings: Settings) -> None:
         for found in (incidents, explainer.changes):
             found[:] = [evolve(one, advice=outside_namespace(one.advice)) for one in found]
     counts = _counts(reader) if own is None else []
-    unseen, notes = [*unseen, *explainer.unseen], [*now, *counts, *explainer.notes]
+    unseen = [*unseen, *explainer.unseen]
+    notes = [*now, *counts, *explainer.notes]
     if settings.is_json:
         _show_json(settings.format, incidents, explainer, unseen, now)
         for note in (*unseen, *notes):
@@ -79,7 +80,8 @@ def _explain(line: Parsed, settings: Settings) -> None:
 
 
 def _explainer(line: Parsed, namespace: str) -> Explainer:
-    since_s, until_s = line.given.get("since"), line.given.get("until")
+    since_s = line.given.get("since")
+    until_s = line.given.get("until")
     if since_s is not None and until_s is not None and since_s > until_s:
         raise bad_arguments("--since is later than --until", "swap them")
     asked = _asked(line)

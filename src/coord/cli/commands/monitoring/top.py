@@ -103,7 +103,8 @@ async def _ask(part: Part[Any], call: Callable[..., Awaitable[Any]], timeout_s: 
         part.answer = await call(timeout=timeout_s)
     except (ApiError, ClientError) as error:
         text = error.text if isinstance(error, DeadlineExceeded) else describe_error(error)[0]
-        part.answer, part.problem = None, text.removeprefix("etcdserver: ").removeprefix("coord: ")
+        part.answer = None
+        part.problem = text.removeprefix("etcdserver: ").removeprefix("coord: ")
 
 
 async def _follow(view: View, questions: list[_Question], timeout_s: float) -> int:
@@ -146,7 +147,8 @@ def _draw(view: View) -> None:
     # A terminal that has gone sends SIGHUP, which ends the command.
     with suppress(OSError, CommandError):
         size = os.get_terminal_size(1)
-        columns, rows = size.columns or 80, size.lines or 24
+        columns = size.columns or 80
+        rows = size.lines or 24
         lines = layout(view, columns, rows - 1)
         lines += [("", "")] * (rows - 1 - len(lines)) + [("q quits"[:columns], "2")]
         is_plain = bool(os.environ.get("NO_COLOR"))

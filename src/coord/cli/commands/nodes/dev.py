@@ -43,7 +43,8 @@ _NO_KEYS: Final = "SIGTERM or Ctrl-C shuts all of them down."
 def _dev(line: Parsed, settings: Settings) -> None:
     if line.words and line.after_dashes != len(line.words):
         raise bad_arguments(f"coord dev takes no arguments but flags of coord serve behind --, got {line.words[0]}")
-    count, port = line.number("nodes"), line.number("port")
+    count = line.number("nodes")
+    port = line.number("port")
     if not 1 <= count <= NODES_MAX:
         raise bad_arguments(f"--nodes takes 1 to {NODES_MAX}, not {count}")
     directory = Path(line.text("data-dir"))
@@ -86,7 +87,8 @@ async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_fla
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         try:
             async with trio.open_nursery() as nursery:
-                quitting, hurry = trio.Event(), trio.CancelScope()
+                quitting = trio.Event()
+                hurry = trio.CancelScope()
                 nursery.start_soon(_greet, nodes, cluster, screen)
                 nursery.start_soon(_handle_keys, cluster, screen, nursery, quitting)
                 nursery.start_soon(_handle_signals, signals, quitting, hurry)

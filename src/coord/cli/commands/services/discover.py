@@ -40,7 +40,8 @@ def _discover(line: Parsed, settings: Settings) -> None:
 def _follow(view: BlockingDiscovery, show_update: Callable[[ServiceUpdate], None]) -> None:
     """Show the instances, and then each change, forever."""
     show_update(ServiceUpdate(view.instances, view.instances, ()))
-    before, is_stale = view.instances, False
+    before = view.instances
+    is_stale = False
     while True:
         instances = view.instances
         if instances != before:

@@ -26,7 +26,8 @@ def _dns(line: Parsed, settings: Settings) -> None:
     prefix = os.fsencode(line.text("prefix"))
     if prefix.startswith(b"/"):
         raise bad_arguments("--prefix cannot begin with /, because no service does")
-    ttl_s, udp_bytes_max = line.number("ttl"), line.number("max-udp-size")
+    ttl_s = line.number("ttl")
+    udp_bytes_max = line.number("max-udp-size")
     if not 0 <= ttl_s <= _TTL_S_MAX:
         raise bad_arguments(f"--ttl takes 0 to {_TTL_S_MAX} seconds, not {ttl_s}")
     if udp_bytes_max not in _UDP_BYTES:

@@ -36,7 +36,8 @@ def _register(line: Parsed, settings: Settings) -> None:
     if (drain_s := line.seconds("drain")) < 0:
         raise bad_arguments("--drain takes 0s or more")
     printer = settings.printer("registration")
-    name, interval_s = os.fsencode(service), line.seconds("check-interval")
+    name = os.fsencode(service)
+    interval_s = line.seconds("check-interval")
 
     def registering(session: BlockingSession, _: float | None) -> BlockingRegistration:
         return session.register(name, address, metadata=metadata, check=check, check_interval=interval_s)
@@ -45,7 +46,8 @@ def _register(line: Parsed, settings: Settings) -> None:
         show_message(os.fsdecode(printer.registration(update)).rstrip())
 
     with interruptible(), settings.client(exactly_once=True, is_lasting=True) as client:
-        has_begun, ended = False, threading.Event()
+        has_begun = False
+        ended = threading.Event()
         try:
             with holding(client, ttl_s, registering) as (session, registration):
                 follow = partial(_show_registration, service, registration, ended)
@@ -75,7 +77,8 @@ def _drain(registration: BlockingRegistration, drain_s: float) -> float:
 
 
 def _check_of(line: Parsed) -> str | None:
-    url, address = line.text("check-http"), line.text("check-tcp")
+    url = line.text("check-http")
+    address = line.text("check-tcp")
     if url and address:
         raise bad_arguments("`--check-http` and `--check-tcp` are mutually exclusive")
     return url or (f"tcp://{address}" if address else None)

@@ -23,7 +23,8 @@ def _render(line: Parsed, settings: Settings) -> None:
     if len(line.words) - (line.after_dashes or 0) != 2:
         raise bad_arguments("render takes a template and a file", f"coord render {_USAGE}")
     words, command = split_command(line, 2)
-    check, timeout_s = line.text("check"), line.seconds("exec-timeout")
+    check = line.text("check")
+    timeout_s = line.seconds("exec-timeout")
     if timeout_s <= 0:
         raise bad_arguments("--exec-timeout takes more than 0s")
     if (interval_s := line.seconds("min-interval")) < 0:
@@ -32,7 +33,8 @@ def _render(line: Parsed, settings: Settings) -> None:
     from coord.tools.services.renderer import keep_rendering, render_once
     from coord.tools.services.template import Template
 
-    source, path = Path(words[0]), Path(os.path.realpath(words[1]))
+    source = Path(words[0])
+    path = Path(os.path.realpath(words[1]))
     with file_errors():
         template = Template(source, report)
         if not path.parent.is_dir():

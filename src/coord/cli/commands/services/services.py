@@ -31,7 +31,8 @@ def _services(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     with settings.client() as client:
         response = client.services(os.fsencode(line.words[0]) if line.words else b"")
-    rows, items = list(map(_row, response.services)), list(map(_object, response.services))
+    rows = list(map(_row, response.services))
+    items = list(map(_object, response.services))
     words = ["There are more: give a longer prefix."] * response.more if rows else ["No service was found."]
     show(printer.report(Report("services", _HEADER, rows, {"more": response.more}, words, items)))
 

@@ -89,7 +89,8 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
     if identity is None:
         raise CommandError(f"{directory} is no data directory", hint="name that of the node: --data-dir=DIR")
     hashed = hash_password(new_password(line, "root"), os.urandom(SALT_BYTES))
-    reset_file, draft = directory / RESET_FILE, directory / f"{RESET_FILE}.part"
+    reset_file = directory / RESET_FILE
+    draft = directory / f"{RESET_FILE}.part"
     try:
         draft.unlink(missing_ok=True)
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:

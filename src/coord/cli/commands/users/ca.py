@@ -87,7 +87,8 @@ def _warn_of_missing(status: CaStatus) -> None:
 
 
 def _dependents(client: BlockingClient, settings: Settings, status: CaStatus) -> Iterator[str]:
-    hosts, seen = addresses_of(client.member_list().members), dict[str, str]()
+    hosts = addresses_of(client.member_list().members)
+    seen = dict[str, str]()
     for caller in recent_logins(settings)[1]:
         who = caller.client
         # The profile of root on a member follows by itself.

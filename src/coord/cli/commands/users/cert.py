@@ -37,7 +37,8 @@ def _ca(line: Parsed, settings: Settings) -> None:
 def _node(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments("coord cert node needs a name", hint="for example: coord cert node n1 10.0.0.5 n1.example")
-    hosts, days = read_hosts(line.words), read_days(line.number("days"))
+    hosts = read_hosts(line.words)
+    days = read_days(line.number("days"))
     from coord.tools.certs.files import read_ca
     from coord.tools.certs.issue import make_node
 
@@ -47,7 +48,8 @@ def _node(line: Parsed, settings: Settings) -> None:
 
 
 def _cluster(line: Parsed, settings: Settings) -> None:
-    nodes, days = read_cluster(line.words), read_days(line.number("days"))
+    nodes = read_cluster(line.words)
+    days = read_days(line.number("days"))
     from coord.tools.certs.files import read_or_make_ca
     from coord.tools.certs.issue import make_node
 
@@ -57,12 +59,14 @@ def _cluster(line: Parsed, settings: Settings) -> None:
 
 
 def _client(line: Parsed, settings: Settings) -> None:
-    name, days = read_client(line.words), read_days(line.number("days"))
+    name = read_client(line.words)
+    days = read_days(line.number("days"))
     from coord.tools.certs.cluster_ca import read_signers
     from coord.tools.certs.issue import make_client
     from coord.tools.setup.layout import Layout
 
-    now, directory = datetime.now(UTC), Path(line.text("dir"))
+    now = datetime.now(UTC)
+    directory = Path(line.text("dir"))
     ca_files = Layout.within(directory).current_ca()
     _write(line, {name: make_client(read_signers(*ca_files, now)[1], name, now, days)}, ca_files[0])
     if (directory / "setup.json").exists():
@@ -101,7 +105,9 @@ def _show(line: Parsed, settings: Settings) -> None:
     if not paths:
         raise CommandError(f"{directory} has no certificates", hint="name files, or another directory with --dir")
     ca = Path(line.text("ca")) if line.text("ca") else None
-    printer, items, words = settings.printer("report"), [], []
+    printer = settings.printer("report")
+    items = []
+    words = []
     for path in paths:
         try:
             found = list(describe(load_with_key_and_ca(path, ca), datetime.now(UTC)))

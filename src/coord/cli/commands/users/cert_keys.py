@@ -87,11 +87,13 @@ def _require(line: Parsed, settings: Settings) -> None:
 
     refuse_extra_arguments(line)
     with settings.client() as client:
-        members, status = client.member_list().members, key_status(client)
+        members = client.member_list().members
+        status = key_status(client)
     if status is None:
         raise CommandError(_NOT_FROM_INIT, hint="other clusters end a certificate with --client-crl-file")
     if not status.requires_keys:
-        hosts, joined = addresses_of(members), [member for member in members if member.incarnation]
+        hosts = addresses_of(members)
+        joined = [member for member in members if member.incarnation]
         callers = [one for member in joined for one in _callers(member, _ask(settings, member), hosts)]
         if callers and not line.on("force"):
             show(text_lines(callers))

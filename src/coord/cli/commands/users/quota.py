@@ -71,7 +71,9 @@ def _report(quotas: Sequence[Quota], words: Sequence[str]) -> Report:
 
 
 def _set(line: Parsed, settings: Settings) -> None:
-    prefix, bytes_max, keys_max = _prefix(line, "set"), limit_of(line, "bytes"), limit_of(line, "keys")
+    prefix = _prefix(line, "set")
+    bytes_max = limit_of(line, "bytes")
+    keys_max = limit_of(line, "keys")
     if bytes_max is None and keys_max is None:
         raise bad_arguments("a quota needs --bytes or --keys", "'coord quota remove' removes one")
     printer = settings.printer("report")
@@ -100,7 +102,8 @@ def _list(line: Parsed, settings: Settings) -> None:
 
 
 def _remove(line: Parsed, settings: Settings) -> None:
-    prefix, printer = _prefix(line, "remove"), settings.printer("report")
+    prefix = _prefix(line, "remove")
+    printer = settings.printer("report")
     with settings.client() as client:
         client.quota_remove(prefix)
     summary = {"removed": prefix.decode(errors="backslashreplace")}

@@ -21,7 +21,8 @@ def _name(line: Parsed, command: str) -> str:
 
 def _keys(line: Parsed, words: tuple[str, ...]) -> tuple[bytes, bool, bytes | None]:
     """Return the arguments of the client for the keys that `words` and flags name."""
-    prefix, from_key = line.on("prefix"), line.on("from-key")
+    prefix = line.on("prefix")
+    from_key = line.on("from-key")
     if prefix and from_key:
         raise bad_arguments("`--from-key` and `--prefix` flags are mutually exclusive")
     if len(words) > 1 and (prefix or from_key):

@@ -56,7 +56,8 @@ def _add(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
     file = line.text("save-profile")
     # The flag names the new user's namespace. This command itself takes whole keys.
-    namespace, settings = line.text("namespace"), settings.whole_cluster
+    namespace = line.text("namespace")
+    settings = settings.whole_cluster
     if namespace[-1:].isalnum():
         raise bad_arguments(f"the namespace {namespace} would include those that begin so", f"write {namespace}/")
     grants = {namespace: PermissionType.READWRITE} if namespace else {}
@@ -64,7 +65,8 @@ def _add(line: Parsed, settings: Settings) -> None:
     for flag in ("save-profile", "namespace", *_GRANTS):
         if flag in line.given and not (line.given[flag] and all(line.given[flag])):
             raise bad_arguments(f"--{flag} is empty", "for example: --namespace app/ --save-profile app.toml")
-    bytes_max, own = limit_of(line, "quota"), [namespace] if namespace else line.texts("prefix")
+    bytes_max = limit_of(line, "quota")
+    own = [namespace] if namespace else line.texts("prefix")
     if bytes_max and len(own) != 1:
         raise bad_arguments("--quota needs --namespace, or one --prefix", "'coord quota set' limits any prefix")
     quota = (own[0], bytes_max) if bytes_max else None
@@ -110,7 +112,8 @@ def _add_with_permissions(settings: Settings, user: User, file: str, quota: tupl
 
 def _password(line: Parsed, settings: Settings) -> None:
     (name,) = _words(line, "passwd", 1)
-    keeps, ends = line.on("keep-old"), line.on("end-old")
+    keeps = line.on("keep-old")
+    ends = line.on("end-old")
     if keeps and ends:
         raise bad_arguments("`--keep-old` and `--end-old` flags are mutually exclusive")
     if "save-profile" in line.given:
@@ -128,8 +131,10 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
         raise bad_arguments("--save-profile is empty", f"for example: --save-profile {name}.toml")
     if line.on("end-old") or line.given.get("keep-old") is False:
         raise bad_arguments("--save-profile keeps the old password", "end it with --end-old alone, afterwards")
-    password, printer = "" if line.on("interactive") else new_password(line, name), settings.printer("auth_change")
-    namespace, settings = line.text("namespace"), settings.whole_cluster
+    password = "" if line.on("interactive") else new_password(line, name)
+    printer = settings.printer("auth_change")
+    namespace = line.text("namespace")
+    settings = settings.whole_cluster
     # Only a profile knows its namespace, so a new file may lack it.
     may_lack_namespace = not namespace and (is_printed(file) or not Path(file).exists())
     with settings.client() as client:

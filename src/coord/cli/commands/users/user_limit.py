@@ -28,7 +28,8 @@ _MEANINGS: Final = Limits._fields, (
 
 def limit_value(line: Parsed, name: str) -> int | None:
     """Return the new value of a limit: 0 to remove it, or None to keep it."""
-    flag, is_size = flag_of(name), name == "write_bytes"
+    flag = flag_of(name)
+    is_size = name == "write_bytes"
     if flag not in line.given:
         return 0 if line.on("clear") else None
     if (text := line.text(flag)) == "none":
@@ -78,13 +79,15 @@ def _show(settings: Settings, name: str) -> None:
     if len(found) >= LISTED_MAX:
         words.append(f"These are the {LISTED_MAX:,} fullest limits: name a user to see all of its own.")
     words += [f"The use at {member} is missing: {reason}." for member, reason in response.silent.items()]
-    rows, items = list(map(limit_row, found)), [one._asdict() for one in found]
+    rows = list(map(limit_row, found))
+    items = [one._asdict() for one in found]
     show(printer.report(Report("limits", LIMIT_HEADER, rows, {"silent": response.silent}, words, items)))
 
 
 def limit_commands(client: BlockingClient) -> list[str]:
     """Return the commands that would set the present limits again."""
-    flags, found = dict[str, str](), client.limit_use().limits
+    flags = dict[str, str]()
+    found = client.limit_use().limits
     if len(found) >= LISTED_MAX:
         found = [one for name in client.user_list().names for one in client.limit_use(name).limits]
     for one in sorted(found):

@@ -40,7 +40,9 @@ async def run(
             try:
                 result: object = None
                 if isinstance(step, CallCluster):
-                    request, timeout, began = step.request, step.timeout, driver.now()
+                    request = step.request
+                    timeout = step.timeout
+                    began = driver.now()
                     if is_shielded and (timeout := deadline - began) <= 0:
                         raise StepsTimeout
                     call = await _send(driver, request, timeout, when_sent, is_shielded=is_shielded)

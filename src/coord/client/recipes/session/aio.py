@@ -155,7 +155,8 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         return await self._once(job_of(name, every, id, at_most_once, time.time, cron, timezone), work, wait)
 
     async def _once(self, job: Job, work: Callable[[Run], Awaitable[object]], wait: float | None) -> bool:
-        caller, wait = caller_of(self.lease_deadline, job, class_name), job.default_wait_s if wait is None else wait
+        caller = caller_of(self.lease_deadline, job, class_name)
+        wait = job.default_wait_s if wait is None else wait
         try:
             async with self._context(WorkContext, Run, caller, wait) as run:
                 await withdraw_if_cancelled(run)

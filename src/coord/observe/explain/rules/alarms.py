@@ -47,13 +47,16 @@ def _times(logs: Logs, alarm: str, *names: str) -> Iterator[tuple[list[Event], f
 def full_quotas(logs: Logs) -> Iterator[Finding]:
     """`quota_full`. The data is the same on all members, so none of them caused it."""
     for run, ended_s, members in _times(logs, "NOSPACE", "alarm.space.applied"):
-        began_s, reasons = run[0].at_s, [event.text("reason") for event in run if event.name == _RAISED]
+        began_s = run[0].at_s
+        reasons = [event.text("reason") for event in run if event.name == _RAISED]
         if any(one.kind == "disk_full" for one in logs.causes(members, began_s)):
             continue
         # A client can raise the alarm too, and so does a full disk.
-        kind, cause = "alarm", f"The alarm NOSPACE was raised for {listed(members)}."
+        kind = "alarm"
+        cause = f"The alarm NOSPACE was raised for {listed(members)}."
         if reasons:
-            kind, cause = "quota_full", f"The store of {listed(members)} reached its quota ({reasons[0]})."
+            kind = "quota_full"
+            cause = f"The store of {listed(members)} reached its quota ({reasons[0]})."
         if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes that need space were refused for {span(ended_s - began_s)}."
         lasting = "The alarm NOSPACE is on, so writes that need space are refused."
@@ -73,12 +76,14 @@ def full_quotas(logs: Logs) -> Iterator[Finding]:
 def corruptions(logs: Logs) -> Iterator[Finding]:
     """`alarm`, for CORRUPT."""
     for run, ended_s, members in _times(logs, "CORRUPT", "alarm.corruption.applied", "state.check.failed"):
-        began_s, cause = run[0].at_s, f"The alarm CORRUPT was raised for {listed(members)}."
+        began_s = run[0].at_s
+        cause = f"The alarm CORRUPT was raised for {listed(members)}."
         if any(event.name in (_RAISED, "state.check.failed") for event in run):
             cause += " The members' data differed."
         if ended_s < inf and logs.is_unbroken(run):
             cause += f" Writes were refused for {span(ended_s - began_s)}."
-        node, advice = members[0] if len(members) == 1 else None, "'coord endpoint hashkv --cluster' compares the data."
+        node = members[0] if len(members) == 1 else None
+        advice = "'coord endpoint hashkv --cluster' compares the data."
         yield Finding(
             kind="alarm",
             node=node,

@@ -88,7 +88,8 @@ def _down_until_s(down: Finding) -> float:
 
 def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | None:
     """Return the quorum that is still lost, if a member is back and finds too few others."""
-    name, start = down.node or "", _start(down)
+    name = down.node or ""
+    start = _start(down)
     if start is None or logs.named(*LEADER_KNOWN, since_s=start.at_s):
         return None
     complaints = [one for one in logs.named("cluster.leader.missing", since_s=start.at_s) if one.node == name]

@@ -25,7 +25,8 @@ _AT_ONCE_S: Final = 0.001
 
 def _is_news(logs: Logs, event: Event) -> bool:
     """Return False if the member may only be catching up. It then logs old changes again."""
-    node, at_s = event.node, event.at_s
+    node = event.node
+    at_s = event.at_s
     if event.name == "node.membership.ended":
         return True
     if event.text("role") == "leader":
@@ -60,11 +61,13 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
         urls = event.texts("peer_urls") if event.name == "cluster.member.updated" else []
         same.setdefault((*_CHANGES[event.name], event.text("member"), *urls), []).append(event)
     for (kind, words, member, *_), events in same.items():
-        name, at_s = logs.other(events[0]), events[0].at_s
+        name = logs.other(events[0])
+        at_s = events[0].at_s
         ended_s = logs.joined_s(member) if kind == "member_added" else at_s
         is_old = kind == "member_added" and (member in founders or ended_s < at_s + _AT_ONCE_S)
         if not is_old and any(_is_news(logs, one) for one in events if one.at_s < at_s + _REPLAY_S):
-            cause, alone = f"The member {name} {words}.", frozenset({name})
+            cause = f"The member {name} {words}."
+            alone = frozenset({name})
             yield Finding(
                 kind=kind,
                 node=name,

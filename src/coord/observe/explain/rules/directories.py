@@ -28,7 +28,8 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
     served: set[str] = set()
     restored: set[Event] = set()  # a process restores its state once
     for event in logs.named(STARTED, "raft.election.won", "raft.state.restored", "raft.leader.found", *_STORED):
-        node, before = event.node, starts.get(event.node)
+        node = event.node
+        before = starts.get(event.node)
         directory = before.text("incarnation") if before else ""
         is_same_run = before is not None and logs.coverage.ran_until(node, before.at_s) >= event.at_s
         term, index = synced.get(directory, (0, 0))
@@ -36,7 +37,8 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
             if before and logs.coverage.ran_until(node, before.at_s) > event.at_s:
                 del starts[node]
                 continue  # a second process, beside the member's own
-            starts[node], boot = event, (event.text("incarnation"), event.number("boot"))
+            starts[node] = event
+            boot = (event.text("incarnation"), event.number("boot"))
             created = logs.named("node.identity.created", since_s=event.at_s - 1, until_s=event.at_s)
             if boot[0] and boot in boots:
                 boots = {one for one in boots if one[0] != boot[0] or one[1] < boot[1]}
@@ -94,7 +96,8 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
             cause = f"{name} started with an empty data directory."
             if run[-1].name != STARTED:
                 cause += " The leader began to add it again as a new member."
-            alone, advice = frozenset({name}), f"Find out why {name} lost its data, unless this was planned."
+            alone = frozenset({name})
+            advice = f"Find out why {name} lost its data, unless this was planned."
             ended_s = back[0].at_s if back else inf
             yield Finding(
                 kind="disk_lost",
@@ -128,16 +131,19 @@ def rollbacks(logs: Logs) -> Iterator[Finding]:
 
 
 def _rollback(logs: Logs, name: str, run: list[Event]) -> Finding:
-    cause, ended_s = f"{name} started on an older copy of its disk.", run[-1].at_s
+    cause = f"{name} started on an older copy of its disk."
+    ended_s = run[-1].at_s
     if noticed := [one for one in run if one.name != STARTED and one.text("code") != "returning"]:
         later = logs.named("node.past.regained", "cluster.member.published", *LINK_UP, since_s=noticed[-1].at_s)
         back = [one for one in later if (logs.other(one) or one.node) == name][:1]
         cause += " The others accepted it again." if back else ""
-        ended_s, run = max(ended_s, back[0].at_s) if back else inf, run + back
+        ended_s = max(ended_s, back[0].at_s) if back else inf
+        run = run + back
     advice = (
         f"Find out what rolled the disk of {name} back, such as a VM snapshot. Back up by 'coord snapshot' instead."
     )
-    alone, lasting = frozenset({name}), "It has no vote until the others accept it."
+    alone = frozenset({name})
+    lasting = "It has no vote until the others accept it."
     return Finding(
         kind="disk_rollback",
         node=name,

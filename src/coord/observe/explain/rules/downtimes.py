@@ -88,7 +88,10 @@ def _is_end(logs: Logs, member: str, event: Event) -> bool:
 
 def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtime]:
     down: Downtime | None = None
-    known_id, known_boot, has_failed, served_s = "", 0.0, False, -inf
+    known_id = ""
+    known_boot = 0.0
+    has_failed = False
+    served_s = -inf
     for event in events:
         has_failed |= served_s == -inf and is_failed_start(logs, event)
         if _is_end(logs, member, event):
@@ -103,9 +106,12 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
                     member, skips_boots=0 < known_boot < event.number("boot") - 1, served_s=served_s
                 )
                 down.start = down.start or event
-            known_id, known_boot, served_s = "", event.number("boot"), -inf
+            known_id = ""
+            known_boot = event.number("boot")
+            served_s = -inf
         elif event.name == _READY or is_link_up(event):
-            boot, is_same_id = event.number("boot"), known_id in ("", event.text("member"))
+            boot = event.number("boot")
+            is_same_id = known_id in ("", event.text("member"))
             # A higher `boot` proves an end that nobody saw. A member whose log is whole has told it itself.
             if is_same_id and 0 < known_boot < boot and not logs.coverage.is_whole(member, event.at_s, event.at_s):
                 down = down or Downtime(member, skips_boots=True)
@@ -117,7 +123,8 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
             elif down and all(one.node != member for one in down.signs):
                 down = None
             known_id, known_boot = (event.text("member"), boot) if boot else (known_id, known_boot)
-            has_failed, served_s = False, event.at_s
+            has_failed = False
+            served_s = event.at_s
     if down:
         yield down
 
@@ -155,7 +162,8 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
 
     An older copy of the disk tells of an earlier time. So a line that the logs contradict does not count.
     """
-    start, name = down.start, down.member
+    start = down.start
+    name = down.member
     if start is None or start.name != STARTED:
         return None, -inf
     run_s, next_run_s = logs.coverage.run_at(name, start.at_s)

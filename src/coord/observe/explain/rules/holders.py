@@ -123,7 +123,8 @@ def _finding(run: list[Event], began_s: float, cause: str, advice: str, caused_b
 
 def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
     """Return for how long one interval of a fault kept every leader from renewing the lease."""
-    since_s, (began_s, ended_s) = expiry.at_s - expiry.seconds("silent_ms"), interval
+    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    (began_s, ended_s) = interval
     is_inherited = expiry.text("counted_from") != "renewal"
     # A renewal that has waited in a socket counts just after the fault. A later one shows that the client outlasted it.
     if since_s > ended_s + (_ELECTION_S if is_inherited else 1):

@@ -45,7 +45,8 @@ def known_until_s(logs: Logs, node: str, at_s: float) -> float:
 def _without_leader(logs: Logs) -> Iterator[Absence]:
     found_s: dict[str, float] = {}
     for event in reversed(logs.named("raft.leader.lost", "raft.state.restored", *LEADER_KNOWN)):
-        node, at_s = event.node, event.at_s
+        node = event.node
+        at_s = event.at_s
         if event.name in LEADER_KNOWN:
             found_s[node] = at_s
         elif event.text("leader") or event.texts("voters"):  # a member that joins has no vote yet
@@ -71,7 +72,8 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     """Yield the parts of a finding in which its member's own log, or its port, shows that it did not run."""
     if finding.kind == "unknown":
         return  # it may have been removed
-    name, began_s = finding.node or "", finding.began_s
+    name = finding.node or ""
+    began_s = finding.began_s
     # Whatever its witnesses have missed, a member that has started or follows a leader has a process.
     later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
     later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
@@ -112,7 +114,8 @@ def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:
     absences = [one for one in _absences(logs) if one.began_s < one.ended_s]
     edges = [(one.began_s, 1, one.member) for one in absences] + [(one.ended_s, -1, one.member) for one in absences]
     spans: list[tuple[float, float]] = []
-    absent, began_s = Counter[str](), None
+    absent = Counter[str]()
+    began_s = None
     for at_s, step, member in sorted(edges):
         absent[member] += step
         voters = logs.voters(at_s)

@@ -45,7 +45,8 @@ _CURRENT_S: Final = 3 * TIMEOUT_S
 
 def lost_quorums(logs: Logs) -> Iterator[Finding]:
     """`quorum_lost`: faults had taken away too many voters, in a time without a leader."""
-    spans, told = leaderless_spans(logs), [one for one in logs.findings if one.kind == "quorum_lost"]
+    spans = leaderless_spans(logs)
+    told = [one for one in logs.findings if one.kind == "quorum_lost"]
     for since_s, until_s, causes in _without_majority(logs):
         during = spans[bisect_right(spans, since_s, key=_ENDED) : bisect_left(spans, (until_s,))]
         told_s = -inf
@@ -96,7 +97,8 @@ def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]
     edges = sorted([*((one.began_s, False, n) for n, one in enumerate(faults)),
                     *((max(one.began_s, one.ended_s), True, n) for n, one in enumerate(faults))])  # fmt: skip
     active: dict[Finding, None] = {}
-    began_s, causes = None, list[Finding]()
+    began_s = None
+    causes = list[Finding]()
     for at_s, ends, number in edges:
         if ends:
             del active[faults[number]]
@@ -108,7 +110,8 @@ def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]
             causes = list(dict.fromkeys([*causes, *active]))
         elif began_s is not None:
             yield began_s, at_s, causes
-            began_s, causes = None, []
+            began_s = None
+            causes = []
 
 
 def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, causes: list[Finding]) -> Finding:

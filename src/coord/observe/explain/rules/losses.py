@@ -128,7 +128,8 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
         holders = [one for one in near if one.text("lease") == lease and one.text("peer")][:1]
         cause = f"The lease {lease}{''.join(f' of {who_of(one)}' for one in holders)} expired, which deleted "
         cause += deleted_keys(largest)
-        advice, events = "Check why its client stopped renewing it.", events + holders
+        advice = "Check why its client stopped renewing it."
+        events = events + holders
     else:
         cause = sentence_about(largest, deletion(largest))
         advice = revert_advice(largest)

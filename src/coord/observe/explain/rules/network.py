@@ -90,7 +90,8 @@ def _has_arrived(logs: Logs, dial: Event) -> bool:
 
 def _is_refused(logs: Logs, outage: Outage) -> bool:
     """Members that refuse each other have no link, but their network works."""
-    at_s, ends = outage.events[0].at_s, {outage.sender, outage.receiver}
+    at_s = outage.events[0].at_s
+    ends = {outage.sender, outage.receiver}
     refusals = logs.named("peer.link.refused", since_s=at_s - _REFUSAL_SEARCH_S, until_s=at_s + PROMPT_S)
     return any({one.node, logs.other(one)} == ends and logs.end_of([one]) >= outage.began_s for one in refusals)
 
@@ -179,7 +180,8 @@ def _known_until_s(logs: Logs, outage: Outage) -> float:
 
 def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
     """Return whether a member's log would show a stall during an outage, or what else has kept it silent."""
-    first, coverage = outage.events[0], logs.coverage
+    first = outage.events[0]
+    coverage = logs.coverage
     # A stall may only be counted with an earlier one.
     if coverage.ran_since(name, first.at_s) > outage.began_s - LONG_STALL_QUIET_S:
         return False
@@ -193,7 +195,8 @@ def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
 
 def _ran(logs: Logs, name: str, outage: Outage) -> bool:
     """Return whether a member is known to have run during an outage. Only then can the network be blamed."""
-    first, coverage = outage.events[0], logs.coverage
+    first = outage.events[0]
+    coverage = logs.coverage
     if first.node == name:
         return True
     if first.name.startswith("peer.") and _known_until_s(logs, outage) < outage.began_s + ALMOST_TIMEOUT_S:
@@ -240,7 +243,8 @@ def _is_open(logs: Logs, symptom: Event) -> bool:
 def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     # An outage has no end if its witness has lost that line.
     seen = [one for one in outages if one.ended_s < inf or _is_open(logs, one.events[0])]
-    began_s, ended_s = outages[0].began_s, max(one.ended_s for one in seen or outages)
+    began_s = outages[0].began_s
+    ended_s = max(one.ended_s for one in seen or outages)
     # An idle link has been silent for up to a second before the fault.
     began_s = max(one.began_s for one in outages if one.began_s <= began_s + 1)
     events = [event for outage in outages for event in outage.events]
@@ -271,13 +275,15 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
     else:
         cause = f"{listed(apart)} could not reach each other."
     advice = f"Check the network and the firewall between {listed([*apart, *rest])}."
-    node, away = apart[0] if len(apart) == 1 else None, frozenset(apart if rest else apart[1:])
+    node = apart[0] if len(apart) == 1 else None
+    away = frozenset(apart if rest else apart[1:])
     return found(kind="partition", node=node, cause=cause, advice=advice, away=away)
 
 
 def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     """Judge a member of which only the others tell."""
-    began_s, ended_s = outages[0].began_s, max(one.ended_s for one in outages)
+    began_s = outages[0].began_s
+    ended_s = max(one.ended_s for one in outages)
     events = [event for outage in outages for event in outage.events]
     dials = {event.line.get("is_unanswered") is True for event in events if "is_unanswered" in event.line}
     votes = logs.named(*VOTES, since_s=began_s + NEWS_S, until_s=ended_s + PROMPT_S)
@@ -287,11 +293,13 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     # If only Raft has missed it, another leader does not show that it is back.
     is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in outages)
     cause += f" for {span(ended_s - began_s)}." if is_timed and any(map(is_link_up, events)) else "."
-    kind, advice = "unknown", f"Check that {name} runs and can be reached, and add its log."
+    kind = "unknown"
+    advice = f"Check that {name} runs and can be reached, and add its log."
     is_mute = not has_campaigned and not logs.has_logged(name, began_s + 1, ended_s)
     is_missed_by_all = {one.events[0].node for one in outages} >= logs.voters(began_s) - {name}
     if dials == {True} and ends == {"silent"} and is_mute and is_missed_by_all:
-        kind, advice = "member_paused", pause_advice(name)
+        kind = "member_paused"
+        advice = pause_advice(name)
         cause += " Its address accepted connections, so its process did not run, unless a proxy stands before it."
     else:
         cause += "".join([f" A dial failed with: {one.text('error')}." for one in events if one.text("error")][:1])

@@ -102,7 +102,9 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
     down: dict[tuple[str, str, str], Outage] = {}
     accepted_s: dict[tuple[str, str], float] = {}
     for event in _link_events(logs):
-        node, other, link = event.node, logs.other(event), link_of(logs, event)
+        node = event.node
+        other = logs.other(event)
+        link = link_of(logs, event)
         is_inbound = link[1] == node
         if is_link_up(event):
             if is_inbound:
@@ -148,7 +150,8 @@ def unheard_since_s(lost: Event) -> float:
 
 def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     """A leader that hardly gets a processor sends no heartbeat either. So another voter must confirm a cut."""
-    node, at_s = lost.node, lost.at_s
+    node = lost.node
+    at_s = lost.at_s
     soon = logs.named(
         "raft.election.started", "raft.vote.received", *LEADER_KNOWN, since_s=at_s, until_s=at_s + REACTION_S
     )
@@ -180,7 +183,8 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
         if logs.name(event.text("leader")) in ("", event.node) and event.at_s > won_s.get(event.term, -inf):
             resigned_s.setdefault((event.node, event.term), event.at_s)
     for event in logs.named("raft.quorum.lost", "raft.leader.lost"):
-        node, at_s = event.node, event.at_s
+        node = event.node
+        at_s = event.at_s
         if event.name == "raft.quorum.lost":
             heard = set(map(logs.name, event.texts("heard")))
             # An id without a name may be that of any member.

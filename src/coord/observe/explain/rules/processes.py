@@ -55,7 +55,8 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
             is_same = not {one for one in down.events if one.name == STARTED}.isdisjoint(loss.events)
             is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + SETTLING_S
             if is_same or (is_near and down.kind != "member_died"):
-                loss.began_s, loss.events = down.began_s, down.events + loss.events
+                loss.began_s = down.began_s
+                loss.events = down.events + loss.events
                 loss.ended_s = max(loss.ended_s, down.ended_s)
                 downs.remove(down)
             if is_same or is_near:
@@ -76,7 +77,8 @@ def _tells_removal(event: Event) -> bool:
 
 
 def _ended(logs: Logs, down: Downtime) -> Finding:
-    name, events = down.member, [*down.signs, *filter(None, (down.start, down.back))]
+    name = down.member
+    events = [*down.signs, *filter(None, (down.start, down.back))]
     first = events[0]
     # A host that loses its power closes no link. The others have missed it for long when its port refuses them.
     began_s, lost = silent_since(logs, name, first.at_s)
@@ -103,11 +105,13 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     kind, cause, advice = _how_it_ended(logs, down, lost, saved.text("state") if saved else "")
     if kind != "unknown" and not _has_own_log(logs, down):
         began_s = max(began_s, first.at_s - PROMPT_S)  # it may have run behind a cut until then
-    cause, advice = cause.replace("{0}", name, 1), advice.format(name)
+    cause = cause.replace("{0}", name, 1)
+    advice = advice.format(name)
     is_unwitnessed = not down.signs and not lost
     ended_s = down.back.at_s if down.back else inf if down.start else next_sign_of_life(logs, name, events[-1].at_s)
     if saved:
-        began_s, events = alive_s if is_unwitnessed else max(began_s, min(alive_s, first.at_s)), [*events, saved]
+        began_s = alive_s if is_unwitnessed else max(began_s, min(alive_s, first.at_s))
+        events = [*events, saved]
         cause += " Its host has booted since." * (kind == "member_died" and has_booted([saved], began_s))
     length = ""
     if is_unwitnessed and not saved:
@@ -118,9 +122,11 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         length = f"It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
         length = f"It was back within {span(ended_s - began_s)}."
-    lasting, remedy = "It is not back.", f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
+    lasting = "It is not back."
+    remedy = f"Start {name} again. {'' if kind == 'member_restarted' else advice}"
     if ended_s == inf and answers_without_serving(logs, name, events[-1].at_s):
-        lasting, remedy = "It answered again, but did not serve this cluster.", _READ_LOG.format(name)
+        lasting = "It answered again, but did not serve this cluster."
+        remedy = _READ_LOG.format(name)
     elif down.start:
         remedy = _READ_LOG.format(name)
     alone = frozenset({name})
@@ -231,7 +237,8 @@ def _may_be_removed(logs: Logs, down: Downtime) -> bool:
     if gone is None:
         is_new = down.start is not None and down.start.number("boot") == 1
         return down.back is None or is_new or logs.was_ever_removed(down.member)
-    member, later = gone.text("member"), logs.named(*LINK_UP, "peer.link.failed", since_s=gone.at_s)
+    member = gone.text("member")
+    later = logs.named(*LINK_UP, "peer.link.failed", since_s=gone.at_s)
     is_back = any(is_link_up(one) and one.text("member") == member for one in later)
     is_voter = logs.knows_voters(gone.at_s, among=member) and not logs.is_removed(
         down.member, gone.at_s, slack_s=_REMOVAL_LAG_S
@@ -273,8 +280,10 @@ def pauses(logs: Logs) -> Iterator[Finding]:
             event.text("cause") == "processor" for event in run
         ):
             continue
-        name, intervals = run[0].node, logs.intervals_of(run)
-        began_s, ended_s = intervals[0].began_s, intervals[-1].ended_s
+        name = run[0].node
+        intervals = logs.intervals_of(run)
+        began_s = intervals[0].began_s
+        ended_s = intervals[-1].ended_s
         cause = f"{name} did not run for {span(max(event.seconds() for event in run))}."
         if len(intervals) > 1:
             times = count_of([event for event in run if event.name == run[0].name])

@@ -52,7 +52,8 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
         back = [one for one in back if one.name == "peer.link.opened"][:1]
         cause = f"TLS between {name} and {listed(sorted(pairs.keys() - {name}))} was refused. "
         cause += f"{told.node} says: {_tls_reason(told)}."
-        alone, ended_s = frozenset({name}), back[0].at_s if back else logs.end_of(run)
+        alone = frozenset({name})
+        ended_s = back[0].at_s if back else logs.end_of(run)
         advice = _TLS_ADVICE[told.reason_code]
         members.append(
             Finding(
@@ -102,7 +103,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
         for run in runs(events, RETRIES_S, by_node=False):
-            began_s, ended_s = run[0].at_s, max(logs.end_of([event]) for event in run)
+            began_s = run[0].at_s
+            ended_s = max(logs.end_of([event]) for event in run)
             sides = [_sides(logs, event) for event in run]
             # With another cluster's data both sides refuse. The odd one is in most pairs.
             pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
@@ -114,7 +116,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             reason = next(one.text("reason") for one, side in zip(run, sides, strict=True) if side[0] == name)
             refusing = listed(sorted(by for one, by in sides if one == name))
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
-            alone, remedy = frozenset({name}), "Mend what the refusal names."
+            alone = frozenset({name})
+            remedy = "Mend what the refusal names."
             away = frozenset() if code in _COPIED else alone  # the member itself goes on beside its copy
             lasting = "It still lasts." if away else "No end is logged."  # a copy ends by itself
             yield Finding(
@@ -150,7 +153,8 @@ def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
 
 def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     """Return whether refusals may only be a part of a change. They are then listed among the warnings."""
-    first, code = run[0], run[0].text("code")
+    first = run[0]
+    code = run[0].text("code")
     # A member that never had a link has a clock that nothing aligns. So the log with the refusal dates the removal.
     recent = logs.events_of(first.node, first.at_s - _PASSING_S, first.at_s + _PASSING_S)
     is_recent = any(one.name == "cluster.member.removed" for one in recent)

@@ -63,9 +63,11 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
     ]
     for run in runs(slow, _SAME_DISK_S):
         syncs = [event for event in run if event.name == "wal.sync.slow"]
-        name, longest_s = run[0].node, max(event.seconds() for event in run)
+        name = run[0].node
+        longest_s = max(event.seconds() for event in run)
         total_s = max([sum(one.seconds() for one in syncs if not one.is_end), *(e.seconds("total_ms") for e in syncs)])
-        began_s, ended_s = run[0].at_s - run[0].seconds(), max(logs.end_of([one]) for one in run)
+        began_s = run[0].at_s - run[0].seconds()
+        ended_s = max(logs.end_of([one]) for one in run)
         is_often = total_s >= max(_SLOW_SYNCS_S, (run[-1].at_s - began_s) * _OFTEN_SHARE)
         is_stuck = any(event.name == "raft.leader.stuck" for event in run)
         if longest_s < _SLOW_SYNC_S and not is_often and not is_stuck:
@@ -80,10 +82,12 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         alone = frozenset({name})
         # A loop that waits for the disk sends no heartbeats.
         away = alone if any(event.name in STALLS and event.seconds() >= LONG_STALL_S for event in run) else frozenset()
-        advice, lasting = f"Check the disk of {name}.", "It still hangs." if hung else ""
+        advice = f"Check the disk of {name}."
+        lasting = "It still hangs." if hung else ""
         kind = "slow_disk"
         if not any(_excludes_pause(logs, event) for event in run):
-            kind, cause = "unknown", f"{cause} Lines are missing, so the cause may also be a pause of {name}."
+            kind = "unknown"
+            cause = f"{cause} Lines are missing, so the cause may also be a pause of {name}."
         yield Finding(
             kind=kind,
             node=name,
@@ -114,7 +118,8 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
     for name, times in about.items():
         for run in times:
             is_over = run[-1].name == "alarm.disk.cleared" or run[-1].text("ended_by") == "quiet"
-            began_s, ended_s = run[0].at_s, run[-1].at_s if is_over else inf
+            began_s = run[0].at_s
+            ended_s = run[-1].at_s if is_over else inf
             state = f"was full for {span(ended_s - began_s)}" if is_over and logs.is_unbroken(run) else "became full"
             if repeats := _repeats(run, ended_s):
                 state = f"became full {len(repeats)} times"
@@ -177,7 +182,8 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         faults = [one for one in logs.causes(logs.voters(run[0].at_s), run[0].at_s) if one.kind != "disk_full"]
         if faults and costliest is None:
             continue
-        nodes, worst = sorted({event.node for event in run}), max(run, key=lambda event: event.number("requests"))
+        nodes = sorted({event.node for event in run})
+        worst = max(run, key=lambda event: event.number("requests"))
         cause = f"{listed(nodes)} had more work than time"
         cause += f", with {worst.number('requests'):.0f} requests a second." if worst.number("requests") else "."
         if stalls := [event.seconds() for event in run if event.name in STALLS]:

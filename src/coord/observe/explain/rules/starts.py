@@ -65,9 +65,13 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
     tries = max(sum(one.name == ERRORS[0] for one in events), sum(one.text("cause") == "exit" for one in events))
     often = f" {counted(tries, 'time')}" if tries > 1 else ""
     cause = f"{name} failed to start{often}: {'; '.join(errors[-_ERRORS_SHOWN:])}."
-    alone, last_s, advice = frozenset({name}), events[-1].at_s, ""
+    alone = frozenset({name})
+    last_s = events[-1].at_s
+    advice = ""
     if _is_second(logs, events[-1]):
-        cause, ended_s, alone = f"{cause} Another process of {name} ran meanwhile.", last_s, frozenset()
+        cause = f"{cause} Another process of {name} ran meanwhile."
+        ended_s = last_s
+        alone = frozenset()
         advice = "Leave that one and its data alone, if it serves."
     elif ended_s < inf:
         # Without the lines of a start, the process that ran later may have run all along.

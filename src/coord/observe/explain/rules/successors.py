@@ -61,7 +61,9 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
             continue  # the refusals may be those of any other cluster
         cause = advice = ""
         if met:
-            old, new, urls = met[0].text("old"), met[0].text("new"), listed(one.text("url") for one in met)
+            old = met[0].text("old")
+            new = met[0].text("new")
+            urls = listed(one.text("url") for one in met)
             cause = f"A recovery or a restore made cluster {new} to replace cluster {old}. The two met at {urls}. "
             advice = "Check with 'coord endpoint health' at all hosts that only one of the two serves. "
             advice += "If both do, run 'systemctl stop coord' on all hosts of the one that you give up."
@@ -125,7 +127,8 @@ def answers_without_serving(logs: Logs, member: str, since_s: float) -> bool:
 def without_stops(logs: Logs, downs: Iterable[Downtime]) -> Iterator[Downtime]:
     """A node whose cluster stops ends, and starts over. That is no downtime, but the one before its return is."""
     for down in downs:
-        signs, start = [one for one in down.signs if not is_stopped(logs, [down.member], one.at_s)], down.start
+        signs = [one for one in down.signs if not is_stopped(logs, [down.member], one.at_s)]
+        start = down.start
         if signs or (start and (not is_stopped(logs, [down.member], start.at_s) or _meant_to_serve(logs, start))):
             yield evolve(down, signs=signs)
 

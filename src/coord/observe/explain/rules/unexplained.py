@@ -79,7 +79,8 @@ def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding
 
 
 def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
-    nodes, kind = sorted({event.node for event in run}), level_of(name, run[0].line)
+    nodes = sorted({event.node for event in run})
+    kind = level_of(name, run[0].line)
     cause = f"{listed(nodes)} logged {name} {counted(max(count_of(run), 1), 'time')}"
     # Of the events with one reason, the longest or else the last stands for all.
     examples = {event.text("error") or event.text("reason"): event for event in sorted(run, key=Event.seconds)}
@@ -96,7 +97,8 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     ended_s = max(logs.end_of([event]) for event in run)
     # A condition that no event ends is logged as over only after a quiet time.
     state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until else "No end is logged."
-    node, lasting = nodes[0] if len(nodes) == 1 else None, "" if is_minor or ended_s < inf else state
+    node = nodes[0] if len(nodes) == 1 else None
+    lasting = "" if is_minor or ended_s < inf else state
     return Finding(
         kind=kind,
         node=node,

@@ -21,7 +21,8 @@ def diff(*words: str) -> int:
 
 @pytest.mark.slow
 def test_it_names_the_keys_that_differ(tmp_path: Path, capfdbinary: Printed) -> None:
-    old, new = str(tmp_path / "old"), str(tmp_path / "new")
+    old = str(tmp_path / "old")
+    new = str(tmp_path / "new")
     with node(tmp_path / "node") as server, coord.connect_sync(server.endpoint) as client:
         at = f"--endpoints={server.endpoint}"
         client.put_many({"a/changed": b"1", "a/gone": b"1", "same": b"1", "a/twice": b"1"})

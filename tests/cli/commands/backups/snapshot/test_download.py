@@ -56,7 +56,8 @@ def test_an_incomplete_backup_does_not_replace_the_file(data: bytes, tmp_path: P
 
 
 def test_the_temporary_file_of_a_killed_save_is_reused(data: bytes, tmp_path: Path) -> None:
-    path, left = tmp_path / "backup", tmp_path / ".backup.part"
+    path = tmp_path / "backup"
+    left = tmp_path / ".backup.part"
     left.write_bytes(data + b"more than the new backup has")
     left.chmod(0o644)
     assert to_file(chunks(data), path).keys == 2
@@ -66,7 +67,8 @@ def test_the_temporary_file_of_a_killed_save_is_reused(data: bytes, tmp_path: Pa
 
 
 def test_a_killed_save_leaves_the_backup_before_or_the_new_one(data: bytes, tmp_path: Path) -> None:
-    path, before = tmp_path / "backup", b"the backup before"
+    path = tmp_path / "backup"
+    before = b"the backup before"
     path.write_bytes(before)
     found = []
     for _ in kill_at_every_step(lambda: to_file(chunks(data), path)):

@@ -24,7 +24,8 @@ from tests.store.offline.test_restore import opened, restored
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path, History]:
     """A backup, an archive, and the history that they are from."""
-    path, history = tmp_path_factory.mktemp("made"), History()
+    path = tmp_path_factory.mktemp("made")
+    history = History()
     fill(history)
     return backup(history.entries[:4], path), archive(history, path / "archive", (1, END)), history
 
@@ -78,7 +79,8 @@ def test_a_killed_replay_leaves_nothing(
 ) -> None:
     monkeypatch.setattr("coord.store.offline.restore.recover", partial(recover, segment_bytes=64 * KIB))
     file, files, _ = made
-    path, work = tmp_path / "data", tmp_path / ".data.replay"
+    path = tmp_path / "data"
+    work = tmp_path / ".data.replay"
     flags = ("--at=12", f"--archive={files}")
     steps = 0
     for steps in kill_at_every_step(partial(restore, file, path, *flags)):

@@ -273,7 +273,8 @@ def begins_round(request: Any) -> bool:
 def test_a_round_that_is_written_late_does_not_end_another() -> None:
     node = MachineNode()
     one, two, three = (a_party(node, number, 2) for number in range(3))
-    first, second = RecipeStepper(node, one.enter()), RecipeStepper(node, two.enter())
+    first = RecipeStepper(node, one.enter())
+    second = RecipeStepper(node, two.enter())
     first.go_on()
     while not begins_round(second.step.request if isinstance(second.step, CallCluster) else second.asked[-1]):
         second.go()
@@ -310,7 +311,8 @@ def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> Non
     begun = 0
     for number in range(crowd):
         parties.append(a_party(node, number, size))
-        steppers[number], stages[number] = RecipeStepper(node, parties[number].enter()), "entering"
+        steppers[number] = RecipeStepper(node, parties[number].enter())
+        stages[number] = "entering"
     for _ in range(100_000):
         able = [number for number, stepper in steppers.items() if not stepper.is_blocked and stages[number] != "out"]
         if not able:
@@ -331,9 +333,11 @@ def test_in_every_order_no_party_enters_alone_or_waits_forever(seed: int) -> Non
             assert inside <= {gathered[number]}
             stages[number] = "inside"
         elif stages[number] == "inside":
-            steppers[number], stages[number] = RecipeStepper(node, parties[number].leave()), "leaving"
+            steppers[number] = RecipeStepper(node, parties[number].leave())
+            stages[number] = "leaving"
         elif stages[number] == "leaving":
-            steppers[number], stages[number] = RecipeStepper(node, parties[number].await_others()), "waiting"
+            steppers[number] = RecipeStepper(node, parties[number].await_others())
+            stages[number] = "waiting"
         else:
             others = [other for other, of in gathered.items() if of == gathered[number]]
             assert all(stages[other] in ("leaving", "waiting", "out") for other in others)

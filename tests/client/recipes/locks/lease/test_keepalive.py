@@ -91,7 +91,8 @@ def test_the_session_survives_a_malformed_answer(corrupt: Callable[[Any], Any] |
 @contextmanager
 def failing_once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, error: Exception) -> Iterator[list[object]]:
     """Make a function raise once. The list that is yielded has an item once it has raised."""
-    right, failed = getattr(owner, name), []
+    right = getattr(owner, name)
+    failed = []
 
     def fail(*arguments: Any, **options: Any) -> Any:
         if not failed:
@@ -107,7 +108,8 @@ def failing_once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, error: 
 @contextmanager
 def no_thread_once(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Make the client fail to start a thread, once. Connections and the fake node are not affected."""
-    right, failed = threads.start, []
+    right = threads.start
+    failed = []
 
     def start(*arguments: Any, **options: Any) -> None:
         if not failed:

@@ -118,7 +118,8 @@ def test_a_cancellation_leaves_no_key(listener, client, backend):
 @loops
 def test_a_release_cancels_nothing_also_out_of_order(client, backend):
     async def main():
-        first, second = client.lock("a"), client.lock("b")
+        first = client.lock("a")
+        second = client.lock("b")
         await first.__aenter__()
         async with second as lock:
             await first.__aexit__(None, None, None)

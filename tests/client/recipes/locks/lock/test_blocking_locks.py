@@ -44,7 +44,8 @@ def test_a_session_is_a_lease_that_lives_as_long_as_its_block() -> None:
 
 def test_a_release_in_the_background_needs_no_answer_and_each_block_has_a_new_fence() -> None:
     with served() as (node, listener), a_client(listener) as client, client.session(ttl=9) as session:
-        lock, fences = session.lock("a", release_in_background=True), []
+        lock = session.lock("a", release_in_background=True)
+        fences = []
         for _ in range(3):
             with lock as held:
                 fences.append(held.fence)
@@ -109,7 +110,8 @@ def test_a_queued_write_is_not_sent_once_the_lock_is_lost() -> None:
     clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client, client.session(ttl=9) as session:
         with pytest.raises(LockLost), session.lock("a") as lock:
-            frames, is_free = len(node.frames), threading.Event()
+            frames = len(node.frames)
+            is_free = threading.Event()
             client._driver.post(lambda: is_free.wait(5))  # the client's thread is busy
             writing, raised = in_thread(lambda: client.put("k", b"v", fence=lock))
             time.sleep(0.05)  # the write has passed its first check, and waits for its turn

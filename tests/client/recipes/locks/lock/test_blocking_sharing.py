@@ -60,7 +60,9 @@ def test_an_object_is_entered_again_after_its_block(make: Make) -> None:
 @ownings
 def test_threads_that_share_an_object_have_it_one_after_the_other(make: Make) -> None:
     with a_session() as (_, client, session):
-        shared, inside, fences = make(session), [], []
+        shared = make(session)
+        inside = []
+        fences = []
 
         def one() -> None:
             for _ in range(2):
@@ -237,7 +239,8 @@ def test_the_shared_lock_object_is_no_fence() -> None:
 
 def test_a_view_is_entered_once_and_an_observation_by_one_at_a_time() -> None:
     with a_session() as (_, client, _):
-        api, owners = client.discover("api"), client.observe("a")
+        api = client.discover("api")
+        owners = client.observe("a")
         for _ in range(2):
             with owners:
                 with pytest.raises(ValueError, match="make another one"):
@@ -252,7 +255,9 @@ def test_a_view_is_entered_once_and_an_observation_by_one_at_a_time() -> None:
 def test_a_client_that_is_closed_ends_all_threads_that_wait() -> None:
     """A thread that kept waiting would prevent the program from ending."""
     with served() as (_, listener), a_client(listener) as client:
-        view, owners, watch = client.discover("api"), client.observe("db"), client.watch("k")
+        view = client.discover("api")
+        owners = client.observe("db")
+        watch = client.watch("k")
         with view, owners, watch:
             assert owners.next(5) is None
             waiting = [in_thread(wait) for wait in (view.changed, owners.next, watch.next, client.queue("jobs").get)]

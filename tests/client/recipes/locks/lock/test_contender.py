@@ -79,7 +79,9 @@ def test_an_uncontended_lock_takes_one_write() -> None:
 
 
 def test_queueing_is_a_transaction_as_the_codec_would_write_it() -> None:
-    key, value, lease = b"a/write/" + b"7" * 300, b"v" * 70_000, 2**40
+    key = b"a/write/" + b"7" * 300
+    value = b"v" * 70_000
+    lease = 2**40
     rivals = [(b"a/read/1", b"a/read/g"), (b"a/write/1", b"a/write/g")]
     put = [1, [key, value, lease, True]]
     alone = [[1, 0, start, 0, end] for start, end in rivals]
@@ -118,7 +120,8 @@ def test_a_contender_that_gives_up_is_skipped() -> None:
 @pytest.mark.parametrize("was_sent_once", [True, False])
 def test_an_event_between_the_answer_and_the_watch_is_not_missed(was_sent_once: bool) -> None:
     node = MachineNode()
-    first, second = a_lock(node, 10), a_lock(node, 11)
+    first = a_lock(node, 10)
+    second = a_lock(node, 11)
     entering(node, first)
     stepper = RecipeStepper(node, second.enter())
     stepper.go(was_sent_once=was_sent_once)
@@ -161,7 +164,8 @@ def test_no_late_delete_frees_the_next_holder_of_a_session(on_node: bool) -> Non
     node = MachineNode()
     first = a_lock(node, 5)
     entering(node, first)
-    release, second = first.release(), lock_of(first.lease_deadline, "a")
+    release = first.release()
+    second = lock_of(first.lease_deadline, "a")
     stepper = entering(node, second, on_node=on_node)
     assert (stepper.outcome, second.create_revision) == (True, node.revision)
     with pytest.raises(FenceLost):
@@ -203,7 +207,8 @@ def test_a_key_that_is_no_contender_does_not_count() -> None:
 
 def test_a_lock_inside_the_name_of_another_is_another_lock() -> None:
     node = MachineNode()
-    outer, inner = a_lock(node, 5, "a"), a_lock(node, 6, "a/b")
+    outer = a_lock(node, 5, "a")
+    inner = a_lock(node, 6, "a/b")
     assert entering(node, inner).outcome is True
     assert entering(node, outer).outcome is True
 
@@ -243,7 +248,8 @@ def test_an_answer_that_was_too_large_to_keep_is_read_again() -> None:
 )
 def test_a_contender_whose_key_was_deleted_never_gets_the_lock(make: Callable[[LeaseDeadline, str], Contender]) -> None:
     node = MachineNode()
-    first, second = make(a_lease_deadline(node, 5), "a"), make(a_lease_deadline(node, 6), "a")
+    first = make(a_lease_deadline(node, 5), "a")
+    second = make(a_lease_deadline(node, 6), "a")
     entering(node, first)
     stepper = entering(node, second)
     node.expire(6)
@@ -254,7 +260,8 @@ def test_a_contender_whose_key_was_deleted_never_gets_the_lock(make: Callable[[L
 
 def test_a_contender_whose_key_was_recreated_never_gets_the_lock() -> None:
     node = MachineNode()
-    first, second = a_lock(node, 5), a_lock(node, 6)
+    first = a_lock(node, 5)
+    second = a_lock(node, 6)
     entering(node, first)
     stepper = entering(node, second)
     node.guarded(None, Op.DELETE_RANGE, [second.key])
@@ -269,7 +276,8 @@ def test_an_answer_after_the_lease_deadline_gives_no_ownership() -> None:
     node = MachineNode()
     for asks in (1, 2):
         clock = Clock()
-        first, second = a_lock(node, 10 * asks), lock_of(a_lease_deadline(node, 10 * asks + 1, clock), "a")
+        first = a_lock(node, 10 * asks)
+        second = lock_of(a_lease_deadline(node, 10 * asks + 1, clock), "a")
         if asks == 2:
             entering(node, first)
         stepper = RecipeStepper(node, second.enter())

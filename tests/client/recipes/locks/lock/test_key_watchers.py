@@ -30,7 +30,8 @@ def test_each_lock_that_is_still_held_is_watched() -> None:
     async def test(nursery: trio.Nursery) -> None:
         key_watchers = KeyWatchers(current_loop(), nursery)
         for _ in range(3):
-            lasting, over = [Owned(), Owned()], Owned(is_lost=True)
+            lasting = [Owned(), Owned()]
+            over = Owned(is_lost=True)
             for owned in (lasting[0], over, lasting[1]):
                 key_watchers.add(owned)
             await trio.sleep(2 * WATCH_DELAY_S)
@@ -43,7 +44,8 @@ def test_each_lock_that_is_still_held_is_watched() -> None:
 def test_a_lock_acquired_while_the_client_closes_wakes_no_task() -> None:
     async def test(nursery: trio.Nursery) -> None:
         async with trio.open_nursery() as ending:
-            key_watchers, owned = KeyWatchers(current_loop(), ending), Owned()
+            key_watchers = KeyWatchers(current_loop(), ending)
+            owned = Owned()
             key_watchers.add(owned)
             await trio.sleep(2 * WATCH_DELAY_S)
             ending.cancel_scope.cancel()

@@ -78,7 +78,9 @@ def test_an_object_is_entered_again_after_its_block(make: Make) -> None:
 @ownings
 def test_tasks_that_share_an_object_have_it_one_after_the_other(make: Make) -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
-        shared, inside, fences = make(session), 0, []
+        shared = make(session)
+        inside = 0
+        fences = []
 
         async def one() -> None:
             nonlocal inside
@@ -123,7 +125,8 @@ def test_the_timeout_also_limits_the_wait_for_another_task() -> None:
 
 def test_a_cancelled_waiter_is_skipped() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
-        shared, got = session.lock("a"), []
+        shared = session.lock("a")
+        got = []
 
         async def one(name: str, scope: trio.CancelScope) -> None:
             with scope:
@@ -145,7 +148,8 @@ def test_a_cancelled_waiter_is_skipped() -> None:
 
 def test_a_loss_ends_the_block_of_its_holder_and_the_next_one_goes_on() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
-        shared, ended = session.lock("a"), []
+        shared = session.lock("a")
+        ended = []
 
         async def hold() -> None:
             async with shared as held:
@@ -371,7 +375,8 @@ def test_a_view_of_a_service_is_entered_by_many_and_again() -> None:
 
 def test_a_watch_and_an_observation_serve_one_task_at_a_time_and_can_be_reentered() -> None:
     async def work(node: MachineNode, session: Session, client: Client) -> None:
-        watch, owners = client.watch("k"), client.observe("a")
+        watch = client.watch("k")
+        owners = client.observe("a")
         for number in range(3):
             async with watch, owners:
                 with pytest.raises(ValueError, match="make another one"):

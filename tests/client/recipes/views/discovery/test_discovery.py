@@ -18,7 +18,8 @@ from coord.types import Event, EventType, KeyValue, LeaseId, Revision
 from tests.client.fake_node import FakeNode
 from tests.client.trio_fakes import Network, a_client, a_network, run, run_until_idle
 
-ONE, TWO = "n1:1", "n2:2"
+ONE = "n1:1"
+TWO = "n2:2"
 
 
 def one_state(nursery: trio.Nursery) -> tuple[Network, FakeNode]:

@@ -183,7 +183,8 @@ def test_a_socket_that_seems_readable_too_early_is_read_again(monkeypatch: pytes
     [("127.0.0.1", 200, ""), ("127.0.0.1", 503, "status 503"), ("other.example", 200, "its certificate is refused")],
 )
 def test_an_https_check_verifies_the_certificate_and_the_status(name, status, why, tmp_path, monkeypatch) -> None:
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(name).configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca")
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca"))

@@ -14,7 +14,8 @@ from tests.client.recipes.machine_node import MachineNode, RecipeStepper
 @pytest.mark.parametrize("taken", range(3))
 def test_a_name_that_another_worker_takes_first_is_not_taken_from_it(taken: int, has_copies: bool) -> None:
     node = MachineNode()
-    worker, other = worker_of(a_lease_deadline(node, 1), "g", ["a", "b", "c"]), a_lease_deadline(node, 2)
+    worker = worker_of(a_lease_deadline(node, 1), "g", ["a", "b", "c"])
+    other = a_lease_deadline(node, 2)
     RecipeStepper(node, worker.enter()).go_on()
     for key in worker.names if has_copies else ():
         node.guarded(None, Op.PUT, [key, b"", 0])

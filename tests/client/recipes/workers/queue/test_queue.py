@@ -155,7 +155,8 @@ def test_an_item_that_cannot_be_taken_is_not_skipped() -> None:
         jobs = opened[0].queue("jobs")
         for number in range(3):
             await jobs.put(b"%d" % number)
-        guarded, refused = node.guarded, []
+        guarded = node.guarded
+        refused = []
 
         def refusing(guard: Any, op: int, arguments: list[Any]) -> Any:
             if trio.current_time() < until:

@@ -69,7 +69,8 @@ trio.run(main)
 def test_children_have_their_own_signals_and_a_stop_of_all_uses_no_attempt(translate, monkeypatch):
     with served() as (_, listener), a_client(listener) as client:
         monkeypatch.setenv("COORD_ENDPOINTS", listener.endpoint)
-        queue, command = client.queue("q"), [sys.executable, "-c", translate(PROGRAM)]
+        queue = client.queue("q")
+        command = [sys.executable, "-c", translate(PROGRAM)]
         for value in (b"forks", b"runs"):
             queue.put(value)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as program:
@@ -90,7 +91,10 @@ def test_stuck_threads_lose_their_items_and_fail_the_supervisor_at_their_bound(m
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.sync.STUCK_THREADS_MAX", 1)
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # the failure replaces it
     with served() as (_, listener), a_client(listener) as client:
-        queue, supervisor, held, may_end = client.queue("q"), client.supervisor(), [], threading.Event()
+        queue = client.queue("q")
+        supervisor = client.supervisor()
+        held = []
+        may_end = threading.Event()
         for _ in range(3):
             queue.put(b"")
         supervisor.queue("q", lambda item: (held.append(item), may_end.wait()), attempts=1, time_limit=0.01)
@@ -150,7 +154,9 @@ def test_a_worker_that_has_failed_ends_although_python_waits_for_its_executor(la
 
 
 def test_only_a_program_that_dies_of_the_failure_has_its_exit_limited(monkeypatch):
-    calls, failure, other = [], RuntimeError(), RuntimeError()
+    calls = []
+    failure = RuntimeError()
+    other = RuntimeError()
     monkeypatch.setattr(sys, "excepthook", lambda _kind, error, _trace: calls.append(error))
     monkeypatch.setattr(program, "limit_exit", lambda: calls.append("limit"))
     program.limit_exit_if_uncaught(failure)
@@ -162,7 +168,8 @@ def test_only_a_program_that_dies_of_the_failure_has_its_exit_limited(monkeypatc
 def test_work_that_blocks_the_event_loop_beyond_its_limit_cannot_write_or_succeed():
     async def main(endpoint):
         async with coord.connect(endpoint) as client:
-            supervisor, refused = client.supervisor(ttl=600), []
+            supervisor = client.supervisor(ttl=600)
+            refused = []
 
             async def work(item):
                 time.sleep(0.02)  # noqa: ASYNC251
@@ -189,7 +196,9 @@ def test_work_that_blocks_the_event_loop_beyond_its_limit_cannot_write_or_succee
 def test_a_thread_that_outlasts_its_session_is_recorded_unless_it_knew(looks, status):
     clock = ManualClock()
     with served() as (node, listener), a_client(listener, clock=clock) as client:
-        supervisor, runs, may_end = client.supervisor(), SimpleQueue(), threading.Event()
+        supervisor = client.supervisor()
+        runs = SimpleQueue()
+        may_end = threading.Event()
 
         def work(run):
             client.put("k", b"", fence=run)
@@ -212,7 +221,8 @@ def test_a_thread_that_outlasts_its_session_is_recorded_unless_it_knew(looks, st
 def test_a_thread_that_a_limit_refuses_is_called_again_with_a_valid_fence(monkeypatch):
     monkeypatch.setattr("coord.client.recipes.workers.supervisor.routines._REFUSED_PAUSES_S", (0.001,))
     with served() as (_, listener), a_client(listener, timeout=60) as client:
-        supervisor, fences = client.supervisor(), []
+        supervisor = client.supervisor()
+        fences = []
 
         def work(item):
             client.put("k", b"", fence=item)
@@ -229,7 +239,8 @@ def test_a_thread_that_a_limit_refuses_is_called_again_with_a_valid_fence(monkey
 
 def test_async_work_is_refused_and_uses_no_attempt():
     with served() as (_, listener), a_client(listener) as client:
-        queue, supervisor = client.queue("q"), client.supervisor()
+        queue = client.queue("q")
+        supervisor = client.supervisor()
         for work in (Async(), partial(Async()), generates, generates_async):
             with pytest.raises(TypeError, match="plain function"):
                 supervisor.queue("q", work)

@@ -48,7 +48,8 @@ def pauses(times):
 
 def test_work_fails_at_its_time_limit_and_the_next_item_goes_on(caplog):
     async def scenario(node, network, opened):
-        began, queue = [], opened[0].queue("q")
+        began = []
+        queue = opened[0].queue("q")
 
         async def work(item):
             began.append((item.value, item.attempt, round(trio.current_time() - start)))
@@ -56,7 +57,8 @@ def test_work_fails_at_its_time_limit_and_the_next_item_goes_on(caplog):
 
         for seconds in (b"6", b"4", b"4"):
             await queue.put(seconds)
-        supervisor, start = opened[0].supervisor(), trio.current_time()
+        supervisor = opened[0].supervisor()
+        start = trio.current_time()
         supervisor.queue("q", work, attempts=2, time_limit=5)
         async with running(supervisor):
             await trio.sleep(100)
@@ -75,7 +77,8 @@ def test_work_fails_at_its_time_limit_and_the_next_item_goes_on(caplog):
 
 def test_work_that_cannot_be_stopped_loses_its_fence_and_its_item(caplog):
     async def scenario(node, network, opened):
-        (client,), held = opened, []
+        (client,) = opened
+        held = []
 
         async def work(item):
             held.append((item, item.export()))
@@ -143,7 +146,8 @@ def test_work_is_logged_if_it_lasts_much_longer_than_before(caplog):
 def test_an_item_that_outlasts_stop_after_stop_is_set_aside(grace, time_limit, attempts, set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        began, queue = [], opened[0].queue("q")
+        began = []
+        queue = opened[0].queue("q")
 
         async def work(item):
             began.append(item.attempt)
@@ -173,7 +177,8 @@ def test_an_item_that_outlasts_stop_after_stop_is_set_aside(grace, time_limit, a
 def test_work_that_costs_the_session_each_time_repeats_ever_later(kind, expected, set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        began, ended = [], []
+        began = []
+        ended = []
 
         async def work(held):
             began.append(trio.current_time())
@@ -231,7 +236,8 @@ def test_work_that_kills_each_process_repeats_ever_later(kind, expected, set_dat
 def test_an_item_that_is_handed_back_after_crashes_is_free_at_once_and_waits_after_the_next_crash(set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        began, ended = [], []
+        began = []
+        ended = []
 
         async def work(item):
             began.append(trio.current_time())
@@ -279,7 +285,8 @@ def test_supervisors_that_try_a_job_in_turn_share_its_pause(set_date):
     ("status", "began_s", "due_at_s"), [("failed", 10, 15), ("failed", 9999, 102), ("lost", 10, 102)]
 )
 def test_a_pause_counts_from_the_end_of_a_run_and_a_wrong_clock_adds_nothing(status, began_s, due_at_s):
-    runs, retries = [RunRecord("id", "", 7, began_s * 1000, 3000, status, "", False)] * 2, Retries()
+    runs = [RunRecord("id", "", 7, began_s * 1000, 3000, status, "", False)] * 2
+    retries = Retries()
     assert [retries.due_at_s(runs, now_s) for now_s in (100, 101)] == [due_at_s] * 2
 
 
@@ -329,7 +336,8 @@ def caused_by(cause=None):
 def test_work_that_a_limit_refuses_pauses_and_uses_no_attempt(error, expected, set_date):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        queue, began = opened[0].queue("q"), []
+        queue = opened[0].queue("q")
+        began = []
 
         async def work(_):
             began.append(trio.current_time())
@@ -354,7 +362,8 @@ def test_a_stop_does_not_wait_for_the_pause_at_a_limit(set_date):
         async def work(_):
             raise AT_LIMIT
 
-        queue, supervisor = opened[0].queue("q"), opened[0].supervisor()
+        queue = opened[0].queue("q")
+        supervisor = opened[0].supervisor()
         await queue.put(b"a")
         supervisor.queue("q", work)
         async with trio.open_nursery() as nursery:
@@ -373,7 +382,8 @@ def test_work_gets_its_write_through_although_each_claim_uses_up_the_rate():
         async def work(item):
             await team.ann.put(b"done/%d" % item.fence, b"", fence=item)
 
-        queue, supervisor = team.root.queue("q"), team.ann.supervisor()
+        queue = team.root.queue("q")
+        supervisor = team.ann.supervisor()
         for _ in range(3):
             await queue.put(bytes(5000))
         team.owe(0)
@@ -446,7 +456,8 @@ def test_a_run_without_its_session_counts_if_it_is_complete(
 ):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        (client,), began = opened, []
+        (client,) = opened
+        began = []
 
         async def work(run):
             began.append(run)
@@ -474,7 +485,8 @@ def test_a_run_without_its_session_counts_if_it_is_complete(
 def test_a_run_is_not_recorded_late_over_what_another_has_done(other, set_date, caplog):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        client, began = opened[0], []
+        client = opened[0]
+        began = []
 
         async def work(run):
             began.append(run)
@@ -517,7 +529,9 @@ def test_a_failure_just_before_the_signal_of_a_stop_uses_no_attempt(
 ):
     async def scenario(node, network, opened):
         set_date(MIDNIGHT)
-        queue, supervisor, failed = opened[0].queue("q"), opened[0].supervisor(), trio.Event()
+        queue = opened[0].queue("q")
+        supervisor = opened[0].supervisor()
+        failed = trio.Event()
 
         async def work(_):
             failed.set()
@@ -606,7 +620,9 @@ def test_plain_work_is_refused_when_it_is_given_and_wrappers_are_not():
 @pytest.mark.parametrize("does_work", [True, False])
 def test_work_that_proves_to_be_plain_stops_the_supervisor_and_is_not_repeated(does_work):
     async def scenario(node, network, opened):
-        queue, supervisor, done = opened[0].queue("q"), opened[0].supervisor(), []
+        queue = opened[0].queue("q")
+        supervisor = opened[0].supervisor()
+        done = []
         for value in (b"a", b"b"):
             await queue.put(value)
         supervisor.queue("q", lambda item: done.append(time.time()) if does_work else generates(item))

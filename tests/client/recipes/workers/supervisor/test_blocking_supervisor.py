@@ -78,7 +78,8 @@ def test_work_gets_blocking_objects_with_a_fence_and_keeps_its_thread(caplog):
 
 def test_a_stop_waits_for_threads_until_the_grace_period_ends():
     with served() as (node, listener), a_client(listener) as client:
-        held, may_end = SimpleQueue(), threading.Event()
+        held = SimpleQueue()
+        may_end = threading.Event()
 
         def work(one):
             held.put(one)
@@ -106,7 +107,9 @@ def test_a_stop_waits_for_threads_until_the_grace_period_ends():
 
 def test_an_item_that_its_work_hands_back_is_not_done():
     with served() as (_, listener), a_client(listener) as client:
-        queue, supervisor, attempts = client.queue("q"), client.supervisor(), []
+        queue = client.queue("q")
+        supervisor = client.supervisor()
+        attempts = []
 
         def work(item):
             attempts.append(item.attempt)
@@ -123,8 +126,10 @@ def test_an_item_that_its_work_hands_back_is_not_done():
 
 def test_an_item_is_free_when_hand_back_returns_but_its_slot_is_not():
     with served() as (node, listener), a_client(listener) as client:
-        queue, supervisor = client.queue("q"), client.supervisor()
-        handed_back, may_end = SimpleQueue(), threading.Event()
+        queue = client.queue("q")
+        supervisor = client.supervisor()
+        handed_back = SimpleQueue()
+        may_end = threading.Event()
 
         def work(item):
             item.hand_back()
@@ -293,7 +298,8 @@ def test_an_exception_from_a_signal_handler_comes_after_the_handover():
 def test_the_main_program_finishes_after_sigterm_and_hands_over_at_ctrl_c(translate, monkeypatch):
     with served() as (node, listener), a_client(listener) as client:
         monkeypatch.setenv("COORD_ENDPOINTS", listener.endpoint)
-        queue, command = client.queue("q"), [sys.executable, "-W", "error", "-c", translate(PROGRAM)]
+        queue = client.queue("q")
+        command = [sys.executable, "-W", "error", "-c", translate(PROGRAM)]
         for value in (b"short", b"long", b"new"):
             queue.put(value)
 

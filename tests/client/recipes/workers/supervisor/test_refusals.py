@@ -26,7 +26,8 @@ REFUSED = "the supervisor is refused since its profile was replaced"
 @asynccontextmanager
 async def supervised(root, app):
     """Yield a function which checks that a queue and partitions are worked on."""
-    done, owned = [], set()
+    done = []
+    owned = set()
 
     async def handle(item):
         done.append(item.value)
@@ -138,7 +139,8 @@ def test_with_the_profile_of_its_start_a_missing_permission_ends_it(scene):  # n
 
 def test_the_pause_grows_only_while_it_is_refused(monkeypatch):
     async def scenario(node, network, opened):
-        errors, tried_at = [PermissionDenied("no")] * 6 + [Unavailable("away"), PermissionDenied("no"), KeyError()], []
+        errors = [PermissionDenied("no")] * 6 + [Unavailable("away"), PermissionDenied("no"), KeyError()]
+        tried_at = []
 
         async def refuse(*_):
             tried_at.append(trio.current_time())

@@ -55,7 +55,9 @@ async def idle(_):
 
 def test_items_run_side_by_side_and_a_failure_ends_nothing(caplog):
     async def scenario(node, network, opened):
-        busy, most, done = set(), [], []
+        busy = set()
+        most = []
+        done = []
 
         async def work(item):
             if (item.value, item.attempt) == (b"0", 1):
@@ -125,14 +127,16 @@ def test_an_error_after_hand_back_does_not_say_that_the_item_is_set_aside(caplog
 
 def test_a_stop_takes_nothing_new_lets_work_finish_and_hands_the_rest_over(caplog):
     async def scenario(node, network, opened):
-        begun, done = [], []
+        begun = []
+        done = []
 
         async def work(item):
             begun.append(item.value)
             await trio.sleep(int(item.value))
             done.append(item.value)
 
-        queue, supervisor = opened[0].queue("q"), opened[0].supervisor(grace=10)
+        queue = opened[0].queue("q")
+        supervisor = opened[0].supervisor(grace=10)
         supervisor.queue("q", work, concurrency=3)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(supervisor.run)
@@ -214,7 +218,8 @@ def test_all_work_goes_on_after_an_outage_that_costs_the_session(set_date, caplo
 @pytest.mark.parametrize("comes_back", [True, False])
 def test_it_starts_and_stops_during_an_outage(comes_back):
     async def test(nursery):
-        network, owned = Network(nursery, {ONE: MachineNode()}), trio.Event()
+        network = Network(nursery, {ONE: MachineNode()})
+        owned = trio.Event()
         network.cut(ONE)
 
         async def own(_):
@@ -365,7 +370,8 @@ def test_a_stop_as_a_run_begins_does_not_use_up_its_period(set_date):
             async def work(who, _):
                 begun.append(who)
 
-            first, second = opened[0].supervisor(), opened[0].supervisor()
+            first = opened[0].supervisor()
+            second = opened[0].supervisor()
             first.job("j", partial(work, "first"), every="1h", at_most_once=True)
             second.job("j", partial(work, "second"), every="1h", at_most_once=True)
             async with trio.open_nursery() as nursery:
@@ -471,7 +477,8 @@ def test_work_that_hides_its_cancellation_still_ends_and_is_no_success(error, en
 
 def test_misuse_gets_a_sentence_before_anything_runs():
     async def scenario(node, network, opened):
-        supervisor, busy = opened[0].supervisor(), opened[0].supervisor()
+        supervisor = opened[0].supervisor()
+        busy = opened[0].supervisor()
         busy.job("j", idle, every=1)
         busy.partitions("j", ["a"], idle)
         for misuse, text in (

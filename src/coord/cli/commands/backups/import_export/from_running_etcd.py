@@ -39,7 +39,8 @@ def import_running(line: Parsed, settings: Settings) -> None:
         auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
         call_as_root(target, "auth/user/list")  # the switch needs that role
         with settings.client(exactly_once=True) as client:
-            limits, resolve = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB), partial(resolve_batch_in, settings)
+            limits = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB)
+            resolve = partial(resolve_batch_in, settings)
             make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)
             make = partial(make, notify=show_message, spared_until=partial(spared, client, line))
             with started_mirror(make, line, printer) as mirror:

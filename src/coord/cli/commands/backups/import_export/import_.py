@@ -45,7 +45,8 @@ def _import(line: Parsed, settings: Settings) -> None:
     if len(line.words) != 1:
         raise bad_arguments("import takes one file or URL", "coord import cfg.jsonl, or - for standard input")
     printer = settings.printer("report")
-    name, is_dry_run = line.words[0], line.on("dry-run")
+    name = line.words[0]
+    is_dry_run = line.on("dry-run")
     if "://" in name and not is_bucket_url(name):
         from coord.cli.commands.backups.import_export.from_running_etcd import (
             import_running,  # it loads parts of a node

@@ -104,14 +104,16 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     Without an archive, the backup stays as it is. `path` is the data directory to be made.
     """
     check_archive(line)
-    archive, moment = line.text("archive"), line.given.get("at")
+    archive = line.text("archive")
+    moment = line.given.get("at")
     if not archive:
         yield read, name, []
         return
     if moment is not None and moment.time_ms:
         show_message(understood("at", moment.time_ms, int(time.time() * 1000)))
     directory = Path(archive)
-    disk, path = RealDisk(), path.resolve()
+    disk = RealDisk()
+    path = path.resolve()
     # A replay can take long, so this comes first.
     check_free(disk, path)
     with _work_beside(disk, path) as work:
@@ -180,7 +182,8 @@ def restore_file(
     line: Parsed, file: str | Stored, config: ServeConfig, founders: NewCluster
 ) -> tuple[Contents, list[str]]:
     """Make the data directory of a node. Return what the backup holds, and what to tell the operator."""
-    rng, path = random.SystemRandom(), Path(config.data_dir)
+    rng = random.SystemRandom()
+    path = Path(config.data_dir)
     traces = Traces.around(
         config, None if isinstance(file, Stored) or file == PIPE or Path(file).is_fifo() else Path(file)
     )
@@ -219,7 +222,8 @@ def _restore(line: Parsed, settings: Settings) -> None:
         founders = founders_of(config, restore_policy(config, bump))
         if (place := Path(config.data_dir).absolute()).match(str(MEMBER_DATA)):
             make_member_folder(RealDisk(), place.parents[1])
-    path, others = Path(config.data_dir), founders.others
+    path = Path(config.data_dir)
+    others = founders.others
     contents, words = restore_file(line, locate(file_of(line)), config, founders)
     revision = contents.restored_revision
     words += founders.policy.access_warnings(contents, config)

@@ -70,7 +70,8 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         party = self._party.clone(session.lease_deadline)
         # Two tasks of one session could never be in the barrier together, so the second one is refused.
         await session.claim(party, party, task=self._thread)
-        self._party, self._scope = party, session.driver.loop.scope()
+        self._party = party
+        self._scope = session.driver.loop.scope()
         session.dependents[self] = None
         has_entered = False
         try:

@@ -127,7 +127,8 @@ class Party:
             yield from read_with_retry(requests.txn([is_same], [op.delete(last_round.key)], []))
 
     def _write_round(self, chosen: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
-        key, start = self.prefix + _ROUND, len(self.prefix)
+        key = self.prefix + _ROUND
+        start = len(self.prefix)
         text = json.dumps({party[start:].decode(): created for party, created in chosen.items()})
         before = 0 if last_round is None else last_round.mod_revision
         put = op.put(key, text.encode())

@@ -74,7 +74,8 @@ class Renewals:
 
     def pop_all(self) -> list[LeaseState]:
         """Stop renewing all leases, and return their sessions."""
-        sessions, self._due = list(self._due), {}
+        sessions = list(self._due)
+        self._due = {}
         return sessions
 
     def lose_all(self, why: str) -> None:

@@ -134,7 +134,8 @@ class Informer:
 
     def start(self) -> None:
         """Start the task. The caller has entered `cache`, and the task leaves it."""
-        self._scope, self._stopped = self._loop.scope(), self._loop.event()
+        self._scope = self._loop.scope()
+        self._stopped = self._loop.event()
         self._notify()
         self._nursery.start_soon(self._run)
 

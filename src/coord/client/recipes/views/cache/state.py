@@ -34,7 +34,8 @@ class CacheState:
         if response.header.revision >= self.revision or is_other_history:
             self._rollbacks = rollbacks
             self.kvs = {kv.key: kv for kv in response.kvs}
-            self.revision, self.cluster_id = response.header.revision, response.header.cluster_id
+            self.revision = response.header.revision
+            self.cluster_id = response.header.cluster_id
 
     def apply(self, batches: Iterable[Batch]) -> None:
         """Apply the events that came after the read."""

@@ -45,7 +45,8 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         if self._is_entered:
             raise ValueError("only one task at a time can use an observation: make another one with client.observe()")
         self._is_entered = True
-        self._last, self._has_yielded = None, False
+        self._last = None
+        self._has_yielded = False
         try:
             await self._cache.__aenter__()
         except BaseException:
@@ -71,6 +72,7 @@ class Observation(AbstractAsyncContextManager["Observation"]):
         while True:
             owner = owner_among(self._prefix, self._cache.kvs.values())
             if not self._has_yielded or owner != self._last:
-                self._last, self._has_yielded = owner, True
+                self._last = owner
+                self._has_yielded = True
                 return owner
             await self._cache.next()

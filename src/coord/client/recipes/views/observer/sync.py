@@ -47,7 +47,8 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
     def __enter__(self) -> Self:
         if self._is_entered:
             raise ValueError("only one thread at a time can use an observation: make another one with client.observe()")
-        self._last, self._has_yielded = None, False
+        self._last = None
+        self._has_yielded = False
         self._cache.__enter__()
         self._is_entered = True
         return self
@@ -76,7 +77,8 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         while True:
             owner = owner_among(self._prefix, self._cache.kvs.values())
             if not self._has_yielded or owner != self._last:
-                self._last, self._has_yielded = owner, True
+                self._last = owner
+                self._has_yielded = True
                 return owner
             left_s = until - time.monotonic()
             if left_s <= 0:

@@ -51,7 +51,8 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         self._last_error = ""
 
     async def __aenter__(self) -> Registration:
-        session, registrar = self._session, self._registrar
+        session = self._session
+        registrar = self._registrar
         session.lease_deadline.check()
         claim = instance_claim(registrar.service, session.lease_deadline.lease)
         await session.claim(claim, claim, task=self._thread)
@@ -84,8 +85,10 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         self._registrar.move_to(0 if session is None else session.lease)
 
     def _reset(self, claim: InstanceClaim) -> None:
-        self._claim, self._last_error = claim, ""
-        self._scope, self._ended = self._loop.scope(), self._loop.event()
+        self._claim = claim
+        self._last_error = ""
+        self._scope = self._loop.scope()
+        self._ended = self._loop.event()
         if self._schedule is not None:
             self._health = self._health.clone()
             self._registrar.is_healthy = False
@@ -143,7 +146,9 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                 async with self._loop.nursery() as nursery:
                     nursery.start_soon(self._keep)
                     if (schedule := self._schedule) is not None:
-                        check, interval_s, timeout_s = schedule.check, schedule.interval_s, schedule.timeout_s
+                        check = schedule.check
+                        interval_s = schedule.interval_s
+                        timeout_s = schedule.timeout_s
                         nursery.start_soon(
                             watch_health, check, self._health, interval_s, timeout_s, self._on_health_changed
                         )

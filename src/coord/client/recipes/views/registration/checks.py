@@ -121,7 +121,8 @@ def parse_check(text: str) -> TcpCheck | HttpCheck:
         raise ValueError(f"check {text!r}: expected {allowed}, in ASCII and without spaces")
     try:
         url = urlsplit(text)
-        host, port = url.hostname or "", url.port
+        host = url.hostname or ""
+        port = url.port
     except ValueError as error:
         raise ValueError(f"check {text!r}: {error}") from None
     if url.scheme not in ("tcp", "http", "https") or not host:
@@ -171,12 +172,15 @@ class Health:
         self.why_not = why_not
         passed = not why_not
         if passed is self.is_healthy:
-            self._contrary_results, self._is_decided = 0, True
+            self._contrary_results = 0
+            self._is_decided = True
             return False
         self._contrary_results += 1
         if self._is_decided and self._contrary_results < (self.pass_after if passed else self.fail_after):
             return False
-        self._contrary_results, self._is_decided, self.is_healthy = 0, True, passed
+        self._contrary_results = 0
+        self._is_decided = True
+        self.is_healthy = passed
         return True
 
 
@@ -222,7 +226,8 @@ async def _send_request(sock: socket.socket, check: HttpCheck) -> Callable[[], A
     if check.tls is None:
         await write_all(sock, check.request)
         return partial(_receive, sock)
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     tls = check.tls.wrap_bio(incoming, outgoing, server_hostname=check.host.removesuffix("."))
 
     async def complete(step: Callable[[], Result]) -> Result:

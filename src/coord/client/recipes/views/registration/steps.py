@@ -94,17 +94,20 @@ class Registrar:
     def move_to(self, lease: int) -> None:
         """Change to another lease, or to 0 while there is none. The old key disappears with the old lease."""
         self.lease = lease
-        self._actual, self._is_certain = None, True
+        self._actual = None
+        self._is_certain = True
 
     def reconcile(self) -> Steps[None]:
         """Bring the registry to the desired state, with changes that come meanwhile."""
         while not self.is_reconciled:
-            desired, self._is_certain = self._desired, False
+            desired = self._desired
+            self._is_certain = False
             if desired is None:
                 yield from call(requests.delete(self.key, False, None, False))
             else:
                 yield from call(requests.put(self.key, desired, self.lease, False, False, False))
-            self._actual, self._is_certain = desired, True
+            self._actual = desired
+            self._is_certain = True
 
     def confirm(self) -> Steps[None]:
         """Check whether the key is still there.

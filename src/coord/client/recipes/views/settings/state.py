@@ -74,7 +74,8 @@ class Schema(Generic[Model]):
 def convert(found: Any, kind: Any) -> Any:
     """Return what was read from JSON as an object of the declared type. Raises `ValueError`."""
     kind = getattr(kind, "__supertype__", kind)  # of a `NewType`
-    origin, inner = get_origin(kind) or kind, get_args(kind)
+    origin = get_origin(kind) or kind
+    inner = get_args(kind)
     if origin in (Any, Parameter.empty) or (type(found) is origin and not inner):
         return found
     if origin is Literal and any(found == one and type(found) is type(one) for one in inner):
@@ -191,10 +192,12 @@ class SettingsView(Generic[Model]):
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
         """Adopt the settings if they are valid, and return whether they have changed."""
         try:
-            found, why_invalid = self._read(kvs), ""
+            found = self._read(kvs)
+            why_invalid = ""
             self._save(kvs)
         except ValueError as error:
-            found, why_invalid = self._current, str(error)
+            found = self._current
+            why_invalid = str(error)
             if why_invalid != self._why_invalid:
                 LOG.warning("the settings below %s stay as they were: %s", self._prefix_text, why_invalid)
         self._why_invalid = why_invalid

@@ -41,7 +41,8 @@ def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse,
             offsets_s[name] = -int(match[1]) if match[2] == "behind" else int(match[1])
     leader = next((one.name for one in overview.members if one.role == "leader"), overview.node)
     ahead_s = [ahead_of_leader_s + offsets_s.get(leader, 0) - offset_s for offset_s in offsets_s.values()]
-    limit_s, median_s = max(period_s / 2, _SKEW_S_MIN), sorted(ahead_s)[len(ahead_s) // 2]
+    limit_s = max(period_s / 2, _SKEW_S_MIN)
+    median_s = sorted(ahead_s)[len(ahead_s) // 2]
     if median_s > limit_s:
         return Skew(median_s, is_certain=sum(one > limit_s for one in ahead_s) > 1, is_ahead_of_any=True)
     if median_s + took_s < -limit_s:

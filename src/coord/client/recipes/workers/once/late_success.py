@@ -14,7 +14,8 @@ from coord.errors import OutOfRange
 
 def record_late(caller: Caller) -> Steps[bool]:
     """Record a complete run as a success, unless another has begun. Return whether it did. It may be called again."""
-    job, began = caller.job, caller.completion.began
+    job = caller.job
+    began = caller.completion.began
     if began is None or not caller.completion.is_complete:
         return False
     # Each run of each release writes the list of runs as it begins.

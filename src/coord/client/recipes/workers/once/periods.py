@@ -130,7 +130,8 @@ class Cron:
 
     def length_s(self, unix_s: float) -> float:
         """Return the length of the shortest of the three periods around a time."""
-        start, end = firing_at(self, unix_s), self.next_start(unix_s)
+        start = firing_at(self, unix_s)
+        end = self.next_start(unix_s)
         return min(start - firing_at(self, start - 1), end - start, self.next_start(end) - end)
 
     def overdue_at(self, unix_s: float) -> float:

@@ -50,7 +50,8 @@ def unknown_until(
     of_leader: LocksResponse, noted: Correction | None, schedule: Schedule, now_s: float, skew: Skew
 ) -> tuple[float, Correction | None]:
     """Return up to which time of the caller periods may have run, and the correction that the job has to store."""
-    stored_ms, leader_ms = of_leader.restored_ms, of_leader.now_ms
+    stored_ms = of_leader.restored_ms
+    leader_ms = of_leader.now_ms
 
     def by_age(time_ms: int) -> float:
         # A leader whose clock is before that time knows no age.

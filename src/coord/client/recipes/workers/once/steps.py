@@ -215,7 +215,8 @@ class Caller(Work):
             now_s = self.job.unix_time()
             with suppress(Unimplemented, PermissionDenied):
                 of_leader = yield from self.send(locks.locks(self.job.prefix), tries_once)
-                ahead_s, took_s = now_s - of_leader.answer.now_ms / 1000, self.job.unix_time() - now_s
+                ahead_s = now_s - of_leader.answer.now_ms / 1000
+                took_s = self.job.unix_time() - now_s
                 return skew_of(ahead_s, took_s, (yield from self._overview(tries_once)), schedule.length_s(now_s))
         return Skew()
 
@@ -268,7 +269,8 @@ class Caller(Work):
 
     def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
         """Return the revision of its mark, if it has to run. Raises `AlreadyDone` or `RunFailed` otherwise."""
-        job, known = self.job, self._versions
+        job = self.job
+        known = self._versions
         try:
             last, revision = yield from self._read_mark(skew, tries_once)
             self._refuse_repeat(last)
@@ -285,7 +287,8 @@ class Caller(Work):
 
     def _refuse_lost_period(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
         """Raise `RunFailed` if its period began before a restore. It must have the lock, which a restore would end."""
-        job, key = self.job, self.job.prefix + restores.KEY
+        job = self.job
+        key = self.job.prefix + restores.KEY
         try:
             of_leader = yield from self._ask(tries_once, locks.locks(job.prefix))
         except Unimplemented:
@@ -342,9 +345,12 @@ class Caller(Work):
 
     def _why_skipped(self, schedule: Schedule, is_first_try: bool, skew: Skew, tries_once: bool) -> Steps[str]:
         """Return why another schedule of the job takes this firing away. Return an empty text if none does."""
-        job, known = self.job, self._versions
-        own, firing_s = known.version_of(schedule, job.called_s), start_of(job.id, schedule.zone)
-        waits_until_s, why = 0.0, ""
+        job = self.job
+        known = self._versions
+        own = known.version_of(schedule, job.called_s)
+        firing_s = start_of(job.id, schedule.zone)
+        waits_until_s = 0.0
+        why = ""
         for other in known.others(schedule):
             if (theirs_s := own.counterpart(firing_s, other, is_supervised=job.is_supervised)) is None:
                 continue
@@ -372,7 +378,8 @@ class Caller(Work):
 
     def _note_skip(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
         """Store that a schedule has a caller. Else it would never reach its next firing."""
-        job, due = self.job, self._versions.due
+        job = self.job
+        due = self._versions.due
         known = self._versions.after_call(schedule, job.called_s, has_run=False)
         if known.version_of(schedule, 0) in self._versions.every and not self._names_zone:
             return
@@ -403,7 +410,8 @@ class Caller(Work):
             # A full prefix has refused the marker, but takes the records. Without it, a revert would repeat the job.
             yield from catalog.declare_job(job.prefix, partial(self._ask, tries_once), self.guard)
             yield from catalog.index_job(job.name, holder.user if holder else "", partial(self._ask, tries_once))
-        who, now_s = client_name(holder.name if holder else ""), job.unix_time()
+        who = client_name(holder.name if holder else "")
+        now_s = job.unix_time()
         is_early = job.is_early(skew.ahead_s)
         if is_early:
             WAIT_LOG.warning("%s runs early: this clock is %d s ahead of the cluster's", self.name, skew.ahead_s)
@@ -413,7 +421,8 @@ class Caller(Work):
         if job.schedule is not None:
             cluster_s = now_s - skew.ahead_s + skew.behind_s
             known = self._versions.after_call(job.schedule, job.called_s, has_run=True)
-            next_s, overdue_s = job.schedule.next_start(cluster_s), known.overdue_at(job.schedule, cluster_s)
+            next_s = job.schedule.next_start(cluster_s)
+            overdue_s = known.overdue_at(job.schedule, cluster_s)
             zone = job.schedule.zone.name
             due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms, zone)
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
@@ -430,10 +439,12 @@ class Caller(Work):
         self, schedule: Schedule, has_mark: bool, skew: Skew, tries_once: bool
     ) -> Steps[list[Operation]]:
         """Return the writes that drop old marks. Raises `RunFailed` if its own period is as old."""
-        job, key = self.job, self.job.prefix + forgotten.PERIODS
+        job = self.job
+        key = self.job.prefix + forgotten.PERIODS
         all_marks = op.get(job.marks, prefix=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
         marks, stored = yield from self._read([all_marks, op.get(key)], tries_once)
-        starts, ends = {job.mark: start_of(job.id, schedule.zone)}, {job.mark: period_marks.end_of(job.id, schedule)}
+        starts = {job.mark: start_of(job.id, schedule.zone)}
+        ends = {job.mark: period_marks.end_of(job.id, schedule)}
         for kv in marks.kvs:
             with suppress(ValueError, OverflowError, OSError):
                 period = kv.key.removeprefix(job.marks).decode()
@@ -461,7 +472,8 @@ class Caller(Work):
 
     def _forget_id(self, tries_once: bool) -> Steps[list[Operation]]:
         """Return the writes that make room for a new mark. Raises `RunFailed` if its own id had one."""
-        job, own = self.job, self.job.id.encode()
+        job = self.job
+        own = self.job.id.encode()
         oldest = op.get(
             job.marks, prefix=True, keys_only=True, limit=1, sort_target=SortTarget.MOD, sort_order=SortOrder.ASCEND
         )
@@ -488,7 +500,8 @@ class Caller(Work):
         return ranges_of((yield from self.send(requests.txn([], gets, []), tries_once)).answer)
 
     def _puts(self) -> list[Operation]:
-        job, runs = self.job, self._runs
+        job = self.job
+        runs = self._runs
         mark = period_marks.encode(runs[:1], job.schedule)
         return [op.put(job.mark, mark), op.put(job.prefix + records.RUNS, period_marks.encode(runs))]
 
@@ -506,5 +519,7 @@ def class_name(error: BaseException) -> str:
 
 def caller_of(lease_deadline: LeaseDeadline, job: Job, describe_error: Callable[[BaseException], str]) -> Caller:
     """Return a contender for a run."""
-    title, prefix, kind = f"job {job.name!r}", job.prefix + records.LOCK, int(LockKind.PLAIN)
+    title = f"job {job.name!r}"
+    prefix = job.prefix + records.LOCK
+    kind = int(LockKind.PLAIN)
     return Caller(lease_deadline, title, prefix, kind, job.id.encode(), job=job, describe_error=describe_error)

@@ -45,7 +45,8 @@ class Version:
 
     def counterpart(self, firing_s: float, other: Version, *, is_supervised: bool = False) -> float | None:
         """Return the firing of another version that stands for the same work as one of this version."""
-        own, theirs = self.schedule, other.schedule
+        own = self.schedule
+        theirs = other.schedule
         is_changed = str(own) != str(theirs)
         if not is_changed and own.names_hours:
             local = datetime.fromtimestamp(firing_s, own.zone.info)

@@ -41,12 +41,14 @@ def shares_of(keys: Sequence[bytes], lists: Mapping[int, bytes]) -> list[Share]:
     for number, digests in enumerate(distinct):
         for at in range(0, len(digests), _DIGEST_BYTES):
             listed_in[digests[at : at + _DIGEST_BYTES]] += (number,)
-    sizes, own = Counter(listed_in.values()), defaultdict(list)
+    sizes = Counter(listed_in.values())
+    own = defaultdict(list)
     for key in keys:
         own[listed_in[digest_of(key)]].append(key)
     number_of = {worker: distinct.index(digests) for worker, digests in lists.items()}
     workers = {numbers: [one for one in lists if number_of[one] in numbers] for numbers in sizes}
-    totals, shares = dict.fromkeys(lists, 0), []
+    totals = dict.fromkeys(lists, 0)
+    shares = []
     for numbers in sorted(sizes, key=lambda numbers: (len(workers[numbers]), numbers)):
         counts = _divide(sizes[numbers], {worker: totals[worker] for worker in workers[numbers]})
         totals |= {worker: totals[worker] + count for worker, count in counts.items()}
@@ -57,7 +59,8 @@ def shares_of(keys: Sequence[bytes], lists: Mapping[int, bytes]) -> list[Share]:
 
 def names_to_take(worker: int, share: Share, owners: Mapping[bytes, int]) -> list[bytes]:
     """Return a worker's part of the free names. All workers divide them alike, so they rarely compete."""
-    free, owned = (key for key in share.keys if key not in owners), Counter(map(owners.get, share.keys))
+    free = (key for key in share.keys if key not in owners)
+    owned = Counter(map(owners.get, share.keys))
     return {one: list(islice(free, max(count - owned[one], 0))) for one, count in share.counts.items()}[worker]
 
 

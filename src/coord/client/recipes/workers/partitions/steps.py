@@ -174,7 +174,8 @@ class Worker(Contender):
 
     def _update(self, kvs: Sequence[KeyValue]) -> tuple[list[Contender], list[Contender]]:
         own: set[tuple[bytes, int]] = {(kv.key, kv.create_revision) for kv in kvs}
-        running, kept = [one for one in self._running if one in own], set[tuple[bytes, int]]()
+        running = [one for one in self._running if one in own]
+        kept = set[tuple[bytes, int]]()
         for share in self._shares:
             keys = set(share.keys)
             kept.update([one for one in running if one[0] in keys][: share.counts[self.lease_deadline.lease]])
@@ -186,7 +187,8 @@ class Worker(Contender):
 
     def _owner_of(self, key: bytes, fence: int) -> Contender:
         owner = Contender(self.lease_deadline, self.names[key], self.prefix, self.kind)
-        owner.key, owner.create_revision = key, fence
+        owner.key = key
+        owner.create_revision = fence
         return owner
 
 
@@ -217,6 +219,7 @@ def worker_of(lease_deadline: LeaseDeadline, group: Key, names: Iterable[Key]) -
     ordered = sorted(checked_name(name, "the name of a partition") for name in islice(names, NAMES_MAX + 1))
     if not 1 <= len(ordered) <= NAMES_MAX or len(set(ordered)) < len(ordered):
         raise ValueError(f"give 1 to {NAMES_MAX} names, each of them once")
-    prefix, checksum = group.encode() + b"/partitions/", b"%08x" % zlib.crc32("\n".join(ordered).encode())
+    prefix = group.encode() + b"/partitions/"
+    checksum = b"%08x" % zlib.crc32("\n".join(ordered).encode())
     by_key = {prefix + _OWNER + name.encode(): name for name in ordered}
     return Worker(lease_deadline, f"the membership of group {group!r}", prefix, LockKind.PLAIN, checksum, names=by_key)

@@ -339,7 +339,9 @@ class Consumer(Work):
         except CoordError as error:
             yield from self._after_error(error)
             return None
-        self._offered, self.outage, answer = [], None, reply.answer
+        self._offered = []
+        self.outage = None
+        answer = reply.answer
         for position, item in enumerate(offer):
             if answer.succeeded:
                 self._hold(item, reply.answer.header.revision)
@@ -390,7 +392,9 @@ class Consumer(Work):
             self._offered = []
 
     def _take_of(self, item: Stored) -> tuple[list[Compare], list[Operation]]:
-        prefix, kv, item_id = self.prefix, item.kv, id_of(item.kv)
+        prefix = self.prefix
+        kv = item.kv
+        item_id = id_of(item.kv)
         held_key = prefix + HELD_ITEM + item_id
         when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
         # S50: the record says what holds if this worker never writes again.
@@ -415,8 +419,11 @@ class Consumer(Work):
         return b" " * (ERROR_BYTES_MAX - len(LOST)) if item.has_record and not self._is_full else b""
 
     def _hold(self, item: Stored, fence: int) -> None:
-        self._item, self._is_in_line = item, False
-        self.create_revision, self.value, self.attempt = fence, item.kv.value, item.record.attempts + 1
+        self._item = item
+        self._is_in_line = False
+        self.create_revision = fence
+        self.value = item.kv.value
+        self.attempt = item.record.attempts + 1
         self.retry_delay_s = self._delay_after(self.attempt)
 
     def _delay_after(self, attempt: int) -> float:
@@ -436,7 +443,9 @@ class Consumer(Work):
         if not self._keeps_record(item):
             yield from self._end_without_record()
             return
-        prefix, record, delay_s = self.prefix, _as_held(item), self.hand_back_delay_s
+        prefix = self.prefix
+        record = _as_held(item)
+        delay_s = self.hand_back_delay_s
         record = evolve(record, overruns=record.overruns + self._has_overrun)
         if self._error:
             error = _cut(self._error, len(record.error.encode())) if self._is_full and record.error else self._error
@@ -487,8 +496,10 @@ class Consumer(Work):
 
     def _set_aside(self, item: Stored, record: Record) -> Steps[None]:
         """Set aside an item that nobody holds."""
-        kv, aside = item.kv, self.prefix + SET_ASIDE
-        is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
+        kv = item.kv
+        aside = self.prefix + SET_ASIDE
+        is_same = mod_revision(kv.key) == kv.mod_revision
+        deletes = delete_with_record(self.prefix, kv.key)
         record = evolve(record, delay_s=0.0)
         try:
             for item_id in self._set_aside_ids(record):
@@ -507,7 +518,8 @@ class Consumer(Work):
 
     def _set_aside_large(self, kv: KeyValue, record: Record) -> Steps[None]:
         """A plain put is shorter than the one that made the item. A lease hides the copy until the item is deleted."""
-        aside, lease = self.prefix + SET_ASIDE, self.lease_deadline.lease
+        aside = self.prefix + SET_ASIDE
+        lease = self.lease_deadline.lease
         item_id = b"%016x" % self.state.random.getrandbits(63)
         copy = requests.put(aside + item_id, kv.value, lease, False, False, False)
         try:
@@ -516,7 +528,8 @@ class Consumer(Work):
             WAIT_LOG.warning("%s is passed over, because it cannot be moved: %s (%r)", self.name, error, kv.key)
             self.state.immovable.keep(kv.key, self.state.clock(), _IMMOVABLE_S)
             return
-        is_same, deletes = mod_revision(kv.key) == kv.mod_revision, delete_with_record(self.prefix, kv.key)
+        is_same = mod_revision(kv.key) == kv.mod_revision
+        deletes = delete_with_record(self.prefix, kv.key)
         keep = [op.put(aside + item_id, ignore_value=True), op.put(aside + RECORDS + item_id, record.encode())]
         move = op.txn(when=[is_same], then=deletes + keep, orelse=[op.delete(aside + item_id)])
         yield from self._ask(requests.txn([lease_of(aside + item_id) == lease], [move], []))

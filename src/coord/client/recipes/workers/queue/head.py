@@ -113,7 +113,9 @@ class _Search:
 
     def run(self) -> Steps[Head | None]:
         """Return None if it has to search again."""
-        prefix, passed_before, in_order = self.prefix, len(self.passed), self.state.in_order
+        prefix = self.prefix
+        passed_before = len(self.passed)
+        in_order = self.state.in_order
         limit = self.count + 2 * passed_before
         only_counts = in_order.has(prefix, self.state.clock())
         claims: RangeOptions = {"prefix": True, "keys_only": True, "count_only": only_counts}
@@ -129,7 +131,8 @@ class _Search:
                 in_order.keep(prefix, self.state.clock(), 0)
                 return None
             self._wait_s = _COUNTED_S
-        held_ids, returned = {id_of(kv) for kv in held.kvs}, returned_of(prefix, held, owners)
+        held_ids = {id_of(kv) for kv in held.kvs}
+        returned = returned_of(prefix, held, owners)
         self._repairs += [_remove(kv) for kv in owners.kvs if not kv.lease]
         self._repairs += [_remove(kv) for kv in held_records.kvs if id_of(kv) not in held_ids]
         found = self._unpassed(returned, prefix + HELD_ITEM)[:1]
@@ -156,7 +159,8 @@ class _Search:
 
     def _among_delayed(self, records: RangeResponse, waiting: list[KeyValue], limit: int) -> Steps[list[KeyValue]]:
         """Return the items that are due. Or else the oldest ones, if some only look as if they were delayed."""
-        prefix, revision = self.prefix, self._revision
+        prefix = self.prefix
+        revision = self._revision
         now_s = yield from self.state.now_s(prefix, self.ask)
         listed = self._unpassed(records.kvs, prefix + RECORDS)
         due = [kv for kv in listed if prefix + id_of(kv) not in self.passed and self._is_due(kv, now_s)]
@@ -165,7 +169,8 @@ class _Search:
             due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
         due = due[: self.count + _RECORDS_READ]
         # A random id of 0.4 can begin with `ffff` too, and a wrong clock dates an item at will.
-        first_id, last_id = id_of(listed[0]) if listed else END, delayed_id(now_s + DELAY_S_MAX + _CLOCK_ERROR_S)
+        first_id = id_of(listed[0]) if listed else END
+        last_id = delayed_id(now_s + DELAY_S_MAX + _CLOCK_ERROR_S)
         before, beyond, *pages = yield from self._read(
             get_oldest(prefix + DELAYED, prefix + min(first_id, last_id), limit, keys_only=True, revision=revision),
             get_oldest(prefix + last_id, prefix + END, limit, keys_only=True, revision=revision),
@@ -197,7 +202,8 @@ class _Search:
         pages = yield from self._read(*(op.get(key, revision=self._revision) for key in keys))
         items = []
         for value, of_held, of_delayed in zip(pages[::3], pages[1::3], pages[2::3], strict=True):
-            kv, item_id = value.kvs[0], id_of(value.kvs[0])
+            kv = value.kvs[0]
+            item_id = id_of(value.kvs[0])
             if kv.key == prefix + HELD_ITEM + item_id:
                 record = record_of(item_id, *of_held.kvs, *of_delayed.kvs)
                 attempts = record.attempts + max(kv.version - record.version, 0)
@@ -220,7 +226,8 @@ class _Search:
 
 def _stands_behind(record: KeyValue, put_s: float, now_s: float) -> bool:
     """A delayed put joins the queue when it is due, or a stream of them would starve the others. A retry goes first."""
-    due_s, stored = due_time_s(id_of(record)), record_of(id_of(record), record)
+    due_s = due_time_s(id_of(record))
+    stored = record_of(id_of(record), record)
     is_retry = stored.attempts and stored.stops < STOPS_MAX
     return not is_retry and max(put_s, now_s - DELAY_S_MAX) < due_s <= now_s
 

@@ -81,7 +81,8 @@ def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAside
 
 def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Steps[int]:
     """Move items that are set aside to the end of their queue, and return how many. None means all."""
-    aside, moved = prefix + SET_ASIDE, 0
+    aside = prefix + SET_ASIDE
+    moved = 0
     if ids is not None:
         if isinstance(ids, str | bytes):
             raise TypeError(f"give a list of ids, such as [{ids!r:.40}]")
@@ -90,7 +91,8 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
                 moved += is_item(kv, aside) and (yield from _move_back(state, prefix, kv))
         return moved
     # An item may fail and come again meanwhile. It must not be put back for ever.
-    start, began = aside + FIRST, (yield from ask_once(requests.range_(aside, {}, 0))).header.revision
+    start = aside + FIRST
+    began = (yield from ask_once(requests.range_(aside, {}, 0))).header.revision
     while start:
         items, start = yield from _page(aside, start, began)
         for kv in items:

@@ -85,13 +85,15 @@ class QueueState:
             except (Unimplemented, PermissionDenied):
                 now_s = self.unix_time()
             self._asked_at = self.clock()
-            self._offset_s, self._error_s = now_s - self._asked_at, min(self._asked_at - began + 0.001, 1.0)
+            self._offset_s = now_s - self._asked_at
+            self._error_s = min(self._asked_at - began + 0.001, 1.0)
         return self.clock() + self._offset_s
 
     def declare(self, prefix: bytes, ask: Ask) -> Steps[None]:
         """Make a queue known, unless this client has just done that. What is set aside belongs to its queue."""
         if self.clock() >= self._declared_until:
-            self._declared, self._declared_until = set(), self.clock() + _DECLARED_KEPT_S
+            self._declared = set()
+            self._declared_until = self.clock() + _DECLARED_KEPT_S
         if prefix not in self._declared:
             # It is added first, or each of a thousand concurrent puts would ask.
             self._declared.add(prefix)

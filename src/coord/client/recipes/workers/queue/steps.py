@@ -23,7 +23,8 @@ _PADDED_FROM_BYTES: Final = 2048
 def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float) -> Steps[None]:
     """Put an item under an unused id."""
     yield from state.declare(prefix, ask_once)
-    ids, record = state.new_ids(), None
+    ids = state.new_ids()
+    record = None
     if delay_s:
         record = Record(next(ids).decode(), delay_s=delay_s)
         ids = state.delayed_ids((yield from state.now_s(prefix, ask_once)), delay_s)

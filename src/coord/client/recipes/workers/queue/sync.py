@@ -118,7 +118,8 @@ class BlockingQueue:
         until = ends_at(timeout)
         forks.count()
         # A signal handler that interrupts a waiting thread holds the lock already.
-        lock, has_lock = self._get_lock, None
+        lock = self._get_lock
+        has_lock = None
         lock_timeout_s = -1 if timeout is None else max(timeout, 0.0)
         try:
             has_lock = lock.acquire(timeout=lock_timeout_s)

@@ -31,7 +31,8 @@ def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
     def on_signal(number: int, _: object) -> None:
         nonlocal is_stopping
         # SIGTERM often comes twice: from systemd, and from a wrapper that passes it on.
-        at_once, is_stopping = is_stopping and number == signal.SIGINT, True
+        at_once = is_stopping and number == signal.SIGINT
+        is_stopping = True
         stop(at_once)
 
     logging.basicConfig(format=_LOG_FORMAT)

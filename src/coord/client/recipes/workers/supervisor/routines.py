@@ -66,7 +66,8 @@ def consumers(
     name: Key, work: Handler, concurrency: int, attempts: int, retry_delays: Iterable[float], time_limit: float | None
 ) -> list[Routine]:
     """Return the routines that each claim one item after another."""
-    name, delays_s = key_bytes(name), checked_retries(attempts, retry_delays)
+    name = key_bytes(name)
+    delays_s = checked_retries(attempts, retry_delays)
     if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
         raise ValueError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}")
     durations = Durations(time_limit)

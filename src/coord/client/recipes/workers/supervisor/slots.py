@@ -114,8 +114,10 @@ class Slots:
             raise ValueError("a supervisor runs only once: make another one with client.supervisor()")
         if not self._routines:
             raise ValueError("the supervisor has no work: first call its queue(), partitions() or job()")
-        self.session, self.loop = session, session.driver.loop
-        self._opening, self._stopping = self.loop.lock(), self.loop.event()
+        self.session = session
+        self.loop = session.driver.loop
+        self._opening = self.loop.lock()
+        self._stopping = self.loop.event()
         self.timer = Timer(self.loop)
         self._slots = [Slot(self) for _ in self._routines]
         try:
@@ -292,7 +294,8 @@ class Slot:
 
         So this waits a moment for the stop. Under `run`, only the error can tell that a signal has come.
         """
-        loop, wait_s = self.driver.loop, _SIGNAL_LAG_S
+        loop = self.driver.loop
+        wait_s = _SIGNAL_LAG_S
         if getattr(error, "returncode", None) not in _KILLED:
             if not self._slots.takes_signals:
                 return False

@@ -165,8 +165,10 @@ class BlockingSupervisor:
         stuck: set[Future[None]] = set()
 
         async def handle(held: Held) -> None:
-            loop, twin = self._slots.loop, twin_of(held)
-            outcome, ended = self._pool.submit(partial(_perform, work, twin)), loop.event()
+            loop = self._slots.loop
+            twin = twin_of(held)
+            outcome = self._pool.submit(partial(_perform, work, twin))
+            ended = loop.event()
             outcome.add_done_callback(lambda _: self._driver.post(ended.set))
             self._slots.timer.when_stuck(held, ended.set)
             try:

@@ -66,7 +66,8 @@ class Timer:
     @contextmanager
     def timing(self, held: HeldWork, durations: Durations) -> Iterator[None]:
         """Time the work in the block. Raises `TimeLimitExceeded` if it returns too late."""
-        began_at, limit_s = self._loop.now(), durations.limit_s
+        began_at = self._loop.now()
+        limit_s = durations.limit_s
         due_at = began_at + (max(LONG_S, 2 * durations.longest_s) if limit_s is None else limit_s)
         if limit_s is not None:
             held._set_limit((due_at, limit_s))
