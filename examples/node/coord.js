@@ -67,7 +67,7 @@ export class Client {
       const token = await Promise.race([this.#acquire(key, lease), once(signal, "abort")]);
       clearTimeout(timer);
       signal.throwIfAborted();
-      this.#watch(key, token, signal).catch(end);
+      this.#watch(key, token, lease, signal).catch(end);
       const result = await work({ key, token, signal });
       signal.throwIfAborted();
       return result;
@@ -116,13 +116,13 @@ export class Client {
     }
   }
 
-  async #watch(key, token, signal) {
+  async #watch(key, token, lease, signal) {
     // An event, a compaction and a broken connection all lead back to this read.
     while (!signal.aborted) {
       const { revision, result: [[own]] } = await this.#call(request(Method.RANGE, [key]));
       if (own?.[1] !== token) throw lockLost("its key was deleted");
-      // The lease would not show it: one put can take the lease away, and another give it back.
-      if (own[3] !== 1) throw lockLost("somebody has put its key");
+      // Only a cluster below version 6 allows such a put.
+      if (own[4] !== lease) throw lockLost("somebody has put its key without its lease");
       const watch = (id, timeoutMs) => request(Method.WATCH, [key, EMPTY, BigInt(revision) + 1n, id])(id, timeoutMs);
       const { result: [id], next, connection } = await this.#call(watch, () => true);
       await next;

@@ -163,6 +163,7 @@ def check_program(library: str, team: Team) -> None:
     client = team.client
     with checked_row(library, client, team.command) as program:
         program.wait_for(f"holding with token {leased(client)[0].create_revision}\n")
+        client.put(leased(client)[0].key, b"a new value is no loss", ignore_lease=True)
         time.sleep(PAST_TTL_S)
         assert program.finish("first") == 0, "the holder could not write"
         assert not leased(client), "the lock was not released"

@@ -32,8 +32,10 @@ assert.equal(await client.get("count"), undefined);
 // The lease lives on, so only the watch can report this loss.
 const deleteOwnKey = (lock) => Promise.all([once(lock.signal, "abort"), client.delete(`${lock.key}`.replace("shop/", ""))]);
 await assert.rejects(client.lock("counter", {}, deleteOwnKey), /its key was deleted/);
-const putOwnKey = (lock) => Promise.all([once(lock.signal, "abort"), client.put(`${lock.key}`.replace("shop/", ""), "")]);
-await assert.rejects(client.lock("counter", {}, putOwnKey), /has put its key/);
+
+// A put cannot take the lease from the key, so the lock stays.
+const putOwnKey = (lock) => client.put(`${lock.key}`.replace("shop/", ""), "");
+await client.lock("counter", {}, (lock) => assert.rejects(putOwnKey(lock), { code: "FailedPrecondition" }));
 
 // The connection breaks in place of the answer to a write. The caller checks that the key has only one version.
 const { send } = WebSocket.prototype;
