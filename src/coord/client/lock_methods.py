@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.locks.lock import steps as lock_steps
     from coord.client.recipes.locks.session_pool import state as pool_state
 else:
-    several = LazyModule("coord.client.recipes.locks.lock.multiple_names")
+    multiple_names = LazyModule("coord.client.recipes.locks.lock.multiple_names")
     lock_steps = LazyModule("coord.client.recipes.locks.lock.steps")
     pool_state = LazyModule("coord.client.recipes.locks.session_pool.state")
 
