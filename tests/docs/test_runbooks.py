@@ -21,7 +21,7 @@ NOT_RUN = {
     # They have a shell and nodes of their own: see test_operations.py and test_backups.py.
     "Practise a restore",
     "Get keys back from a backup",
-    # It needs systemd and a bucket: tests/integration/test_bucket.py runs the unit's command.
+    # It needs systemd and a bucket: see tests/systemd/bucket.py.
     "Save to a bucket each day",
     # It is for hosts from `coord init`: see tests/integration/test_way_back.py.
     "Replace the CA",
