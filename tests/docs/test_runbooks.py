@@ -25,6 +25,8 @@ NOT_RUN = {
     "Save to a bucket each day",
     # It is for hosts from `coord init`: see tests/integration/test_way_back.py.
     "Replace the CA",
+    # It is for hosts from `coord init`: see tests/integration/test_volume_snapshots.py.
+    "Go back to snapshots of volumes",
     # See test_members.py and test_renumber.py.
     "Add a member",
     "Replace a member",

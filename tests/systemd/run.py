@@ -379,7 +379,7 @@ def all_disks_go_back(hosts: list[Host]) -> None:
     lost_revision = revision_at(first)
     for host in hosts:
         host.run("systemctl stop coord; rm -r /var/lib/coord/*; mv volume/* /var/lib/coord; rm -r volume")
-    (rejoin,) = Page("reference/backups.md")["Go back to snapshots of volumes"]
+    (rejoin,) = Page("backups.md")["Go back to snapshots of volumes"]
     for host, join in zip(others, invitations(first.run("coord recover --yes")), strict=True):
         host.run(rejoin.replace("coord join TOKEN", join))
     check_cluster(hosts)
