@@ -1,16 +1,20 @@
 """S57: which answers prove to a client that its cluster has gone back."""
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from coord import op
 from coord.client import requests
 from coord.client.connection.endpoints import Rotation, parse_endpoints
 from coord.client.core.calls import NEVER, Call, Connection, Subscription
 from coord.client.core.client_core import ClientCore
 from coord.client.core.watch_state import WatchState
-from coord.errors import Behind, Compacted
+from coord.codec import encode
+from coord.errors import Behind, Compacted, SequenceClosed, SequenceReused
 from coord.protocol.client_protocol import Frame
+from coord.protocol.cluster_ids import restored_id
 from coord.protocol.ops import Method, Notification, Op, ServerMessage
 
 GET = Method.RANGE, [b"k"]
@@ -80,6 +84,46 @@ def test_any_other_low_answer_only_makes_the_client_ask_once(request_, options):
     (check,) = rig.checks
     rig.reply_to(check, 66, [])
     assert rig.losses
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda seen: requests.range_(b"k", {"serializable": True}, seen),
+        lambda seen: requests.txn([], [op.get(b"a", serializable=True)], [op.get(b"b", serializable=True)], seen),
+    ],
+)
+def test_a_serializable_read_stops_waiting_for_a_revision_that_is_gone(read):
+    rig = Rig()
+    call = Call(rig.core.next_id(), False, int(read(274).code), read(274).arguments, 1000, NEVER, object())
+    rig.reply_to(call, 66, None, Behind("behind"))
+    assert encode(call.arguments) == encode(read(274).arguments)
+    rig.reply_to(*rig.checks, 66, [])
+    rig.reply_to(call, 66, None, Behind("behind"))
+    assert encode(call.arguments) == encode(read(66).arguments)
+
+
+@pytest.mark.parametrize("error", [SequenceClosed("closed"), SequenceReused("reused")])
+@pytest.mark.parametrize("doubt", ["", "no answer"])
+def test_a_write_leaves_an_id_that_another_client_has_too_unless_it_may_be_applied(error, doubt):
+    rig = Rig()
+    rig.core.sequencer.registered(7)
+    put = Call(rig.core.next_id(), True, int(Op.PUT), [b"k", b""], 1000, NEVER, object(), doubt=doubt)
+    rig.core.submit(put)
+    rig.core.take_frames(rig.connection)
+    rig.reply_to(put, 66, None, error)
+    assert [call.code for call in rig.core.outbox] == ([] if doubt else [Op.REGISTER])
+    assert list(rig.core.sequencer.waiting) == ([] if doubt else [put])
+
+
+def test_a_restored_cluster_with_lower_revisions_is_not_taken_for_a_rollback_too():
+    rig = Rig()
+    rig.core.cluster_id = 1
+    rig.core.watches.receive(rig.connection, [[Notification.PROGRESS, [], 274]], 0.0)
+    assert rig.core.follow(SimpleNamespace(cluster_id=restored_id(1, 1), choices=(), first_revision=0))
+    rig.connection = rig.connect()
+    rig.answer(GET, 66)
+    assert len(rig.losses) == 1
 
 
 def test_a_slow_answer_is_no_proof():

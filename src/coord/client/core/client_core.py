@@ -22,6 +22,7 @@ from coord.client.core.credentials import Credentials
 from coord.client.core.exactly_once import Sequencer
 from coord.client.core.frames import requests_frame, single_call_frame, writes_frame
 from coord.client.core.in_doubt import refused_in_doubt
+from coord.client.core.key_reads import KEY_READS, is_serializable, limit_seen
 from coord.client.core.namespace import Namespace
 from coord.client.core.progress import LONG_FRAME_BYTES, note_sending, prolong_arriving, prolong_sending
 from coord.client.core.retry import (
@@ -648,6 +649,7 @@ class ClientCore:
         if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices, **firsts):
             return False
         self.revision = 0  # S29: reads would wait for a revision that this cluster may never have had
+        self.watches.progress_revision = 0  # S57: or its first answer would pass for that of a rollback
         self.cluster_id = hello.cluster_id
         self.choices = choices
         self.first_revision = hello.first_revision
@@ -793,6 +795,8 @@ class ClientCore:
         error = error_of(reply, connection.hello, call.code)
         if isinstance(error, Behind):
             self._check_for_rollback(connection)
+            if self.watches.rollbacks and call.code in KEY_READS and is_serializable(call):
+                limit_seen(call, self.revision)  # S57: it may wait for a revision that is gone
         if call.is_spread and call.sends == 1 and connection is not self.active:
             # The follower may be behind, or run an older release. Only the leader's error counts.
             if needs_login(error):

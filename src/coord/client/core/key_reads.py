@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from coord.client.core.calls import Call
 from coord.client.requests import RANGE_ITEMS
@@ -18,3 +19,16 @@ def is_serializable(call: Call) -> bool:
         return len(call.arguments) == RANGE_ITEMS
     _, success, failure = call.arguments
     return {len(arguments) for _, arguments in (*success, *failure)} == {RANGE_ITEMS}
+
+
+def limit_seen(call: Call, seen: int) -> None:
+    """Let a serializable call of `KEY_READS` wait for no higher revision than `seen`."""
+
+    def limited(arguments: Sequence[Any]) -> list[Any]:
+        return [*arguments[:-1], min(arguments[-1], seen)]
+
+    if call.code != Method.TXN:
+        call.arguments = limited(call.arguments)
+        return
+    when, *branches = call.arguments
+    call.arguments = [when, *([[code, limited(arguments)] for code, arguments in branch] for branch in branches)]

@@ -24,6 +24,7 @@ from coord.errors import (
     ResourceExhausted,
     SequenceAhead,
     SequenceClosed,
+    SequenceReused,
     Unauthenticated,
     Unavailable,
     Unimplemented,
@@ -123,6 +124,9 @@ def classify(error: ApiError, *, is_deduplicated: bool, is_in_doubt: bool) -> Ve
     if not is_deduplicated:
         return Verdict.RETRY if is_clear_refusal(error) else Verdict.FINAL
     if isinstance(error, ClientExpired):
+        return Verdict.CLIENT_EXPIRED
+    # S57: a cluster that has gone back gives out its ids again, so another client may have used this number.
+    if isinstance(error, SequenceClosed | SequenceReused) and not is_in_doubt:
         return Verdict.CLIENT_EXPIRED
     if isinstance(error, Unavailable | SequenceClosed | SequenceAhead):
         return Verdict.RETRY
