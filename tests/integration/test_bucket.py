@@ -170,6 +170,13 @@ def test_a_download_shows_its_progress(filled: Server, monkeypatch: pytest.Monke
     assert (shown[0], shown[-1]) == ("5.2 MB of 13 MB", "")
 
 
+def test_an_error_does_not_follow_the_progress_on_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    shown: list[str] = []
+    monkeypatch.setattr("coord.cli.commands.backups.snapshot.command.show_progress", shown.append)
+    assert run("snapshot", "save", f"{ROOT}/cleared", f"--endpoints=127.0.0.1:{free_port()}")[0] == 1
+    assert shown == [""]
+
+
 def test_files_of_etcd_go_through_a_bucket(store: S3Store, tmp_path: Path) -> None:
     store.put("etcd/in", real("3.5"))
     assert run("snapshot", "fetch", f"{ROOT}/etcd/in", str(tmp_path / "file"))[0] == 0
@@ -209,6 +216,20 @@ def test_only_keep_and_the_choice_need_the_permission_to_list(filled: Server, po
     assert (status, "the new backup is saved, but --keep has failed" in said) == (1, True)
     url = re.findall(r"saved at (\S+):", said)[0]
     assert run("snapshot", "restore", url, f"--data-dir={tmp_path / 'data'}", **writer)[0] == 0
+
+
+def test_an_odd_name_stops_no_save_and_no_restore(
+    filled: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        # The library cannot write such an object either.
+        raise ValueError(r'Encountered object with invalid path: Error parsing Path "odd/Icon\r": Encountered illegal')
+
+    monkeypatch.setattr("obstore.list_with_delimiter", refuse)
+    status, said = run("snapshot", "restore", save(filled, f"{ROOT}/odd/"), f"--data-dir={tmp_path / 'data'}")
+    assert status == 0, said
+    assert said.startswith("Warning: the names of other backups cannot raise the revision")
+    assert r'the name "odd/Icon\r" has' in run("snapshot", "verify", f"{ROOT}/odd/")[1]
 
 
 def command_of_unit(url: str, credentials: Path) -> list[str]:

@@ -28,6 +28,7 @@ def test_a_url_is_taken_as_it_is_written(text: str) -> None:
     ("words", "message"),
     [
         ("verify https://host/file?sig=SECRET", "begins with s3://"),
+        ("save s3://vault/coord\\daily/", "cannot have a backslash"),
         ("verify s3://id:SECRET/x@vault/", "only a bucket and a path"),
         ("verify s3://SECRET@vault/", "only a bucket and a path"),
         ("save s3://vault/a?sig=SECRET", "only a bucket and a path"),

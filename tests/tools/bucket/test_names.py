@@ -43,7 +43,12 @@ def test_keep_removes_only_what_save_has_named_for_this_cluster() -> None:
 
 def test_the_new_backup_stays_if_the_clock_is_behind() -> None:
     own = [name(OURS, day) for day in (3, 4, 5)]
-    assert surplus(backups_among(own), own[0], 1) == own[1:]
+    assert surplus(backups_among(own), own[0], 2) == [own[1]]
+
+
+def test_two_saves_at_once_do_not_remove_each_other() -> None:
+    own = [name(OURS, day) for day in (3, 4)]
+    assert [surplus(backups_among(own), saved, 1) for saved in own] == [[], [own[0]]]
 
 
 def test_only_names_of_the_same_family_raise_the_revision() -> None:

@@ -33,6 +33,10 @@ class DeniedError(CommandError):
     """The credentials lack one permission. They may have others."""
 
 
+class OddNameError(CommandError):
+    """The library lists no folder in which one object has a name that it would not write."""
+
+
 class MissingError(CommandError):
     """The object does not exist. The answer may not tell whether its bucket does."""
 
@@ -64,6 +68,8 @@ def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str])
         return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION")
     if re.search(r"Missing (AccessKeyId|SecretAccessKey)", error) or (request and request[3].startswith(_OF_METADATA)):
         return CommandError(f"{failed}: there are no credentials, so set {credentials}")
+    if odd_name := _first(r'object with invalid path: [^"]*("(?:[^"\\]|\\.)*")', error):
+        return OddNameError(f"{failed}: the name {odd_name} has '//' or a control character, so rename that object")
     if request is None:
         return CommandError(f"{failed}: {_without_secrets(error, environ)}")
     server = request[1] + request[2]

@@ -76,9 +76,12 @@ def highest(backups: Sequence[Named], name: str) -> Named | None:
 def surplus(backups: Sequence[Named], saved: str, keep: int) -> list[str]:
     """Return what `--keep` removes. `saved` stays, even if the clock is behind.
 
+    The newest stays in any case, or two saves at once would remove each other's backup.
+
     The backups from before a restore stay too, as those of a node do. Otherwise the timer of a practice restore would
     remove those of the real cluster.
     """
     (new,) = backups_among([saved])
-    others = [one.name for one in backups if one.cluster_id == new.cluster_id and not one.is_of_node and one != new]
-    return others[: max(0, len(others) + 1 - keep)]
+    others = [one for one in backups if one.cluster_id == new.cluster_id and not one.is_of_node and one != new]
+    last = max([new, *others])
+    return [one.name for one in others[: max(0, len(others) + 1 - keep)] if one != last]

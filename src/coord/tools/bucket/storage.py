@@ -14,7 +14,7 @@ from obstore.exceptions import BaseError
 from obstore.store import ObjectStore, from_url
 
 from coord.limits import MIB
-from coord.tools.bucket.failures import DeniedError, MissingError, check_variables, explain
+from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError, check_variables, explain
 from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
 
@@ -69,7 +69,7 @@ class Storage:
 
     def check_bucket(self, url: BucketUrl) -> None:
         """Fail if the bucket is missing. Some servers would create it at a write, and so hide a mistyped name."""
-        with suppress(DeniedError):
+        with suppress(DeniedError, OddNameError):
             self.names(url)
 
     def version(self, url: BucketUrl) -> Version:

@@ -77,4 +77,6 @@ def parse_url(text: str) -> BucketUrl:
     parts = url.key.removesuffix("/").split("/") if url.key else []
     if not url.key.isprintable() or {"", ".", ".."} & set(parts):
         raise bad_arguments("the path in a bucket cannot have '//', '.' or '..' as a part, or a control character")
+    if "\\" in url.key:
+        raise bad_arguments("the path in a bucket cannot have a backslash, because some servers take it for a slash")
     return url

@@ -42,7 +42,6 @@ def _new_object(text: str) -> Iterator[BinaryIO]:
             while data := file.read(MIB):
                 write(data)
                 show_progress(f"{human_bytes(file.tell())} of {human_bytes(size)} sent")
-        show_progress("")
 
 
 def export_etcd(name: str, settings: Settings) -> None:
@@ -57,6 +56,8 @@ def export_etcd(name: str, settings: Settings) -> None:
             size = os.fstat(file.fileno()).st_size
     except Interrupted:
         raise CommandError(f"interrupted: {name} was not written") from None
+    finally:
+        show_progress("")
     revision = contents.meta.revision
     summary = {"file": name, "revision": revision, "totalKey": contents.keys, "totalSize": size}
     summary |= asdict(counts)

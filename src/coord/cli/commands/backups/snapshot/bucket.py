@@ -6,7 +6,7 @@ import io
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
 from attrs import evolve, frozen
@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
 from coord.store.offline.policy import Policy
-from coord.tools.bucket.failures import DeniedError
+from coord.tools.bucket.failures import DeniedError, OddNameError
 from coord.tools.bucket.names import backups_among, highest, newest
 from coord.tools.bucket.url import BucketUrl, parse_url
 
@@ -80,10 +80,14 @@ class Stored:
         """S55: add what the names beside it say. On new hosts, they are the only trace of later revisions."""
         url = self.version.url
         folder = url.beside("")
-        with suppress(DeniedError):
-            found = highest(backups_among(self.storage.names(folder)), url.key.removeprefix(folder.key))
-            if found and found.revision > policy.found:
-                return evolve(policy, found=found.revision, found_in=str(url.beside(found.name)))
+        try:
+            names = self.storage.names(folder)
+        except (DeniedError, OddNameError) as error:
+            show_message(f"Warning: the names of other backups cannot raise the revision: {error.text}")
+            return policy
+        found = highest(backups_among(names), url.key.removeprefix(folder.key))
+        if found and found.revision > policy.found:
+            return evolve(policy, found=found.revision, found_in=str(url.beside(found.name)))
         return policy
 
 

@@ -21,7 +21,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
-from coord.cli.stdio import show, show_message
+from coord.cli.stdio import show, show_message, show_progress
 from coord.store.snapshot.contents import Contents
 from coord.tools.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
 from coord.tools.errors import CommandError, bad_arguments, file_errors
@@ -52,6 +52,8 @@ def _save(line: Parsed, settings: Settings) -> None:
                 contents = to_pipe(chunks, sys.stdout.buffer) if name == PIPE else to_file(chunks, Path(name))
     except Interrupted:
         raise CommandError("interrupted: there is no backup") from None
+    finally:
+        show_progress("")
     seconds = round(time.monotonic() - began, 1)
     if name == PIPE:
         show_message(f"Snapshot written: {_describe(contents)}, {seconds} s")
