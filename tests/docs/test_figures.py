@@ -42,7 +42,7 @@ def comparison(side_by_side: ModuleType, tmp_path: Path) -> dict[str, Any]:
     for row in reversed(side_by_side.ROWS):
         ours, theirs = (
             [
-                side_by_side.Sample(value, 1, 0, 0, 0, None if row.is_gap else cpu_s, 0, None, sync_ms)
+                side_by_side.Sample(value, 1, 0, 10 * cpu_s, 0, None if row.is_gap else cpu_s, 0, None, sync_ms)
                 for value in values
             ]
             for values, cpu_s, sync_ms in zip(VALUES.get(row.name, ([300], [100])), (0.25, 0.5), (2, 1), strict=True)
@@ -80,10 +80,11 @@ def test_the_comparison_has_etcd_first_and_is_bold_where_coord_is_behind(compari
     _, _, *lines, _, source = block("comparison", comparison)
     rows = {cells[1].strip("`"): cells[3:-1] for cells in ([c.strip() for c in line.split("|")] for line in lines)}
     assert [*rows] == [*figures._ROWS]
-    assert rows["put-1-1"] == ["1 500/s", "3 000/s", "2.00 (1.00–4.00)", "0.500, 0.250", "1.0, 2.0"]
+    assert rows["put-1-1"] == ["1 500/s", "3 000/s", "2.00 (1.00–4.00)", "5.0, 2.5", "0.500, 0.250", "1.0, 2.0"]
     assert rows["grpc-put-1-1"][:3] == ["10.0/s", "5.0/s", "**0.50**"]
-    assert rows["memory"][:3] == ["300 MiB", "330 MiB", "**0.91**"]
-    assert rows["failover"][:4] == ["1 200 ms", "80 ms", "15.00", ""]
+    assert rows["memory"][:4] == ["300 MiB", "330 MiB", "**0.91**", ""]
+    assert rows["idle-hash-check"][:3] == ["100 ms/s", "300 ms/s", ""]
+    assert rows["failover"][:5] == ["1 200 ms", "80 ms", "15.00", "", ""]
     assert any("CPU time for 5 000 clients" in line for line in lines)
     assert source == f"{SAYS_SOURCE} etcd was 3.7.0."
 
