@@ -34,6 +34,7 @@ def test_a_url_is_taken_as_it_is_written(text: str) -> None:
         ("save s3://vault/a?sig=SECRET", "only a bucket and a path"),
         ("save s3:///a", "only a bucket and a path"),
         ("save s3://vault//", "cannot have '//'"),
+        ("save s3://vault/a\x07b", "a control character"),
         ("save s3://vault/a/../b", "cannot have '//'"),
         ("save s3://vault/a --keep=2", "ends in a slash"),
         ("save directory/ --keep=2", "ends in a slash"),
@@ -60,8 +61,13 @@ def test_a_wrong_line_is_refused_before_any_request(words: str, message: str) ->
 def test_a_variable_that_would_crash_the_library_is_named(name: str, value: str) -> None:
     check_variables(parse_url("gs://vault/"), {name: value})
     with pytest.raises(CommandError, match=f"^{name} ") as refusal:
-        check_variables(URL, {**VARIABLES, name: value})
+        check_variables(URL, {"HOME": "/root", **VARIABLES, name: value})
     assert "SECRET" not in refusal.value.text
+
+
+@pytest.mark.parametrize("endpoint", ["https://s3.example.com", "http://[::1]:65535/"])
+def test_usual_endpoints_are_taken(endpoint: str) -> None:
+    check_variables(URL, {"AWS_ENDPOINT_URL": endpoint})
 
 
 @pytest.mark.parametrize(
@@ -71,7 +77,13 @@ def test_a_variable_that_would_crash_the_library_is_named(name: str, value: str)
         ("Generic S3 error: Missing SecretAccessKey", "there are no credentials"),
         (f"{ANSWER}400 Bad Request: <Code>ExpiredToken</Code><Token-0>SECRET</Token-0>", "refuses the credentials"),
         (f"{ANSWER}400 Bad Request: <Code>AuthorizationHeaderMalformed</Code>", "set AWS_REGION"),
+        ("Received redirect without LOCATION", "set AWS_REGION"),
+        (f"{ANSWER}401 Unauthorized", "refuses the credentials (401)"),
         (f"{ANSWER}403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "clock"),
+        (f"{ANSWER}403 Forbidden: <Code>AccessDenied</Code>", "no permission"),
+        (f"{ANSWER}404 Not Found", "the bucket s3://vault does not exist"),
+        (f"{ANSWER}412 Precondition Failed", "replaced meanwhile"),
+        ("Error performing GET https://host/ in 1s - HTTP error", "https://host does not answer"),
         (f"{ANSWER}503 Slow Down: <Code>SlowDown</Code>", "https://host has answered with 503 SlowDown"),
         ("Error performing GET https://host/ in 1s\n\nInvalidCertificate(UnknownIssuer)", "not trusted"),
         ("Something new about SECRET\n\nDebug source:", "Something new about AWS_..."),
@@ -80,6 +92,11 @@ def test_a_variable_that_would_crash_the_library_is_named(name: str, value: str)
 def test_an_error_of_the_library_becomes_a_sentence(error: str, message: str) -> None:
     text = explain(error, "list", URL, VARIABLES).text.replace("AWS_SECRET_ACCESS_KEY", "AWS_...")
     assert (message in text, "SECRET" in text, "\n" in text) == (True, False, False)
+
+
+def test_an_empty_or_harmless_variable_hides_nothing() -> None:
+    environ = {"AWS_SESSION_TOKEN": "", "AWS_REGION": "north"}
+    assert explain("No route to north", "list", URL, environ).text.endswith(": No route to north")
 
 
 def test_a_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
