@@ -165,5 +165,6 @@ def _did(logs: Logs, event: Event) -> str:
         return f"asked for {' '.join([event.text('operation'), *asked])}: {event.text('outcome')}"
     if event.name == "client.connection.ended":
         did = "was disconnected"
-    fields = own_fields(logs, event, _ACTOR_FIELDS)
+    false_flags = {name for name, value in event.line.items() if value is False}
+    fields = own_fields(logs, event, _ACTOR_FIELDS | false_flags)
     return f"{did} ({fields})" if fields else did
