@@ -45,7 +45,7 @@ from coord.client.core.retry import (
 from coord.client.core.sequence import SequenceNumbers
 from coord.client.core.spreading import Spreading, may_spread
 from coord.client.core.subscriptions import Subscriptions
-from coord.client.program.log import LOG, SENT_AGAIN
+from coord.client.program.log import LOG, SENT_AGAIN, show
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
 from coord.errors import Behind, OutcomeUnknown, ProtocolViolation
 from coord.limits import (
@@ -735,7 +735,7 @@ class ClientCore:
             self._check_for_rollback(connection)
             return False
         seen = connection.seen_before
-        LOG.warning(rollbacks.WARNING, seen, connection.endpoint, revision)
+        show(rollbacks.WARNING % (seen, connection.endpoint, revision))
         if connection.hello is not None and knows(connection.hello, Method.REVISION_SEEN):
             connection.control_requests.append((self.next_id(), int(Method.REVISION_SEEN), 0, (seen, revision)))
         self.revision = 0  # S29: serializable reads would wait for revisions that are gone
