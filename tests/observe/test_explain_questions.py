@@ -186,5 +186,6 @@ def test_key_still_names_the_key_of_a_certificate(tmp_path, monkeypatch):
 
 def test_an_action_is_told_without_its_empty_and_false_fields():
     fields = {"user": "root", "operation": "role_add", "of_role": "r", "keys": "", "is_loss": False}
-    (summary,), _ = explained(("client.access.changed", fields))
-    assert summary == "The user root changed the access (operation: role_add, of_role: r)."
+    _, explainer = explained(("client.access.changed", fields))
+    (change,) = explainer.changes
+    assert change.summary == "The user root changed the access (operation: role_add, of_role: r)."
