@@ -95,7 +95,7 @@ def test_higher_throughput_is_better(side_by_side: ModuleType, ours: float, verd
 
 
 @pytest.mark.parametrize("name", ["idle", "memory"])
-@pytest.mark.parametrize(("ours", "verdict"), [(125.0, "BELOW"), (120.0, "must"), (99.0, "goal")])
+@pytest.mark.parametrize(("ours", "verdict"), [(125.0, "BELOW"), (105.0, "must"), (99.0, "goal")])
 def test_a_lower_cost_is_better(side_by_side: ModuleType, name: str, ours: float, verdict: str) -> None:
     assert result(side_by_side, name, [ours], [100.0]).verdict == verdict
 
