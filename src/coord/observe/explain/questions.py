@@ -26,6 +26,7 @@ _UNKNOWN: Final = {
     "key": "Without --audit, the logs have nothing about a put, a delete of single keys, or a key whose lease has "
     "expired. 'coord history' shows when it changed, and 'coord revert' brings it back.",
 }
+_NAMESPACE: Final = "If the program has a namespace and you have none, put that namespace before the name."
 SUBJECTS: Final = tuple(_UNKNOWN)
 
 
@@ -44,7 +45,7 @@ class Question:
     @property
     def unanswered(self) -> str:
         """What to say if no line tells of it."""
-        return f"No line tells how that {self.about} was lost. {_UNKNOWN[self.about]}"
+        return f"No line tells how that {self.about} was lost. {_NAMESPACE} {_UNKNOWN[self.about]}"
 
     def is_told_by(self, finding: Finding) -> bool:
         """Return whether a line of a finding tells of the name."""
