@@ -57,10 +57,10 @@ storage:
 # A limit on CPU would pause the leader. docs/sizing.md says how much memory your keys need.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
-# The same for the Jobs. If the namespace has a quota on limits.cpu, set that limit in both values.
+# The same for the Jobs, also those of the value bucket. A quota on limits.cpu refuses a pod without that limit.
 jobResources:
   requests: {cpu: 100m, memory: 128Mi}
-  limits: {memory: 512Mi}
+  limits: {cpu: 500m, memory: 512Mi}
 
 # The user and the group of all pods. Set auto where the platform chooses them, as OpenShift does.
 runAsUser: 10001

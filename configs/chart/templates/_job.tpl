@@ -30,7 +30,7 @@ spec:
 
 {{/* With --reuse-values, the value may be missing although it has a default. */}}
 {{- define "coord.jobResources" -}}
-{{ .Values.jobResources | default (fromYaml "{requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}") | toJson }}
+{{ .Values.jobResources | default (fromYaml "{requests: {cpu: 100m, memory: 128Mi}, limits: {cpu: 500m, memory: 512Mi}}") | toJson }}
 {{- end }}
 
 {{/* Kubernetes lets no Job change. So other values, or another chart, make Jobs of other names. */}}

@@ -58,7 +58,7 @@ def dependency() -> None:
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own"}, **ca}
     (parent / "templates/ca.yaml").write_text(json.dumps(secret))
     values = f"coord.image={images.IMAGE},coord.size=1,coord.teams.web.namespace=web/,coord.caSecret=own"
-    values += ",coord.resources.limits.cpu=2,coord.jobResources.limits.cpu=1"
+    values += ",coord.resources.limits.cpu=2"
     sh(f"helm install shop {parent} -n shop --set {values} --wait --wait-for-jobs")
     assert sh("kubectl -n shop exec shop-coord-0 -- coord get web/a --print-value-only") == "b"
 

@@ -20,9 +20,6 @@ def templates() -> None:
     for no_user in ("auto", "null"):
         assert "runAsUser:" not in sh(f"{_RENDER} --set runAsUser={no_user}")
     assert "runAsUser" in refused(f"{_RENDER} --set runAsUser=root")
-    for flags, limits in (("jobResources.limits.cpu=1", {"cpu": 1}), ("jobResources=null", {})):
-        (container,) = _objects(f"--set {flags}")["Job"]["spec"]["template"]["spec"]["containers"]
-        assert container["resources"]["limits"] == {"memory": "512Mi", **limits}
     assert "--set image=" in refused("helm template coord configs/chart")
     for name, value in (("size", 4), ("replicas", 5), ("runAsUser", 0), ("teams.shop.qouta", 1), ("restore", "file")):
         assert name.split(".")[-1] in refused(f"{_RENDER} --set {name}={value}")
@@ -33,9 +30,22 @@ def templates() -> None:
     pod = objects["StatefulSet"]["spec"]["template"]
     assert monitor["selector"]["matchLabels"] == pod["metadata"]["labels"]
     assert monitor["podMetricsEndpoints"][0]["port"] in [port["name"] for port in pod["spec"]["containers"][0]["ports"]]
+    _check_limits_of_jobs()
     _check_metadata()
     _check_bucket()
     _check_dependency()
+
+
+def _check_limits_of_jobs() -> None:
+    for value, cpu in (
+        ("resources.limits.cpu=2", "500m"),
+        ("jobResources=null", "500m"),
+        ("jobResources.limits.cpu=1", 1),
+    ):
+        objects = _objects(f"--set bucket.url=s3://vault/coord/,{value}")
+        for job in (objects["Job"], objects["CronJob"]["spec"]["jobTemplate"]):
+            (container,) = job["spec"]["template"]["spec"]["containers"]
+            assert container["resources"]["limits"] == {"cpu": cpu, "memory": "512Mi"}
 
 
 def _check_metadata() -> None:
