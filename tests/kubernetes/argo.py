@@ -15,6 +15,7 @@ from .shell import LOGS, RUN, WAIT_S, get, sh, until
 _HOME = RUN / "argo"
 _REPOSITORY = _HOME / "repository"
 _KUBECTL = "kubectl -n argocd"
+_REFRESH = "argocd.argoproj.io/refresh"
 _REDIS = "--redis=127.0.0.1:16379"
 _PROGRAMS = {
     "redis": f"redis-server --bind 127.0.0.1 --port 16379 --dir {_HOME}",
@@ -95,8 +96,15 @@ def commit(**values: Any) -> str:
     (_REPOSITORY / "chart/mine.yaml").write_text(json.dumps({"image": IMAGE, **values}))
     git = f"git -C {_REPOSITORY} -c user.name=test -c user.email=test@example.org"
     sh(f"{git} add -A; {git} commit -qm values")
-    sh(f"{_KUBECTL} annotate --overwrite application coord argocd.argoproj.io/refresh=normal")
+    sh(f"{_KUBECTL} annotate --overwrite application coord {_REFRESH}=normal")
     return sh(f"{git} rev-parse HEAD")
+
+
+def health() -> str:
+    """Have Argo CD look at the objects again, and return the Application's health."""
+    sh(f"{_KUBECTL} annotate --overwrite application coord {_REFRESH}=normal")
+    until(lambda: _REFRESH not in sh(f"{_KUBECTL} get application coord -o jsonpath={{.metadata}}"), "Argo CD looks")
+    return sh(f"{_KUBECTL} get application coord -o jsonpath={{.status.health.status}}")
 
 
 def sync(**values: Any) -> None:

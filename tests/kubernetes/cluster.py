@@ -17,7 +17,7 @@ from .staging.hosts import Hosts
 
 KUBECONFIG = LOGS / "plane" / "kubeconfig"
 _CONTROLLERS = (
-    "statefulset,job,ttl-after-finished,disruption,garbagecollector,podgc,namespace,root-ca-cert-publisher",
+    "statefulset,job,cronjob,ttl-after-finished,disruption,garbagecollector,podgc,namespace,root-ca-cert-publisher",
     "endpointslice,nodelifecycle,taint-eviction-controller,persistentvolume-binder,pvc-protection,pv-protection",
 )
 _API_FLAGS = (

@@ -9,6 +9,11 @@ kind: CronJob
 metadata:
   name: {{ trunc 45 $name }}-bucket
   {{- include "coord.metadata" . | nindent 2 }}
+  # After a failed backup, Argo CD calls a CronJob Degraded, and fails each sync before the Job `finish`.
+  # The first annotation keeps that from the application's health. A sync ignores it, and so gets a new CronJob.
+  annotations:
+    argocd.argoproj.io/ignore-healthcheck: "true"
+    argocd.argoproj.io/sync-options: Force=true,Replace=true
 spec:
   schedule: {{ $bucket.schedule | default "0 3 * * *" | quote }}
   concurrencyPolicy: Forbid

@@ -1,67 +1,112 @@
-"""Backups in a bucket, by the manual."""
+"""Backups in a bucket, by the manual and under Argo CD."""
 
 from __future__ import annotations
 
-import subprocess
+import json
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
+from tests.clients.tools import started
 from tests.integration.object_storage import BUCKET, SECRET, object_storage, variables
-from tests.kubernetes import manual, relay, release
+from tests.kubernetes import argo, manual, pods, relay, release
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import attempt, sh, until
+from tests.kubernetes.shell import attempt, get, sh, until
+from tests.kubernetes.staging.network import GATEWAY
 
-_LABEL = "app.kubernetes.io/name=coord-bucket"
+_JOBS = "-l app.kubernetes.io/name=coord-bucket"
+_EACH_MINUTE = {"url": f"s3://{BUCKET}/coord/", "secret": "cloud", "schedule": "* * * * *"}
 
 
 def bucket() -> None:
-    """The CronJob's backup and the CA make a new cluster. A Job that cannot save fails, and says why."""
+    """The bucket and the CA make a new cluster, which saves there too. A Job that cannot save fails, and says why."""
     release.stop_program()
     written = release.written()
-    secret = release.secret("shop", "coord-shop")
-    with TemporaryDirectory() as directory, object_storage(Path(directory)) as port:
-        _save(port, Path(directory))
-        sh(f"{KUBECTL} create job failing --from=cronjob/coord-bucket")
-        logs = f"{KUBECTL} logs -l job-name=failing"
-        until(lambda: "does not answer" in attempt(logs)[1], "the Job without a relay says why it fails")
-        until(lambda: sh(f"{KUBECTL} get job failing -o jsonpath={{.status.failed}}"), "its pod counts as failed")
+    ca = release.secret("shop", "coord-shop")["ca.crt"]
+    with _storage() as cloud:
+        _save(cloud)
         sh("kubectl delete namespace coord")
+        pods.new_namespace("shop")
         start = f'coord() {{ {sys.executable} -m coord "$@"; }}\n'
-        start += "".join(f"export {name}={value}\n" for name, value in variables(port).items())
-        for block in manual.blocks("Restore in a new Kubernetes cluster"):
-            manual.run(start + block.replace("YOUR-BUCKET", BUCKET))
-    assert release.secret("shop", "coord-shop") == secret
+        start += "".join(f"export {name}={value}\n" for name, value in cloud.items())
+        fetch, install = manual.blocks("Restore in a new Kubernetes cluster")
+        manual.run(start + fetch.replace("YOUR-BUCKET", BUCKET))
+        _create_secret(cloud)
+        manual.run(f"echo 'bucket: {json.dumps(_EACH_MINUTE)}' >> values.yaml\n{install}")
+        _wait_for_backup()
+        manual.run(f"{start}coord snapshot verify {_EACH_MINUTE['url']}")
+    _wait_for_failure()
+    release.upgrade("--set bucket.url=")
+    assert release.secret("shop", "coord-shop")["ca.crt"] == ca
     release.check_members()
     assert release.written() == written
     release.start_program()
 
 
-def _save(port: int, directory: Path) -> None:
-    """The storage listens only on loopback, so the Job's pod gets a relay on its own."""
+def synced_bucket() -> None:
+    """Under Argo CD, neither a CronJob that has never run nor a failed backup keeps a commit from its last Job."""
+    release.start_anew()
+    values = {"size": 1, "bucket": _EACH_MINUTE}
+    with argo.running():
+        with _storage() as cloud:
+            _create_secret(cloud)
+            argo.sync(**values)
+            _wait_for_backup()
+        _wait_for_failure()
+        assert argo.health() == "Healthy"
+        argo.sync(**values, teams={"shop": {"secretNamespace": "shop", "namespace": "shop/"}})
+        # Only `finish` makes a Secret in another namespace.
+        assert release.secret("shop", "coord-shop")
+        argo.declare("ServerSideApply=true")
+        argo.sync(**values)
+        argo.sync(size=1)
+        assert not get("-n coord cronjobs")["items"]
+
+
+@contextmanager
+def _storage() -> Iterator[dict[str, str]]:
+    """Run a server that the pods can reach, and yield the cloud's variables."""
+    with (
+        TemporaryDirectory() as directory,
+        object_storage(Path(directory)) as port,
+        started(sys.executable, "-I", relay.__file__, GATEWAY, str(port), f"{directory}/s3.socket"),
+    ):
+        yield variables(port) | {"AWS_ENDPOINT_URL": f"http://{GATEWAY}:{port}"}
+
+
+def _save(cloud: dict[str, str]) -> None:
     (block,) = manual.blocks("Save to a bucket")
-    given = variables(port)
     for placeholder, value in (
         ("YOUR-BUCKET", BUCKET),
-        ("YOUR-KEY", given["AWS_ACCESS_KEY_ID"]),
+        ("YOUR-KEY", cloud["AWS_ACCESS_KEY_ID"]),
         ("YOUR-SECRET", SECRET),
-        ("YOUR-REGION", f"us-east-1 --from-literal=AWS_ENDPOINT_URL={given['AWS_ENDPOINT_URL']}"),
+        ("YOUR-REGION", f"us-east-1 --from-literal=AWS_ENDPOINT_URL={cloud['AWS_ENDPOINT_URL']}"),
     ):
         block = block.replace(placeholder, value)
+    manual.run(block)
 
-    def address() -> str:
-        if saving.done():
-            saving.result()
-        return sh(f"{KUBECTL} get pods -l {_LABEL} -o jsonpath={{.items[*].status.podIP}}")
 
-    with ThreadPoolExecutor() as pool:
-        saving = pool.submit(manual.run, block)
-        in_pod = "nsenter", f"--net=/run/netns/{until(address, 'the Job has a pod')}"
-        with subprocess.Popen(
-            [*in_pod, sys.executable, "-I", relay.__file__, str(port), directory / "s3.socket"]
-        ) as one:
-            try:
-                saving.result()
-            finally:
-                one.kill()
+def _create_secret(cloud: dict[str, str]) -> None:
+    literals = " ".join(f"--from-literal={name}={value}" for name, value in cloud.items())
+    sh(f"{KUBECTL} create secret generic cloud {literals}")
+
+
+def _status() -> Any:
+    return get("-n coord cronjob coord-bucket")["status"]
+
+
+def _wait_for_backup() -> None:
+    until(lambda: "lastSuccessfulTime" in _status(), "the CronJob saves a backup by its schedule")
+
+
+def _wait_for_failure() -> None:
+    """Return when the CronJob's last run has failed, as it would stay for a day with the usual schedule."""
+    until(lambda: "does not answer" in attempt(f"{KUBECTL} logs {_JOBS}")[1], "a Job says why it cannot save")
+    # Each later run is now too late. Argo CD would undo a change of the schedule.
+    sh(f"""{KUBECTL} patch cronjob coord-bucket -p '{{"spec": {{"startingDeadlineSeconds": 0}}}}'""")
+    until(lambda: "active" not in _status(), "the Job ends")
+    assert "Failed" in sh(f"{KUBECTL} get jobs {_JOBS} -o jsonpath={{..conditions[*].type}}").split()
+    assert _status()["lastSuccessfulTime"] < _status()["lastScheduleTime"]
