@@ -22,7 +22,7 @@ from .steps import bucket, data, failures, gitops, image, life, manifests, other
 
 _ON_ONE_RELEASE = (
     *(life.install, life.team, life.sizes, life.scale, life.upgrade, life.drain, life.lost_host, life.lost_volume),
-    *(data.reinstall, data.most_lost, data.backups, bucket.bucket, data.all_lost),
+    *(data.reinstall, data.most_lost, data.backups, bucket.bucket, data.gone_back, data.all_lost),
 )
 """Each of these builds on the first two."""
 _ON_THEIR_OWN = (

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.kubernetes import manual, pods, release
 from tests.kubernetes.release import KUBECTL
-from tests.kubernetes.shell import delete, sh, until
+from tests.kubernetes.shell import RUN, delete, sh, until
 from tests.kubernetes.staging.volumes import CLAIMED
 
 _WATCHED_S = 30
@@ -73,6 +73,37 @@ def _run_cron_job() -> None:
         {KUBECTL} wait --for=condition=complete job/now --timeout=3m >&2
         {KUBECTL} get pvc vault -o jsonpath={{.spec.volumeName}}""")
     sh(f"{sys.executable} -m coord snapshot verify {CLAIMED / volume}/*.snapshot")
+
+
+def gone_back() -> None:
+    """All data volumes come back from snapshots. After the manual's steps, no revision is given out again."""
+    release.stop_program()
+    written = release.written()
+    claims = " ".join(f"data-{pod}" for pod in release.members())
+    volumes = sh(f"{KUBECTL} get pvc {claims} -o jsonpath={{..volumeName}}")
+    _while_stopped(f"tar -C {CLAIMED} -cSf {RUN}/snapshots.tar {volumes}")
+    release.start_program()
+    release.stop_program()
+    highest = _revision()
+    _while_stopped(f"cd {CLAIMED}; rm -r {volumes}; tar -xf {RUN}/snapshots.tar; rm {RUN}/snapshots.tar")
+    assert _revision() < highest
+    for block in manual.blocks("Restore a backup"):
+        manual.run(block)
+    release.check_members()
+    assert _revision() > highest, "a fence could repeat"
+    _check_restored(written)
+
+
+def _while_stopped(script: str) -> None:
+    sh(f"{KUBECTL} scale statefulset/coord --replicas=0")
+    until(lambda: not release.member_pods(), "the members have stopped")
+    sh(script)
+    sh(f"{KUBECTL} scale statefulset/coord --replicas={release.size()}")
+    release.check_members()
+
+
+def _revision() -> int:
+    return int(json.loads(release.as_root("get any -w json"))["header"]["revision"])
 
 
 def all_lost() -> None:
