@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from coord.tools.certs.cluster_ca import new_ca
-from tests.integration.releases import SIXTH
+from tests.integration.releases import SEVENTH, SIXTH
 from tests.kubernetes import guest as machine
 from tests.kubernetes import images, manual, pods, release
 from tests.kubernetes.release import KUBECTL
@@ -15,13 +15,21 @@ from . import templates
 
 
 def former_chart() -> None:
-    """A release of 0.6's chart is upgraded and rolled back. That chart also runs this image."""
+    _upgrade_from(SEVENTH)
+
+
+def older_chart() -> None:
+    _upgrade_from(SIXTH)
+
+
+def _upgrade_from(commit: str) -> None:
+    """A release of an earlier chart is upgraded and rolled back. That chart also runs this image."""
 
     def kept() -> object:
         uids = sh(f"{KUBECTL} get statefulsets,services,pvc -o jsonpath={{..metadata.uid}}")
         return uids, release.secret("coord", "coord-ca"), release.secret("shop", "coord-shop")
 
-    image, source = images.build_old(SIXTH)
+    image, source = images.build_old(commit)
     release.start_anew()
     manual.run(f"helm install coord {source}/configs/chart -n coord -f values.yaml --set image={image}")
     release.start_program()
