@@ -19,7 +19,7 @@ def serve_bucket(host: Host) -> str:
     host.run(f"""echo {shlex.quote(IDENTITIES)} > s3.json
         systemd-run --unit=storage --same-dir /weed server {addresses} {shlex.join(SERVER_FLAGS)}""")
     host.until(f"curl -fs -X POST http://{host.address}:8888/buckets/{BUCKET}/")
-    host.until(f"curl -fs -F file=@/usr/bin/curl http://{host.address}:8888/probe")
+    host.until(f"curl -fs -F file=@/usr/bin/curl http://{host.address}:8888/buckets/{BUCKET}/probe")
     endpoint = f"http://{host.address}:8333"
     host.until(f"curl -fs {endpoint}/{BUCKET}")
     return f"AWS_ENDPOINT_URL={endpoint} AWS_ACCESS_KEY_ID=key-of-admin AWS_SECRET_ACCESS_KEY={SECRET}"

@@ -23,7 +23,7 @@ DISKS = BUILD / "root.img", BUILD / "hosts.img"
 _SUITE = "trixie"
 _PACKAGES = (
     "systemd,systemd-sysv,systemd-container,dbus,iproute2,kmod,jq,curl,python3,tzdata,linux-image-cloud-amd64,"
-    "nginx,ldnsutils"
+    "ca-certificates,nginx,ldnsutils"
 )
 _MASKED = (
     "timers.target",

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from coord.tools.bucket.failures import check_variables, explain
+from coord.tools.bucket.storage import Storage
 from coord.tools.bucket.url import parse_url
 from coord.tools.errors import CommandError
 from tests.cli.runners import run_here
@@ -114,3 +115,11 @@ def test_neither_a_node_nor_a_command_with_a_file_loads_the_library() -> None:
         import coord.cli.commands.backups.snapshot.command
         assert "obstore" not in sys.modules"""
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+@pytest.mark.parametrize(("file", "remedy"), [("", "ca-certificates"), ("/dev/null", "check SSL_CERT_FILE")])
+def test_a_host_without_ca_certificates_is_told_what_to_do(monkeypatch, tmp_path, file, remedy):
+    for name, value in (VARIABLES | {"SSL_CERT_FILE": file, "SSL_CERT_DIR": str(tmp_path)}).items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(CommandError, match=f"no CA certificates, so .*{remedy}"):
+        Storage.of(URL)

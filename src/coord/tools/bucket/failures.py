@@ -70,6 +70,9 @@ def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str])
         return CommandError(f"{failed}: there are no credentials, so set {credentials}")
     if odd_name := _first(r'object with invalid path: [^"]*("(?:[^"\\]|\\.)*")', error):
         return OddNameError(f"{failed}: the name {odd_name} has '//' or a control character, so rename that object")
+    if "No CA certificates were loaded" in error:
+        remedy = "check SSL_CERT_FILE" if environ.get("SSL_CERT_FILE") else "install the package ca-certificates"
+        return CommandError(f"{failed}: there are no CA certificates, so {remedy}")
     if request is None:
         return CommandError(f"{failed}: {_without_secrets(error, environ)}")
     server = request[1] + request[2]
