@@ -168,13 +168,25 @@ def in_a_group(shared):
         shared.release()
 
 
+def after_retries(shared):
+    """tenacity raises its own error from the last failure, outside any `except`."""
+    with pytest.raises(LockTaken) as caught:
+        shared.acquire()
+    try:
+        raise TimeoutError from caught.value
+    finally:
+        shared.release()
+
+
 def in_an_exit_stack(shared):
     with ExitStack() as stack:
         stack.callback(shared.release)
         shared.acquire()
 
 
-@pytest.mark.parametrize("request_", [in_finally, in_except, after_another_error, in_a_group, in_an_exit_stack])
+@pytest.mark.parametrize(
+    "request_", [in_finally, in_except, after_another_error, in_a_group, after_retries, in_an_exit_stack]
+)
 def test_a_thread_that_handles_its_failed_acquire_frees_no_lock(client, pool, request_):
     shared = client.lock("a", wait=0)
     held = shared.acquire()

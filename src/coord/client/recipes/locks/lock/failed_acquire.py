@@ -19,7 +19,7 @@ def mark_failure(error: BaseException, lock: object) -> None:
 
 
 def handles_failure(lock: object) -> bool:
-    """Return whether this thread raises or handles such an error, or another error that it has raised meanwhile."""
+    """Return whether this thread raises or handles such an error, or another error that is chained to it."""
     errors = [sys.exception()]
     seen = set[int]()
     while errors:
@@ -28,7 +28,7 @@ def handles_failure(lock: object) -> bool:
         if _mark(lock) in vars(error).get(_MARKS, ()):
             return True
         seen.add(id(error))
-        errors.append(error.__context__)
+        errors += error.__context__, error.__cause__
         if isinstance(error, BaseExceptionGroup):
             errors += error.exceptions
     return False
