@@ -211,6 +211,10 @@ def test_fields_work_under_method_decorator(client):
         async def get(self, number):
             return names()
 
+        @method_decorator(client.lock("a/{number}"))
+        def patch(self, request, **kwargs):
+            return names()
+
         @method_decorator(client.lock("a/{numbr}"))
         def put(self, number):
             raise AssertionError
@@ -219,7 +223,7 @@ def test_fields_work_under_method_decorator(client):
     assert view.post("r", 7) == view.post("r", number=7) == ["3/r/7"]
     assert view.post("r") == ["3/r/1"]
     assert view.dispatch("r", number=7) == ["a/7", "b/7"]
-    assert asyncio.run(view.get(7)) == ["a/7"]
+    assert asyncio.run(view.get(7)) == view.patch("r", number=7) == ["a/7"]
     with pytest.raises(ValueError, match=r"has \{numbr\}"):
         view.put(7)
     with pytest.raises(ValueError, match=r"has \{number\}"):

@@ -71,10 +71,11 @@ def decorate(function: Function, names: Sequence[Key], locks: Locks) -> Function
     formats = [name if isinstance(name, str) else name.decode() for name in names]
     fields = [(text, field) for text in formats for field in _fields_of(text, text)]
     signature = _signature_of(function) if fields else None
-    # Django's `method_decorator` tries a decorator on such a function, so only a call can show a wrong field there.
-    if signature and not {one.kind for one in signature.parameters.values()} >= _VARIADIC:
-        _check_fields(fields, signature.parameters)
     instance = _hidden_instance(function)
+    # Django's `method_decorator` first tries a decorator on a function that takes anything, and then decorates the
+    # method at each call. Only that call's arguments can show a wrong field.
+    if signature and not instance and not {one.kind for one in signature.parameters.values()} >= _VARIADIC:
+        _check_fields(fields, signature.parameters)
     is_async = inspect.iscoroutinefunction(function)
     if not (is_async or hasattr(locks.named(formats), "acquire")):
         raise TypeError(f"a lock of the async client decorates only an async function, not {function!r:.60}")
