@@ -55,8 +55,8 @@ class Entered(Generic[Value]):
         """Makes the exit wait for an entry that is being cancelled."""
         self._open: tuple[AbstractAsyncContextManager[Value], Value] | None = None
         self._at_end: object = None
-        self.is_abandoned = False
-        """True once the block was given up, because its task can never leave it."""
+        self.is_abandoned: Callable[[], bool] = lambda: False
+        """Tells any thread whether the block's task can never leave it, also before the client's thread has noticed."""
         self._check_task: Callable[[], object] | None = None
         self._entering: Scope | None = None
 
@@ -70,20 +70,23 @@ class Entered(Generic[Value]):
         is_closed = loop.closed_check()
         task = weak_task(loop.task())
 
+        def is_abandoned() -> bool:
+            return is_closed() and (is_in_generator or ((caller := task()) is not None and not loop.has_ended(caller)))
+
         def check() -> None:
             if self._entering is None or not is_closed():
                 return
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None
-            caller = task()
-            if is_in_generator or (caller is not None and not loop.has_ended(caller)):
-                self.is_abandoned = True
+            if is_abandoned():
+                self.is_abandoned = lambda: True  # the answer must outlast the task
                 report(None if self._open is None else self._open[1])
-                if caller is not None:
+                if (caller := task()) is not None:
                     loop.forget(caller)
                 self._entering.cancel()
                 self.leave_soon()
 
+        self.is_abandoned = is_abandoned
         self._check_task = check
 
     def _check_event_loop(self) -> None:
@@ -157,6 +160,7 @@ class Entered(Generic[Value]):
 
     async def _leave(self, has_failed: bool) -> None:
         async with self._turn:
+            self._check_event_loop()  # the garbage collector may end an abandoned block before the next poll
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None
             if self._open is not None:

@@ -164,6 +164,22 @@ def test_the_block_of_an_async_generator_ends_with_its_event_loop(listener, clie
         asyncio.run(first())
 
 
+def test_a_generator_may_be_destroyed_before_the_client_has_seen_its_loop_closed(listener, client, caplog, monkeypatch):
+    async def start():
+        generator = async_rows(client.lock("a"))
+        await anext(generator)
+        return generator
+
+    monkeypatch.setattr("coord.client.sync.portal.POLL_S", 600)
+    loop = asyncio.new_event_loop()
+    generator = loop.run_until_complete(start())
+    loop.close()
+    with pytest.raises(StopIteration):
+        generator.aclose().send(None)
+    assert not listener.node.keys_below(b"a/")
+    wait_until(lambda: reports(caplog))
+
+
 def test_trio_says_when_its_run_has_ended():
     async def main():
         is_closed = TRIO.closed_check()
