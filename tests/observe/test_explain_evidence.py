@@ -281,11 +281,11 @@ def test_a_restore_at_the_same_address_ends_the_outage(url: str, advised: int, r
 @pytest.mark.parametrize("revision", [2 * 10**15, 2**62 + 3])
 def test_the_revisions_of_a_restored_cluster_are_told_exactly(revision: int) -> None:
     scene = Scene()
-    for keys, deleted_at in ((2_000, revision), (1_000, revision + 1)):
+    for keys, deleted_at in ((2_000, revision), *((1_000, revision + later) for later in range(1, 5))):
         scene.say(1, "client.keys.deleted", keys=keys, revision=deleted_at, prefix="app/", operation="delete_range")
     scene.say(1, "compaction.history.dropped", revision=revision)
     found = {one.kind: one for one in read(scene.lines)[0]}
-    assert f"(revision {revision}). It was the largest of 2 such deletes" in found["large_delete"].summary
+    assert f"(revision {revision}). It was the largest of 5 such deletes" in found["large_delete"].summary
     assert f"'coord revert --to {revision - 1} PREFIX'" in found["large_delete"].advice
     assert f"up to revision {revision}." in found["history_dropped"].summary
 

@@ -98,6 +98,27 @@ def test_of_repeated_actions_the_one_that_is_told_has_its_own_time():
     assert explainer.changes[0].summary.endswith("It was the largest of 21 such actions, at 2001-09-09T01:46:42Z.")
 
 
+def delete_of(prefix, keys, revision):
+    return "client.keys.deleted", {"peer": "h", "keys": keys, "prefix": prefix, "start": prefix, "revision": revision}
+
+
+@pytest.mark.parametrize("keys", [10, 1_000])
+def test_each_of_a_few_deletes_has_its_own_revert(keys):
+    frequent = [delete_of("prod/cache/", 3 * keys, revision) for revision in range(1, 6)]
+    few = delete_of("prod/config/", 2 * keys, 8), delete_of("prod/config/", keys, 9)
+    _, explainer = explained(*frequent, *few, question=Question("key", "prod/"))
+    cache, first, second = (one.advice for one in explainer.incidents())
+    assert "'coord history KEY'" in cache
+    assert "--to 7 prod/config/" in first
+    assert "--to 8 prod/config/" in second
+
+
+@pytest.mark.parametrize(("deletes", "changes"), [(10, 10), (11, 1)])
+def test_a_program_that_clears_many_prefixes_is_one_change(deletes, changes):
+    _, explainer = explained(*(delete_of(f"tmp/{number}/", 2, number) for number in range(deletes)))
+    assert len(explainer.changes) == changes
+
+
 def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once():
     replayed = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
     first = changed(replayed, client="tool", peer="10.0.0.2")

@@ -74,16 +74,16 @@ def test_a_large_delete(write, count, says):
 @pytest.mark.slow
 def test_repeated_deletes_are_one_incident_and_only_their_member_logs_them():
     async def scene(cluster, root):
-        for count in (LARGE_DELETE_KEYS, 1_200):
+        for count in (LARGE_DELETE_KEYS, 1_200, *[LARGE_DELETE_KEYS] * 3):
             await fill(root, count)
             await root.write(Op.DELETE_RANGE, APP)
         await trio.sleep(1)
         logged = [b"".join(cluster.node(name).env.log.recent.lines.values()) for name in cluster.names]
-        assert sorted(lines.count(b"client.keys.deleted") for lines in logged) == [0, 0, 2]
+        assert sorted(lines.count(b"client.keys.deleted") for lines in logged) == [0, 0, 5]
 
     ((_, summary),) = play(scene, 3)
-    assert summary.endswith("1,200 keys with the prefix app/ (revision 2204). It was the largest of 2 such deletes, "
-                            "of 2,200 keys in all.")  # fmt: skip
+    assert summary.endswith("1,200 keys with the prefix app/ (revision 2204). It was the largest of 5 such deletes, "
+                            "of 5,200 keys in all.")  # fmt: skip
 
 
 REVOKE = (Op.USER_REVOKE, ["ann", "app"])

@@ -15,9 +15,12 @@ from coord.types import program_of
 AUDITED: Final = "client.change.made"
 KEYS_DELETED: Final = "client.keys.deleted"
 REPORTED: Final = "client.session.lost"
+WHICH_ONE: Final = "'coord history KEY' shows at which revision a certain key has changed."
 _NO_ACTIONS: Final = (AUDITED, REPORTED, "client.call.failed", "client.listener.opened", "client.order.given")
 """The other events of clients at the level info are actions. An order is told when it has ended."""
 _REPEATS_S: Final = 3_600.0
+_REPEATS_JOINED_MIN: Final = 5
+_PARTS_MAX: Final = 10
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
 _LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ts", "seq", "term", "role"})
 _PLAIN_WORD: Final = re.compile(r"[\w./][\w./:@-]*", re.ASCII)
@@ -120,7 +123,22 @@ def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
         alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)
     for events in alike.values():
         for run in runs(events, _REPEATS_S, by_node=False):
-            yield _change(logs, run)
+            for part in told_together(run):
+                yield _change(logs, part)
+
+
+def told_together(run: list[Event]) -> list[list[Event]]:
+    """Split a run of one client's actions. Only frequent ones stay together, because a sentence tells just one of them.
+
+    The delete of `prod/cache/` must not hide that of `prod/config/`, and two deletes of a prefix need two reverts.
+    """
+    by_range: dict[str, list[Event]] = defaultdict(list)
+    for event in run:
+        by_range[event.text("start")].append(event)
+    frequent = {start: events for start, events in by_range.items() if len(events) >= _REPEATS_JOINED_MIN}
+    rest = [event for event in run if event.text("start") not in frequent]
+    parts = [*frequent.values(), *([event] for event in rest)]
+    return parts if len(parts) <= _PARTS_MAX else [run]
 
 
 def _change(logs: Logs, run: list[Event]) -> Finding:
@@ -144,6 +162,8 @@ def _change(logs: Logs, run: list[Event]) -> Finding:
     cause = f"{sentence_about(event, did)}."
     if len(run) > 1:
         cause += f" It was the {which} of {counted(len(run), 'such action')}, at {show_second(event.at_s)}."
+        if advice:
+            advice += f" {WHICH_ONE}"
     return Finding(
         kind=kind,
         node=None,

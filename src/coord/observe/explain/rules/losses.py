@@ -12,10 +12,12 @@ from coord.observe.explain.event import Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.actions import (
     KEYS_DELETED,
+    WHICH_ONE,
     deleted_keys,
     deletion,
     revert_advice,
     sentence_about,
+    told_together,
     who_of,
 )
 from coord.observe.explain.rules.times import LOADED_S
@@ -115,7 +117,8 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
         alike[event.text("user"), event.host, event.text("operation"), place].append(event)
     for events in alike.values():
         for run in runs(sorted(events, key=lambda one: one.at_s), _REPEATS_S, by_node=False):
-            yield _large_delete(logs, run)
+            for part in told_together(run):
+                yield _large_delete(logs, part)
 
 
 def _large_delete(logs: Logs, run: list[Event]) -> Finding:
@@ -137,6 +140,7 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     if len(run) > 1:
         total = sum(one.number("keys") for one in run)
         cause += f" It was the largest of {len(run)} such deletes, of {total:,.0f} keys in all."
+        advice += f" {WHICH_ONE}"
     return Finding(
         kind="large_delete",
         node=None,
