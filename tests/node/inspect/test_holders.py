@@ -260,6 +260,32 @@ def test_a_break_has_one_line_with_the_holder():
     play(scene)
 
 
+@pytest.mark.parametrize("way", ["no renewal came", "revoked the lease", "deleted 400 keys", "broke the lock"])
+def test_each_of_the_many_locks_of_one_lease_is_named(way):
+    names = [f"a/{number:03}" for number in range(400)]
+
+    async def scene(cluster):
+        async with cluster.client("holder") as client, cluster.client("colleague") as other:
+            await etcd_client(cluster).write(Op.LEASE_GRANT, [10, 255])
+            cluster.node("n1").machine.locks.leases.holders[255] = Holder("holder", "", "10.0.0.1:1", 0)
+            await client.put_many([(f"{name}/ff", b"") for name in names], lease=255)
+            if way == "revoked the lease":
+                await other.lease_revoke(255)
+            elif way == "deleted 400 keys":
+                await other.delete("a/", prefix=True)
+            elif way == "broke the lock":
+                await other.break_lock(await other.holder(names[0]))
+            ((_, of_all),) = await told(other)
+            assert way in of_all
+            assert sorted(name for line in lines(cluster, "") for name in line.get("locks", ())) == names
+            ((_, summary),) = await told(other, lock=names[-1])
+            assert way in summary
+            assert names[-1] in summary
+            assert explained(cluster, "lock", names[-1])[0] == [summary]
+
+    play(scene)
+
+
 def test_actions_are_changes_and_a_question_for_a_key_finds_its_range():
     async def scene(cluster):
         async with cluster.client("colleague") as client:

@@ -115,7 +115,7 @@ async def test_a_mass_expiry_names_only_own_locks_and_says_what_the_log_lacks(cl
     _, answer = await told(client)
     assert answer.incidents[0].evidence[-1].event == "lease.mass.expired"
     assert " lost the locks app/" in answer.incidents[0].summary
-    assert answer.unseen[1:] == ["A mass expiry ended more locks than the log names."]
+    assert answer.unseen[1:] == ["An expiry or a delete ended more locks than the log names."]
 
 
 @scene("ann")

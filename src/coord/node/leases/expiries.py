@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from itertools import islice
 from math import inf
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from coord.limits import (
     EXPIRIES_LOGGED_PER_S,
@@ -151,8 +151,10 @@ class ExpiryLog:
             self._logged[has_locks] += 1
             if self._logged[has_locks] > (EXPIRIES_WITH_LOCKS_LOGGED_PER_S if has_locks else EXPIRIES_LOGGED_PER_S):
                 rest.append(one)
-            elif self._admits("lease.holder.expired", [one]):
-                self._log_one(one)
+                continue
+            for part in (evolve(one, losses=losses) for losses in one.losses.split()):
+                if self._admits("lease.holder.expired", [part]):
+                    self._log_one(part)
         if rest and self._admits("lease.mass.expired", rest):
             self._sum_up(rest)
 
@@ -165,7 +167,7 @@ class ExpiryLog:
         first = next((one for one in ended if one.losses.names), ended[0])
         kind = event if first.losses.names else f"{event} without locks"
         holder = first.holder or Holder("", "", "", 0)
-        return self.rates.admits(kind, holder.user, holder.name, first.lease)
+        return self.rates.admits(kind, holder.user, holder.name, (first.lease, *first.losses.names[:1]))
 
     def _log_one(self, one: _Expiry) -> None:
         holder = one.holder

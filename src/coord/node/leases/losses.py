@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from typing import Any
 
 from attrs import define, field
 
 from coord.mvcc.sessions.locks import INSTANCES
 from coord.mvcc.sessions.owners import Owned
-from coord.observe.event_spec import KEY_BYTES_SHOWN
+from coord.observe.event_spec import KEY_BYTES_SHOWN, LIST_ITEMS_SHOWN
 from coord.observe.lock_names import title_of
 
 
@@ -22,9 +22,11 @@ class Losses:
     services: list[bytes] = field(factory=list)
     names: list[str] = field(factory=list)
     unexamined: int = 0
+    _added: list[tuple[Owned, bool]] = field(factory=list)
 
     def add(self, owned: Owned, *, is_held: bool = True) -> None:
         """Add a lock, or an instance of a service."""
+        self._added.append((owned, is_held))
         name = _shown(owned.name)
         if owned.is_service:
             self.services.append(owned.name)
@@ -34,6 +36,14 @@ class Losses:
             self.names.append(title_of(name, is_election=owned.note.is_election))
         else:
             self.awaited.append(name)
+
+    def split(self) -> Iterator[Losses]:
+        """Yield at least one part. Each fits a line, whose lists would otherwise be cut."""
+        for begin in range(0, max(len(self._added), 1), LIST_ITEMS_SHOWN):
+            part = Losses(unexamined=0 if begin else self.unexamined)
+            for owned, is_held in self._added[begin : begin + LIST_ITEMS_SHOWN]:
+                part.add(owned, is_held=is_held)
+            yield part
 
     def fields(self, living: Container[bytes]) -> dict[str, Any]:
         """Return the fields. `living` has the prefixes that still have contenders or instances."""

@@ -154,8 +154,10 @@ class Audit(Part):
         lease = deletion.revoked.lease
         if deletion.keys >= LARGE_DELETE_KEYS:
             self._log_action(actor, lines.range_line())
-        if self.is_full or self.context.line_rates.admits(_CHANGE, actor.user, actor.name, lease):
-            lock = format_interval(*interval(guard[0], b""))
+        lock = format_interval(*interval(guard[0], b""))
+        for number, lost in enumerate(lines.fields_of(deletion.revoked)):
+            if not (self.is_full or self.context.line_rates.admits(_CHANGE, actor.user, actor.name, (lease, number))):
+                continue
             yield from self._log_change(
                 actor,
                 SHAPES[Op.LEASE_REVOKE].name,
@@ -163,7 +165,7 @@ class Audit(Part):
                 deletion.revision,
                 DONE,
                 detail=f"lease {lease:016x}, to break the lock {lock} with fence {guard[1]}",
-                broken={"lock": lock, **lines.fields_of(deletion.revoked)},
+                broken={"lock": lock, **lost},
             )
 
     def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:

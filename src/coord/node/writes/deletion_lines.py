@@ -51,12 +51,12 @@ class DeletionLines:
         taken = [victim for victim in deletion.victims if not self._is_in_order(actor, victim)]
         if self._concerns_others(actor, taken):
             yield self.range_line()
-        for victim in taken:
+        for lost in chain.from_iterable(map(self.fields_of, taken)):
             if deletion.revoked is not None:
-                yield "client.lease.revoked", self.fields_of(victim)
+                yield "client.lease.revoked", lost
             else:
                 fields = {"operation": SHAPES[deletion.op].name, "revision": deletion.revision}
-                yield "client.lock.deleted", fields | self.fields_of(victim)
+                yield "client.lock.deleted", fields | lost
 
     def range_line(self) -> Note:
         """Return the event for the keys as a whole."""
@@ -72,19 +72,20 @@ class DeletionLines:
             "lease": deletion.revoked and deletion.revoked.lease,
         }
 
-    def fields_of(self, victim: Victim) -> dict[str, Any]:
-        """Return the fields that name a holder and what it has lost."""
+    def fields_of(self, victim: Victim) -> Iterator[dict[str, Any]]:
+        """Yield the fields that name a holder and what it has lost, for as many lines as those names need."""
         losses = Losses(unexamined=victim.unexamined)
         for owned in victim.owned.values():
             losses.add(owned, is_held=self._has_held(owned))
         holder = victim.holder
-        return losses.fields(self.machine.locks.leases.named) | {
-            "locks": losses.held + losses.awaited,
-            "lease": victim.lease,
-            "holder": holder and holder.name,
-            "holder_user": (holder and holder.user) or None,
-            "holder_peer": holder and holder.address,
-        }
+        for part in losses.split():
+            yield part.fields(self.machine.locks.leases.named) | {
+                "locks": part.held + part.awaited,
+                "lease": victim.lease,
+                "holder": holder and holder.name,
+                "holder_user": (holder and holder.user) or None,
+                "holder_peer": holder and holder.address,
+            }
 
     def _concerns_others(self, actor: Actor, taken: list[Victim]) -> bool:
         deletion = self.deletion

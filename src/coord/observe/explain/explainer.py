@@ -177,6 +177,8 @@ class Explainer:
         if self._question is not None and is_narrowed and not self._question.matches(event):
             self._may_miss_lock |= holders.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
             return
+        if self._question is not None:
+            event = self._question.with_name_first(event)
         kind = event.name
         if kind.startswith(_STATE) and kind in SAYS and kind != "peer.link.failed":
             kind = ""
@@ -338,7 +340,7 @@ class Explainer:
             yield f"Only the lines of {_NODES_MAX} nodes were read. Name fewer logs."
         if self._may_miss_lock:
             about = self._question.about if self._question else "lock"
-            yield f"A mass expiry ended more locks than the log names. Leave out --{about} to see it."
+            yield f"An expiry or a delete ended more locks than the log names. Leave out --{about} to see it."
         if self._dropped_until_s:
             until = show_second(max(self._dropped_until_s.values()))
             yield f"There were too many events, so some before {until} were left out. Use --until for them."

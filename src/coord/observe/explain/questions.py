@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.observe.event_spec import KEY_BYTES_SHOWN
 from coord.observe.explain.event import Event
@@ -72,6 +72,11 @@ class Question:
         is_session = event.text("lease") == self.name != ""
         stored = locks_of(event) + event.texts("services")
         return is_session or any(is_named(one, _shown(self.name)) for one in stored)
+
+    def with_name_first(self, event: Event) -> Event:
+        """Put the lock that is asked for first in a line, because a sentence names only a few."""
+        locks = sorted(event.texts("locks"), key=lambda one: not is_named(one, _shown(self.name)))
+        return evolve(event, line={**event.line, "locks": locks}) if locks else event
 
     def _is_key_of(self, event: Event, stored: str) -> bool:
         return self.name == f"{stored}/{event.text('lease')}"

@@ -95,7 +95,7 @@ def own_incidents(
         for event in logs.named(*EVENTS):
             omits_locks |= holders.omits_locks(event)
             if view := viewer.view_of(event):
-                seen.append(view)
+                seen.append(question.with_name_first(view) if question else view)
             if should_yield(1 + len(holders.locks_of(event))):
                 yield
         narrowed = logs.narrowed(EVENTS, seen)
@@ -108,7 +108,7 @@ def own_incidents(
             if question is None or question.is_answered_by(finding):
                 incidents.append(incident_of(narrowed, finding, None))
             yield
-    unseen = ["A mass expiry ended more locks than the log names."] if omits_locks else []
+    unseen = ["An expiry or a delete ended more locks than the log names."] if omits_locks else []
     if question is not None and not incidents:
         unseen.append(question.unanswered)
     return sorted(incidents, key=lambda one: one.began_s), unseen

@@ -84,12 +84,17 @@ def _is_loss(event: Event) -> bool:
     return bool(_held(event) or event.texts("services"))
 
 
+def _leases(run: list[Event]) -> set[str]:
+    """A lease with many locks has several lines."""
+    return {event.text("lease") for event in run} - {""}
+
+
 def _lost(run: list[Event]) -> str:
     """Return what was lost, as programs call it."""
     locks = [lock for event in run for lock in _held(event)]
     services = [name for event in run for name in event.texts("services")]
     if any(map(omits_locks, run)):
-        sessions = sum(event.number("holders") or 1 for event in run)
+        sessions = len(_leases(run)) + sum(event.number("holders") for event in run)
         amount = f"the locks of {sessions:.0f} sessions" if sessions > 1 else "many locks"
         return f"{amount}, such as {listed([*locks, *services][:_EXAMPLES])}"
     names = {name for event in run for name in event.texts("names")}
@@ -292,7 +297,7 @@ def taken_locks(logs: Logs) -> Iterator[Finding]:
     alike: dict[tuple[object, ...], list[Event]] = defaultdict(list)
     for event in filter(_is_loss, logs.named(*TAKEN)):
         deleted = ranges.get(event.number("revision")) if event.name not in (AUDITED, REVOKED) else None
-        alone = event if event.name == AUDITED else None
+        alone = event.text("lock") if event.name == AUDITED else None
         alike[event.name, event.text("user"), event.text("client"), event.host, deleted, alone].append(event)
     for events in alike.values():
         for run in runs(events, _REPEATS_S, by_node=False):
@@ -307,7 +312,8 @@ def _taken(run: list[Event], deleted: Event | None) -> Finding:
     if first.name == AUDITED:
         did = f"broke the lock {first.text('lock').rpartition('/')[0] or first.text('lock')} ('coord locks break')"
     elif first.name == REVOKED:
-        did = f"revoked the lease {first.text('lease')}" if len(run) == 1 else f"revoked {counted(len(run), 'lease')}"
+        leases = len(_leases(run))
+        did = f"revoked {counted(leases, 'lease')}" if leases > 1 else f"revoked the lease {first.text('lease')}"
     elif deleted is not None:
         did = f"{deletion(deleted)} (revision {int(deleted.number('revision'))})"
         if deleted.number("keys") > sum(len(locks_of(one) + one.texts("services")) for one in run):
