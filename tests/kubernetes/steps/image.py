@@ -20,7 +20,7 @@ def image() -> None:
         inside = f"kubectl -n image exec -i {name} --"
         assert sh(f"{inside} id -u") == str(user or 10001)
         # A published port arrives at another address than 127.0.0.1.
-        sh(f"{inside} coord put greeting hello --endpoints={address}:7379 --dial-timeout=60s")
+        sh(f"{inside} coord put greeting hello --endpoints={address}:7379 --dial-timeout=60s --command-timeout=60s")
         assert "etcd Version: 3." in sh(f"{inside} etcd --version")
         render = "cat > template; coord render template file --once >&2; cat file"
         assert sh(f"{inside} sh -ec '{render}'", '{{ key("greeting") }}') == "hello"
