@@ -119,6 +119,18 @@ def test_a_program_that_clears_many_prefixes_is_one_change(deletes, changes):
     assert len(explainer.changes) == changes
 
 
+def test_frequent_actions_that_change_no_key_get_no_advice():
+    _, explainer = explained(*[("client.history.compacted", {"peer": "h", "revision": 5})] * 5)
+    assert [one.advice for one in explainer.changes] == [""]
+
+
+def test_two_breaks_by_one_client_are_told_apart():
+    breaks = [("client.change.made", {"peer": "h", "lock": f"{name}/ff"}) for name in "ab"]
+    first, second = explained(*breaks)[0]
+    assert "broke the lock a " in first
+    assert "broke the lock b " in second
+
+
 def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once():
     replayed = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
     first = changed(replayed, client="tool", peer="10.0.0.2")
