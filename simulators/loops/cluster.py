@@ -30,6 +30,7 @@ CLUSTER: Final = 99
 TERM: Final = 1
 OPS_MAX: Final = 128
 _PUT: Final = 0
+_MEMBER: Final = Member(1, "n1", ("http://n1:1",), ("http://n1:2",))
 
 
 class Mode(Enum):
@@ -59,8 +60,7 @@ class Cluster:
     _leases_granted: int = 0
 
     def __attrs_post_init__(self) -> None:
-        member = Member(1, "n1", ("http://n1:1",), ("http://n1:2",))
-        self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [member.to_wire()]])))
+        self.apply(encode_entry(EntryKind.CLUSTER, None, encode([CLUSTER, self.clients_max, [_MEMBER.to_wire()]])))
 
     def apply(self, entry: bytes) -> ApplyResult:
         """Apply an entry, and send its events to the watches."""
@@ -104,6 +104,8 @@ class Cluster:
             lease = arguments[0]
             ttl_s = self.machine.lease_ttl(arguments[0])
             return [lease, ttl_s or -1, ttl_s, []]
+        if method == Method.MEMBER_LIST:  # after an answer with an old revision, a client checks for a rollback
+            return [_MEMBER.to_wire()]
         assert method == Method.LEASE_KEEP_ALIVE, method
         kept = [(lease, self.machine.lease_ttl(lease)) for lease in arguments[0]]
         self.lease_ends.update({lease: self.now() + ttl_s for lease, ttl_s in kept if ttl_s > 0})
