@@ -448,7 +448,8 @@ def test_the_expiry_of_a_ca_is_announced(node: NodeProcess, files: Files) -> Non
     assert (event["file"], event["days"]) == (str(short), 6)
     with coord.connect_sync(node.endpoint) as client:
         assert client.status().errors == ["the CA for clients expires in 6 days"]
-    assert 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}' in node.http("/metrics")[1]
+    metric = 'coord_server_certificate_ends_at_seconds{used_for="authority of members"}'
+    until(lambda: metric in node.http("/metrics")[1], 30, "the files for members are checked too")
 
 
 @pytest.mark.nightly
