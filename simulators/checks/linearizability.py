@@ -56,10 +56,12 @@ class _Event:
     after: _Event | None = field(default=None, repr=False)
 
 
-def check_linearizable(history: History, initial: Mapping[bytes, bytes] | None = None) -> list[str]:
+def check_linearizable(
+    history: History, initial: Mapping[bytes, bytes] | None = None, left_out: Sequence[Interval] = ()
+) -> list[str]:
     """Return the keys without a valid order, with their calls. `initial` has the values before the first call."""
     found = []
-    for key, calls in sorted(calls_by_key(history).items()):
+    for key, calls in sorted(calls_by_key(history, left_out).items()):
         verdict = search(calls, initial=(initial or {}).get(key))
         if verdict is not Verdict.LEGAL:
             shown = "\n  ".join(call.text for call in calls)
@@ -67,10 +69,10 @@ def check_linearizable(history: History, initial: Mapping[bytes, bytes] | None =
     return found
 
 
-def calls_by_key(history: History) -> dict[bytes, list[Call]]:
-    """Return the calls on each key. Keys with leases, or in calls on several keys, are left out."""
+def calls_by_key(history: History, left_out: Sequence[Interval] = ()) -> dict[bytes, list[Call]]:
+    """Return the calls on each key, except on keys in `left_out`, with leases, or in calls on several keys."""
     by_key: dict[bytes, list[Call]] = {}
-    unfit: list[Interval] = []
+    unfit = list(left_out)
     for operation in history.operations:
         if operation.kind is Kind.READ:
             if operation.is_done and _is_plain(operation.request):

@@ -18,6 +18,7 @@ from simulators.nodes.auth import ROOT_PASSWORD
 from simulators.nodes.clients import Caller
 from simulators.nodes.contenders import ELECTION, call_once
 
+CONTENDED_KEYS: Final = b"f/", b"f0"
 _NAME: Final = "f/1"
 _TTL_S: Final = 6
 REFUSED: Final = "puts that would have taken a contender's lease"
@@ -85,7 +86,7 @@ async def write_keys_of_locks(caller: Caller) -> None:
     """Read the keys below the name, and write them later, when they may be held or released."""
     randomness = caller.randomness
     while not caller.world.is_over:
-        found = await caller.read(b"f/", b"f0")
+        found = await caller.read(*CONTENDED_KEYS)
         await trio.sleep(randomness.choice((0.01, 0.1, 0.5)))
         if not found.is_done or not found.result[0]:
             continue

@@ -34,7 +34,7 @@ from simulators.checks.progress import ProgressChecker
 from simulators.model.replay import replay
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import check_end, converge
-from simulators.nodes.copies import full_lease_rows
+from simulators.nodes.copies import CONTENDED_KEYS, full_lease_rows
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
 from simulators.nodes.imports import check_imports
@@ -291,7 +291,7 @@ def _check_run(report: Report, workload: Workload, disaster: Disaster | None, ol
     others = {"calls done": report.done, "faults": report.faults.total(), COMPARED: old.compared}
     others[ALL_FEATURES] = set(report.plan.features) == set(FEATURES)
     report.happened = count_events(cluster, lifetimes, report.faults) + world.happened + Counter(others)
-    report.searched = sum(map(len, calls_by_key(history).values()))
+    report.searched = sum(map(len, calls_by_key(history, [CONTENDED_KEYS]).values()))
     writes = history.count(Kind.WRITE, Outcome.DONE)
     if report.done < DONE_MIN or writes < DONE_MIN // 4 or not report.events or not report.searched:
         report.found.append(f"{VACUOUS}: {report}")

@@ -19,6 +19,7 @@ from simulators.checks.watches import check_watches
 from simulators.model.replay import Replay
 from simulators.model.store import State
 from simulators.nodes.clients import World
+from simulators.nodes.copies import CONTENDED_KEYS
 
 
 @frozen
@@ -64,7 +65,9 @@ def check_lifetime(lifetime: Lifetime, world: World) -> Iterator[str]:
     yield from check_leases(history, played)
     yield from lifetime.lease_durations(world.applying).found
     yield from check_watches(history, played.model)
-    yield from check_linearizable(history, {key: pair[5] for key, pair in lifetime.initial.items()})
+    initial = {key: pair[5] for key, pair in lifetime.initial.items()}
+    # Imports and real clients write these keys too, unseen by the search. `check_history` has checked their answers.
+    yield from check_linearizable(history, initial, left_out=[CONTENDED_KEYS])
     holdings = [one for one in world.holdings if lifetime.begins_at <= one.answered_at < lifetime.ends_at]
     yield from check_locks(holdings, played, ledger)
     fences = [one for one in world.fences if lifetime.begins_at <= one.answered_at < lifetime.ends_at]
