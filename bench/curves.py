@@ -66,6 +66,8 @@ def load(cluster: Cluster, options: argparse.Namespace, mode: str, **sizes: int)
     flags += [f"--endpoints={leader_first(cluster)}", f"--mode={mode}", f"--seconds={options.seconds}"]
     report = json.loads(run("coordload.py", flags, options.seconds + TIMEOUT_MARGIN_S).splitlines()[-1])
     operations = report["operations"]
+    if not operations:
+        raise RuntimeError(f"no call has ended within {options.seconds:g} s: raise --seconds")
     return {
         "mode": mode,
         **{name: report[name] for name in ("ops_per_s", "p50_ms", "p99_ms", "max_ms", "errors")},
