@@ -149,12 +149,12 @@ def job_of(
     return Job(name, schedule.period_at(now_s), schedule, at_most_once, unix_time, wait_s, now_s, timezone is not None)
 
 
-@define(eq=False, kw_only=True)
+@define(eq=False)
 class Caller(Work):
     """A contender for a run of a job."""
 
-    job: Job
-    describe_error: Callable[[BaseException], str]
+    job: Job = field(kw_only=True)
+    describe_error: Callable[[BaseException], str] = field(kw_only=True)
     completion: Completion = field(factory=Completion, init=False)
     _runs: list[RunRecord] = field(factory=list, init=False)
     """The last runs, with its own in front."""

@@ -43,11 +43,11 @@ _GATHER_S: Final = 0.05
 """After a join, all workers write at once. With this pause, one read sees many of those writes."""
 
 
-@define(eq=False, kw_only=True)
+@define(eq=False)
 class Worker(Contender):
     """A member of a group. Its value is a checksum of the names."""
 
-    names: Mapping[bytes, str]
+    names: Mapping[bytes, str] = field(kw_only=True)
     """The names by their keys, in order."""
     _running: dict[tuple[bytes, int], Contender] = field(factory=dict, init=False)
     """The names that it works on, by key and fence."""

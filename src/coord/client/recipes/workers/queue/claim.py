@@ -87,16 +87,16 @@ _STOPS: Final = frozenset({"KeyboardInterrupt", "GeneratorExit", "Cancelled", "C
 _NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
 
 
-@define(eq=False, kw_only=True)
+@define(eq=False)
 class Consumer(Work):
     """A contender for the next item. Its own key is its place in the line, and its fence is on the item's owner key."""
 
     taken: ClassVar[type[LockTimeout]] = LockTimeout
-    state: QueueState
-    token: bytes
+    state: QueueState = field(kw_only=True)
+    token: bytes = field(kw_only=True)
     """Tells the claims of one session apart."""
-    attempts: int
-    retry_delays_s: tuple[float, ...]
+    attempts: int = field(kw_only=True)
+    retry_delays_s: tuple[float, ...] = field(kw_only=True)
     attempt: int = field(default=0, init=False)
     retry_delay_s: float = field(default=0.0, init=False)
     """How long the item waits if this attempt fails."""
