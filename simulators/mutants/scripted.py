@@ -183,4 +183,6 @@ def hunt(seed: int, setting: str) -> SeedResult:
     import pytest
 
     status = pytest.main(["-q", "-x", "-p", "no:cacheprovider", "--assert=plain", "--tb=native", setting])
+    if status not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
+        raise RuntimeError(f"pytest could not run {setting}: run it yourself to see why")
     return SeedResult(1, f"{setting.rpartition('::')[2]} fails" if status == pytest.ExitCode.TESTS_FAILED else "")

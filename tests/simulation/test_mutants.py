@@ -90,6 +90,12 @@ def test_a_scripted_bug_names_a_test_that_exists(mutant: Mutant) -> None:
     assert f"def {name}(" in (ROOT / path).read_text()
 
 
+def test_a_bug_whose_test_cannot_run_is_no_survivor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pytest, "main", lambda _: pytest.ExitCode.USAGE_ERROR)
+    with pytest.raises(RuntimeError, match="could not run a_test"):
+        scripted.hunt(0, "a_test")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("list_name", "mutant"),
