@@ -50,6 +50,11 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
+      # The asyncio.timeout of Debian's Python hides two of the planted bugs.
+      - if: matrix.stage == 'mutants'
+        run: |
+          micromamba create --yes --prefix /opt/python --channel conda-forge python=3.13
+          echo PYTHON=/opt/python/bin/python >>"$GITHUB_ENV"
       - run: make release-check STAGES="$STAGE"
       - if: matrix.stage == 'release'
         uses: actions/upload-artifact@v4
