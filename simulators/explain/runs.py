@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import random
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -62,7 +62,10 @@ async def _play(plan: Plan, scene: Scene | None, recorder: Recorder) -> Run:
         async with (
             open_cluster(plan.size, seed=plan.seed, trace=recorder, **sim.options_of(plan)) as cluster,
             trio.open_nursery() as nursery,
+            AsyncExitStack() as cleanup,
         ):
+            # A holder that is killed during a gRPC call leaves a frozen task, for which the nursery would wait forever.
+            cleanup.callback(cluster.freezer.thaw_all)
             cluster.network.handshake_timeout_s = 1.9 * plan.election_s
             world = World(cluster.processes, History(), fork(randomness), recorder, trio.current_time() + plan.seconds)
             workload = Workload(plan, cluster, world, nursery)

@@ -225,6 +225,11 @@ def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, wo
 
 
 @pytest.mark.slow
+def test_a_run_ends_although_a_holder_was_killed_during_a_grpc_call() -> None:
+    assert not play(13).found
+
+
+@pytest.mark.slow
 @pytest.mark.sim
 def test_100_seeds_invent_nothing_and_name_95_of_100_faults() -> None:
     assert sim.main(["--seeds", "0:100"]) == 0
