@@ -113,7 +113,10 @@ class Setup(Host):
         # An interrupted restore leaves no identity.
         if checks.has_data(self.config) and (data / IDENTITY_NAME).exists():
             if self._progress.command != "init" or self._progress.token_sha256 != backup.sha256:
-                hint = "a restore overwrites nothing: stop the node, and move what is in that directory away"
+                hint = (
+                    "to start the node with that data, leave out --from; to go back to the backup, stop all nodes, "
+                    "and move their data away"
+                )
                 raise CommandError(f"this host is {self.config.name}, with data in {data}", hint=hint)
             self.say(f"{data} was restored by an earlier run, and stays as it is")
             if self._progress.stage is Stage.WRITTEN:

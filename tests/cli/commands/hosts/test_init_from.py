@@ -84,7 +84,9 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     assert init(f"--from={backup}", "--ca=saved") == init() == 0
     assert len(starts) == 3
     assert init(f"--from={snapshot_of(Rig(), Path.cwd())}") == 1
-    assert "with data in" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert "with data in" in said
+    assert "leave out --from" in said
     saved_ca("members.ca")
     assert init(f"--from={backup}", "--ca=saved") == 1
     assert "another CA" in capsys.readouterr().err
