@@ -16,6 +16,7 @@ HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5"}
 EXPIRY = "lease.holder.expired", HOLDER | {"locks": ["a"], "ttl_s": 10, "silent_ms": 10_000, "counted_from": "renewal"}
 REPORT = "client.session.lost", HOLDER | {"locks": ["a"], "cause": "paused", "reason": "it slept", "ttl_s": 10}
 DENIED = "client.read.denied", {"user": "ann", "peer": "10.0.0.1", "operation": "lease_keep_alive", "reason": "no"}
+RESTORE = ("node.cluster.restored", {"revision": 10**12}), ("raft.election.won", {"term": 4})
 
 
 def changed(event, **fields):
@@ -66,6 +67,8 @@ def test_a_report_stands_alone_if_the_holder_has_revoked_its_lease():
         (DENIED, "n1 refused a client of that user and host"),
         (changed(DENIED, peer="10.0.0.2"), "client was away"),
         (changed(DENIED, operation="range"), "client was away"),
+        (changed(DENIED, operation="range", reason="it may not read 'a/ff'"), "n1 refused a client"),
+        (changed(DENIED, operation="range", reason="it may not read 'a/ffe'"), "client was away"),
         (("client.login.refused", {"user": "ann", "peer": "10.0.0.1", "reason": "no"}), "n1 refused a client"),
     ],
 )
@@ -73,6 +76,24 @@ def test_a_client_was_not_away_if_its_renewals_were_refused(refusal, says):
     (summary,), _ = explained(refusal, EXPIRY)
     assert says in summary
     assert ("away" in summary) == ("away" in says)
+
+
+@pytest.mark.parametrize(
+    ("counted_from", "after_s", "is_cause"),
+    [("election", 10, True), ("checkpoint", 18, True), ("election", 22, False), ("renewal", 12, False)],
+)
+def test_a_restore_is_the_cause_only_for_a_lease_that_may_come_from_the_backup(counted_from, after_s, is_cause):
+    expiry = changed(EXPIRY, counted_from=counted_from, ts=show_time(1e9 + after_s))
+    (summary,), explainer = explained(*RESTORE, expiry, question=Question("lock", "a"))
+    assert ("had just been restored" in summary) == is_cause
+    assert ("client was away" in summary) != is_cause
+    assert bool(explainer.changes) == is_cause
+
+
+@pytest.mark.parametrize("question", [None, Question("lock", "taken after the backup")])
+def test_a_restore_is_among_the_changes(question):
+    _, explainer = explained(*RESTORE, question=question)
+    assert [one.summary for one in explainer.changes] == ["The cluster began with a restore or a recovery on n1."]
 
 
 def test_leases_that_expire_together_for_different_causes_are_told_apart():

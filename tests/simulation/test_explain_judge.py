@@ -27,6 +27,14 @@ def did(at_s: float, what: str, member: str = "", **fields: Any) -> Action:
     return {"at": at_s, "what": what, "member": member, **fields}
 
 
+def fed(run: Run) -> explainer.Explainer:
+    reader = explainer.Explainer()
+    for lines in run.logs.values():
+        for line in lines:
+            reader.feed(line)
+    return reader
+
+
 ACTIONS = [
     *(did(0, what, name) for name in ("n1", "n2", "n3") for what in ("process", "serves")),
     *(did(10, "kill", "n1"), did(12, "process", "n1"), did(12, "serves", "n1")),
@@ -216,10 +224,7 @@ def test_a_few_seeds_invent_nothing_and_answer_each_question(run: Run) -> None:
 @pytest.mark.parametrize(("fault", "words"), [("flapping link", "MTU"), ("repeated stalls", "It stalled")])
 def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, words: str) -> None:
     run = play(7, fault)
-    reader = explainer.Explainer()
-    for lines in run.logs.values():
-        for line in lines:
-            reader.feed(line)
+    reader = fed(run)
     assert any(words in one.summary + one.advice and len(one.intervals) > 1 for one in reader.incidents())
     assert judge(run).invented == []
 
@@ -227,6 +232,13 @@ def test_a_fault_that_repeats_is_one_incident_and_invents_nothing(fault: str, wo
 @pytest.mark.slow
 def test_a_run_ends_although_a_holder_was_killed_during_a_grpc_call() -> None:
     assert not play(13).found
+
+
+@pytest.mark.slow
+def test_the_loss_of_a_disk_ends_when_its_member_is_replaced() -> None:
+    losses = [one for one in fed(play(62)).incidents() if one.kind == "disk_lost"]
+    assert losses
+    assert all(one.ended_s for one in losses)
 
 
 @pytest.mark.slow

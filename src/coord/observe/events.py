@@ -100,6 +100,8 @@ _warn("cluster.successor.met",
 _error("node.cluster.stopped",
        "This member serves nobody, because another cluster has taken the place of its own. It keeps its data.",
        stopped=ID, chosen=ID, reason=TEXT, remedy=TEXT)
+_info("node.cluster.restored", "The node starts for the first time on the data of a restore or a recovery.",
+      revision=INT)
 _warn("node.cluster.resumed", "This member's cluster was chosen after all. It serves again, and the other one stops.",
       stopped=ID, chosen=ID)
 _info("node.shutdown.started", "The node was asked to stop, and accepts no new requests.", reason=TEXT)

@@ -27,6 +27,7 @@ SAYS: Final = {
     "node.arrival.founding": "founds a cluster",
     "node.arrival.joined": "joins the cluster",
     "node.cluster.stopped": "serves nobody, because cluster {chosen} does",
+    "node.cluster.restored": "starts on restored or recovered data",
     "node.cluster.resumed": "serves again, in place of cluster {stopped}",
     "cluster.successor.met": "finds another cluster at {url}",
     "node.disk.stuck": "has waited {ms} for a write to the {file}",

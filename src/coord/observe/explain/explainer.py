@@ -51,6 +51,7 @@ from coord.observe.explain.wording import incident_of
 Rule = Callable[[Logs], Iterator[Finding]]
 RULES: Final[Sequence[Rule]] = (
     changes.member_changes,
+    changes.restores,
     changes.version_changes,
     successors.stopped_members,
     successors.other_clusters,
@@ -309,7 +310,9 @@ class Explainer:
             self.unseen.append(
                 f"{label}These are the cluster's {newest}faults. Choose the time with --since and --until."
             )
-        return faults[-_FAULTS_MAX:] + list(filter(question.is_told_by, findings))
+        return faults[-_FAULTS_MAX:] + [
+            one for one in findings if one.kind == changes.RESTORED or question.is_told_by(one)
+        ]
 
     def _wanted(self, logs: Logs, label: str) -> list[Finding]:
         self.notes += [

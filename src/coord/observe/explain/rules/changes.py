@@ -11,6 +11,7 @@ from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.rules.times import LOADED_S
 
+RESTORED: Final = "cluster_restored"
 _CHANGES: Final = {
     "cluster.member.added": ("member_added", "was added"),
     "cluster.member.promoted": ("member_promoted", "got a vote"),
@@ -80,6 +81,21 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
                 lasting="It has not joined yet.",
                 is_change=True,
             )
+
+
+def restores(logs: Logs) -> Iterator[Finding]:
+    """`cluster_restored`. With etcd's procedures, each member restores by itself."""
+    if events := logs.named("node.cluster.restored"):
+        yield Finding(
+            kind=RESTORED,
+            node=None,
+            began_s=events[0].at_s,
+            ended_s=events[-1].at_s,
+            cause=f"The cluster began with a restore or a recovery on {listed(sorted({one.node for one in events}))}.",
+            advice="",
+            events=events,
+            is_change=True,
+        )
 
 
 def version_changes(logs: Logs) -> Iterator[Finding]:

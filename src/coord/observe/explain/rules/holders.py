@@ -20,6 +20,7 @@ from coord.observe.explain.rules.actions import (
     revert_advice,
     sentence_about,
 )
+from coord.observe.explain.rules.changes import RESTORED
 from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
 from coord.observe.lock_names import title_of
 
@@ -157,6 +158,16 @@ def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
     return next(own, "") == STARTED
 
 
+def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
+    """Return the restore, if a leader has inherited the lease before those of the backup could expire."""
+    restore = next((one for one in logs.findings if one.kind == RESTORED), None)
+    if restore is None or expiry.text("counted_from") == "renewal":
+        return None
+    silent_s = expiry.seconds("silent_ms")
+    leaders = logs.named(*LEADER_KNOWN, since_s=restore.began_s)
+    return restore if leaders and expiry.at_s - silent_s < leaders[0].at_s + silent_s else None
+
+
 def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
     return [
         one for one in logs.findings if one.away and one.began_s <= until_s and one.ended_s >= since_s - _ELECTION_S
@@ -176,11 +187,17 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
         if expiry.text("lease") in refusal.texts("leases"):
             if refusal.text("user") in ("", expiry.text("user")):
                 return refusal, True
-        elif not refusal.texts("leases") and refusal.text("operation") in ("", "lease_keep_alive"):
+        elif not refusal.texts("leases") and _may_end_session(refusal, expiry.text("lease")):
             is_of_user = refusal.text("user") in ("", expiry.text("user"))
             if is_of_user and refusal.host == expiry.host != "":
                 possible = possible or refusal
     return possible, False
+
+
+def _may_end_session(refusal: Event, lease: str) -> bool:
+    """A program that is denied the key of its own lock may exit on that error, before its next renewal."""
+    is_own_key = bool(lease) and f"/{lease}'" in refusal.text("reason")
+    return is_own_key or refusal.text("operation") in ("", "lease_keep_alive")
 
 
 def _reports(logs: Logs) -> dict[tuple[str, str], Event]:
@@ -241,6 +258,8 @@ def _change_behind(logs: Logs, refusal: Event) -> Finding | None:
 
 def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) -> tuple[str, str, Finding | None]:
     """Return whether the client or the cluster was away, the advice, and the fault that is to blame."""
+    if restore := _restore_before(logs, expiry):
+        return "The cluster had just been restored or recovered.", "Check that the program has a new session.", restore
     silent_s = expiry.seconds("silent_ms")
     since_s = expiry.at_s - silent_s
     faults = _faults_in(logs, since_s, expiry.at_s)

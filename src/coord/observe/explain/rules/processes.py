@@ -57,7 +57,9 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
             if is_same or (is_near and down.kind != "member_died"):
                 loss.began_s = down.began_s
                 loss.events = down.events + loss.events
-                loss.ended_s = max(loss.ended_s, down.ended_s)
+                # A member that is replaced never returns, but the one that takes its name ends the loss of the disk.
+                if loss.kind != "disk_lost" or down.ended_s < inf:
+                    loss.ended_s = max(loss.ended_s, down.ended_s)
                 downs.remove(down)
             if is_same or is_near:
                 break
