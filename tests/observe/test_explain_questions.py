@@ -96,6 +96,21 @@ def test_a_restore_is_among_the_changes(question):
     assert [one.summary for one in explainer.changes] == ["The cluster began with a restore or a recovery on n1."]
 
 
+def test_a_client_is_not_blamed_if_the_leaders_log_begins_after_the_last_renewal():
+    (summary,), _ = explained(changed(EXPIRY, seq=50))
+    assert summary.endswith("or it was refused: lines of n1 are missing.")
+
+
+@pytest.mark.parametrize(
+    ("counted_from", "term", "began_s"), [("election", 4, 0.1), ("election", 5, 6), ("renewal", 4, 6)]
+)
+@pytest.mark.parametrize("start", ["lease.clock.started", "raft.election.won"])
+def test_a_late_commit_of_an_expiry_does_not_move_the_start_of_its_silence(start, counted_from, term, began_s):
+    expiry = changed(EXPIRY, counted_from=counted_from, term=term, ts=show_time(1e9 + 16))
+    _, explainer = explained((start, {"term": 4}), expiry)
+    assert [one.began_s - 1e9 for one in explainer.incidents()] == [pytest.approx(began_s, abs=0.01)]
+
+
 def test_leases_that_expire_together_for_different_causes_are_told_apart():
     other = changed(EXPIRY, lease="ee", client="killed", locks=["b"])
     refused, killed = explained(changed(DENIED, leases=["ff"]), EXPIRY, other)[0]

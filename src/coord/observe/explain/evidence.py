@@ -63,6 +63,7 @@ SAYS: Final = {
     "node.load.high": "is overloaded: {requests} requests a second",
     "loop.wake.delayed": "did not run for {ms}",
     "loop.turn.stalled": "needs {ms} for one step",
+    "lease.clock.started": "starts to count down the leases",
     "lease.clock.delayed": "did not run for {ms}",
     "lease.holder.expired": "ends the lease of {client}, which held {locks}",
     "lease.mass.expired": "ends {leases} leases, which held {locks}",

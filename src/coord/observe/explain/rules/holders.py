@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
@@ -31,6 +32,7 @@ LOSSES: Final = (*EXPIRIES, *TAKEN, REPORTED)
 KINDS: Final = ("lock_lost", "service_lost")
 _ELECTION_S: Final = 5.0
 """A new leader may come so long after the end of a fault."""
+_COMMIT_S_MAX: Final = 60.0
 _TOGETHER_S: Final = 1.0
 """Leases that expire within this time have probably lost their renewals together."""
 _REPEATS_S: Final = 120.0
@@ -127,9 +129,20 @@ def _finding(run: list[Event], began_s: float, cause: str, advice: str, caused_b
 # -- expiries
 
 
+def _silent_since_s(logs: Logs, expiry: Event) -> float:
+    """Return since when the leader counted. It logs an expiry after the commit, which a slow disk delays."""
+    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    if expiry.text("counted_from") != "election":
+        return since_s
+    near = partial(logs.named, since_s=since_s - _COMMIT_S_MAX, until_s=since_s + _ELECTION_S)
+    # If the exact line is missing, the election is nearest to it.
+    starts = near("lease.clock.started") + near(*LEADER_KNOWN)
+    return min(since_s, next((one.at_s for one in starts if one.term == expiry.term), since_s))
+
+
 def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
     """Return for how long one interval of a fault kept every leader from renewing the lease."""
-    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    since_s = _silent_since_s(logs, expiry)
     (began_s, ended_s) = interval
     is_inherited = expiry.text("counted_from") != "renewal"
     # A renewal that has waited in a socket counts just after the fault. A later one shows that the client outlasted it.
@@ -165,7 +178,7 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
         return None
     silent_s = expiry.seconds("silent_ms")
     leaders = logs.named(*LEADER_KNOWN, since_s=restore.began_s)
-    return restore if leaders and expiry.at_s - silent_s < leaders[0].at_s + silent_s else None
+    return restore if leaders and _silent_since_s(logs, expiry) < leaders[0].at_s + silent_s else None
 
 
 def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
@@ -176,7 +189,7 @@ def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
 
 def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
     """Return a refusal that may be why no renewal counted, and whether it is certainly that of this lease."""
-    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    since_s = _silent_since_s(logs, expiry)
     names = "client.read.denied", "client.login.refused"
     near = logs.named(*names, since_s=since_s, until_s=expiry.at_s)[-_REFUSALS_MAX:]
     # A refused connection is a condition, whose line can be much older than its last repeat.
@@ -245,7 +258,7 @@ def _expired(logs: Logs, run: list[Event], refusal: Event | None, is_certain: bo
     if reports:
         cause += f" {_word_of(reports[0])}"
     events = [*run, *reports, *([refusal] if refusal else [])]
-    return _finding(events, first.at_s - silent_s, cause, advice, fault)
+    return _finding(events, _silent_since_s(logs, first), cause, advice, fault)
 
 
 def _reason_of(refusal: Event) -> str:
@@ -261,7 +274,7 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
     if restore := _restore_before(logs, expiry):
         return "The cluster had just been restored or recovered.", "Check that the program has a new session.", restore
     silent_s = expiry.seconds("silent_ms")
-    since_s = expiry.at_s - silent_s
+    since_s = _silent_since_s(logs, expiry)
     faults = _faults_in(logs, since_s, expiry.at_s)
     # An outage does not count against a lease. But a client that reached no leader for so long has given up.
     half_s = (expiry.number("ttl_s") or silent_s) / 2
@@ -295,15 +308,18 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
             advice,
             None,
         )
-    if expiry.text("user") and (unseen := _lacking_lines(logs, since_s, expiry.node)):
+    if expiry.text("user") and (unseen := _lacking_lines(logs, since_s, expiry)):
         why = f"The cluster had a leader, so the client was away, or it was refused: lines of {unseen} are missing."
         return why, advice, None
     return "The cluster had a leader, so the client was away.", advice, None
 
 
-def _lacking_lines(logs: Logs, since_s: float, leader: str) -> str:
-    """Return the other voters whose logs are missing or begin later. They may have refused a renewal unseen."""
+def _lacking_lines(logs: Logs, since_s: float, expiry: Event) -> str:
+    """Return the voters whose logs are missing or begin later. They may have refused a renewal unseen."""
+    leader = expiry.node
     names = [name for name in sorted(logs.voters(since_s) - {leader}) if not logs.has_logged(name, 0, since_s)]
+    if not logs.coverage.has_no_gap(leader, since_s, expiry.at_s):
+        names.append(leader)
     return listed(names) if names else ""
 
 
