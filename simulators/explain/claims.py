@@ -122,7 +122,7 @@ def _has_held(part: Incident, truth: Truth) -> bool:
     if part.kind != "member_paused" or all(line["node"] != part.node for line in part.evidence):
         return bool(facts)
     until_s = inf if part.ended_s is None else part.ended_s
-    paused_s = sum(min(one.ended_s, until_s) - max(one.began_s, part.began_s) for one in facts)
+    paused_s = sum(max(0, min(one.ended_s, until_s) - max(one.began_s, part.began_s)) for one in facts)
     return bool(facts) and paused_s > until_s - part.began_s - _PAUSE_ERROR_S
 
 

@@ -10,6 +10,7 @@ from typing import Final
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.questions import Question
 from simulators.explain.ground_truth import DOWN, Fact, Truth
+from simulators.explain.holders import TTL_S
 from simulators.explain.record import Action
 
 LOSSES: Final = ("lock_lost", "service_lost")
@@ -115,6 +116,13 @@ def _was_refused(loss: Fact, truth: Truth) -> bool:
     return loss.details["how"] == "expiry" and _of_holder("refusal", loss, truth)
 
 
+def _outage_follows_refusals(loss: Fact, truth: Truth) -> bool:
+    """The holder may then have given up because of the outage, so either cause is true."""
+    refusals = truth.find(["refusal"], None, -inf, loss.began_s)
+    last_s = max(one.began_s for one in refusals if one.details["address"] == loss.details["holder"][1])
+    return any(min(end_s, loss.began_s) - max(start_s, last_s) >= TTL_S / 2 for start_s, end_s in truth.commit_gaps())
+
+
 def _applied_s(fact: Fact, truth: Truth) -> float | None:
     """Return when the process that has proposed an entry was seen to have applied it, or None if it ended before."""
     details = fact.details
@@ -155,7 +163,7 @@ def cause_of(fact: Fact, truth: Truth) -> str:
     """Return the true cause of a loss, or the kind of an action."""
     if fact.details.get("how") != "expiry":
         return str(fact.details.get("how", fact.kind))
-    if _was_refused(fact, truth):
+    if _was_refused(fact, truth) and not _outage_follows_refusals(fact, truth):
         return "refused renewals"
     return "dead holder" if fact.details["is_calm"] and _of_holder("holder left", fact, truth) else "expiry in a fault"
 
