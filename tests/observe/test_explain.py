@@ -47,6 +47,18 @@ def slow_leader(n2_ahead_s: float = 0) -> list[Line]:
     ]
 
 
+def test_the_stall_of_an_earlier_leader_adds_nothing_to_the_next_pause() -> None:
+    lines = [
+        *slow_leader(),
+        line(11.101, "n1", "raft.leader.found", leader="b", term=7),
+        line(11.7, "n1", "peer.process.gone", name="n2", term=7),
+        line(11.701, "n1", "raft.leader.lost", leader="b", reason="its port refuses connections", term=7),
+        line(11.8, "n1", "raft.election.won", term=8),
+    ]
+    (second,) = [one.summary for one in explain(lines) if "(term 8)" in one.summary]
+    assert second.endswith("Writes paused for at least 99 ms.")
+
+
 @pytest.mark.parametrize("ahead_s", [0, 240])
 def test_a_slow_disk_is_told_with_its_cost_in_any_order_twice_and_with_skewed_clocks(ahead_s: float) -> None:
     (incident,) = explain(slow_leader(ahead_s)[::-1] * 2)

@@ -175,7 +175,8 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
     if cause.is_down and cause.node == old:
         starts += [one.began_s for one in known_down(logs, cause) if own.at_s <= one.ended_s]
     for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s):
-        starts.append(stuck.at_s - stuck.seconds())
+        if stuck.node == old:
+            starts.append(stuck.at_s - stuck.seconds())
     since_s = min(starts, default=inf)
     is_exact = not cause.is_unwitnessed and cause.kind != "unknown"
     return _pause(elected.at_s - since_s, is_exact=is_exact) if since_s < elected.at_s else ""
