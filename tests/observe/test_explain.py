@@ -47,6 +47,21 @@ def slow_leader(n2_ahead_s: float = 0) -> list[Line]:
     ]
 
 
+@pytest.mark.parametrize("stalled", [["n1"], ["n2", "n3"]])
+@pytest.mark.parametrize(("down_s", "is_cause"), [(26, True), (15, False)])
+def test_the_leases_of_a_backup_do_not_age_in_an_outage(stalled: list[str], down_s: float, is_cause: bool) -> None:
+    lines = [
+        line(0, "n1", "node.cluster.restored"),
+        line(0.1, "n1", "raft.state.restored", voters=sorted({"n1", *stalled})),
+        line(1, "n1", "raft.election.won"),
+        *([line(31 - down_s, "n1", "raft.leader.lost", leader="n1")] if "n1" not in stalled else []),
+        *(line(30, name, "loop.wake.delayed", ms=down_s * 1000) for name in stalled),
+        line(31, "n1", "raft.election.won", term=7),
+        line(41, "n1", "lease.holder.expired", locks=["a"], counted_from="election", silent_ms=10_000, term=7),
+    ]
+    assert ("followed a restore" in explain(lines, lock="a")[-1].summary) == is_cause
+
+
 def test_the_stall_of_an_earlier_leader_adds_nothing_to_the_next_pause() -> None:
     lines = [
         *slow_leader(),

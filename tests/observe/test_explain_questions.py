@@ -85,7 +85,7 @@ def test_a_client_was_not_away_if_its_renewals_were_refused(refusal, says):
 def test_a_restore_is_the_cause_only_for_a_lease_that_may_come_from_the_backup(counted_from, after_s, is_cause):
     expiry = changed(EXPIRY, counted_from=counted_from, ts=show_time(1e9 + after_s))
     (summary,), explainer = explained(*RESTORE, expiry, question=Question("lock", "a"))
-    assert ("had just been restored" in summary) == is_cause
+    assert ("followed a restore" in summary) == is_cause
     assert ("client was away" in summary) != is_cause
     assert bool(explainer.changes) == is_cause
 

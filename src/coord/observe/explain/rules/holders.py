@@ -12,7 +12,7 @@ from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
 from coord.observe.explain.event import DOWNTIME, STARTED, Event, counted, listed, span
-from coord.observe.explain.logs import Finding, Interval, Logs, runs
+from coord.observe.explain.logs import Finding, Interval, Logs, joined, runs
 from coord.observe.explain.rules.actions import (
     AUDITED,
     KEYS_DELETED,
@@ -176,9 +176,17 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
     if restore is None or expiry.text("counted_from") == "renewal":
         return None
-    silent_s = expiry.seconds("silent_ms")
-    leaders = logs.named(*LEADER_KNOWN, since_s=restore.began_s)
-    return restore if leaders and _silent_since_s(logs, expiry) < leaders[0].at_s + silent_s else None
+    since_s = _silent_since_s(logs, expiry)
+    led_s = next((one.at_s for one in logs.named(*LEADER_KNOWN, since_s=restore.began_s)), restore.began_s)
+    # Leases do not age while the cluster is down.
+    outages = joined(
+        interval
+        for one in _faults_in(logs, led_s, since_s)
+        if one.kind == "quorum_lost" or one.away >= logs.voters(one.began_s)
+        for interval in one.intervals
+    )
+    down_s = sum(max(0, min(one.ended_s, since_s) - max(one.began_s, led_s)) for one in outages)
+    return restore if since_s - led_s - down_s < expiry.seconds("silent_ms") else None
 
 
 def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
@@ -272,7 +280,7 @@ def _change_behind(logs: Logs, refusal: Event) -> Finding | None:
 def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) -> tuple[str, str, Finding | None]:
     """Return whether the client or the cluster was away, the advice, and the fault that is to blame."""
     if restore := _restore_before(logs, expiry):
-        return "The cluster had just been restored or recovered.", "Check that the program has a new session.", restore
+        return "That followed a restore or a recovery.", "Check that the program has a new session.", restore
     silent_s = expiry.seconds("silent_ms")
     since_s = _silent_since_s(logs, expiry)
     faults = _faults_in(logs, since_s, expiry.at_s)
