@@ -62,6 +62,20 @@ def test_the_leases_of_a_backup_do_not_age_in_an_outage(stalled: list[str], down
     assert ("followed a restore" in explain(lines, lock="a")[-1].summary) == is_cause
 
 
+@pytest.mark.parametrize(("voters", "woke_s"), [(["n1", "n2", "n3"], 59), (["n1"], 30), (["n1"], 87)])
+def test_the_leases_of_a_backup_age_whenever_there_is_a_quorum(voters: list[str], woke_s: float) -> None:
+    lines = [
+        line(0, "n1", "node.cluster.restored"),
+        line(0.1, "n1", "raft.state.restored", voters=voters),
+        line(31, "n1", "raft.election.won"),
+        line(woke_s, voters[-1], "loop.wake.delayed", ms=27_000),
+        line(61, "n1", "raft.election.won", term=7),
+        line(97, "n1", "lease.holder.expired", locks=["a"], counted_from="election", silent_ms=10_000, term=7),
+    ]
+    (loss,) = [one for one in explain(lines) if one.kind == "lock_lost"]
+    assert "restore" not in loss.summary
+
+
 def test_the_stall_of_an_earlier_leader_adds_nothing_to_the_next_pause() -> None:
     lines = [
         *slow_leader(),

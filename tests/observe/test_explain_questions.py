@@ -99,6 +99,8 @@ def test_a_restore_is_among_the_changes(question):
 def test_a_client_is_not_blamed_if_the_leaders_log_begins_after_the_last_renewal():
     (summary,), _ = explained(changed(EXPIRY, seq=50))
     assert summary.endswith("or it was refused: lines of n1 are missing.")
+    (summary,), _ = explained(changed(EXPIRY, seq=50, user=""))
+    assert summary.endswith("so the client was away."), "without authentication, nobody is refused"
 
 
 @pytest.mark.parametrize(
