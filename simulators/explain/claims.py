@@ -20,6 +20,7 @@ MEANS: Final[dict[str, tuple[str, ...]]] = {
     "member_paused": ("paused",),
     "start_failed": ("failed start",),
     "disk_rollback": ("rolled back", "returned disk"),
+    "rollback_reported": ("rolled back",),
     "disk_lost": ("wiped",),
     "slow_disk": ("slow disk",),
     "disk_full": ("full disk",),

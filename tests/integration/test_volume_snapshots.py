@@ -16,6 +16,7 @@ from coord.cli.main import main
 from coord.errors import Compacted, RunFailed
 
 from .cluster import NodeProcess
+from .test_identity import roll_back
 from .test_init_and_join import WAIT_S, Capture, Host, hosts  # noqa: F401
 from .test_lost_hosts import put
 
@@ -118,9 +119,7 @@ def test_a_single_node_by_hand_is_recovered_after_a_client_has_noticed(
         node.start()
         put(client, "served")
         with program(client):
-            node.kill()
-            shutil.rmtree(node.data)
-            shutil.move(tmp_path / "snapshot", node.data)
+            roll_back(node, tmp_path / "snapshot")
             node.start()
             node.wait_for_event("client.revision.reported")
             node.kill()
