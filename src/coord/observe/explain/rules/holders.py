@@ -30,6 +30,7 @@ REVOKED: Final = "client.lease.revoked"
 TAKEN: Final = (AUDITED, REVOKED, "client.lock.deleted")
 LOSSES: Final = (*EXPIRIES, *TAKEN, REPORTED)
 KINDS: Final = ("lock_lost", "service_lost")
+_CLOCK_STARTED: Final = "lease.clock.started"
 _ELECTION_S: Final = 5.0
 """A new leader may come so long after the end of a fault."""
 _COMMIT_S_MAX: Final = 60.0
@@ -136,7 +137,7 @@ def _silent_since_s(logs: Logs, expiry: Event) -> float:
         return since_s
     near = partial(logs.named, since_s=since_s - _COMMIT_S_MAX, until_s=since_s + _ELECTION_S)
     # If the exact line is missing, the election is nearest to it.
-    starts = near("lease.clock.started") + near(*LEADER_KNOWN)
+    starts = near(_CLOCK_STARTED) + near(*LEADER_KNOWN)
     return min(since_s, next((one.at_s for one in starts if one.term == expiry.term), since_s))
 
 
@@ -208,17 +209,17 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
         if expiry.text("lease") in refusal.texts("leases"):
             if refusal.text("user") in ("", expiry.text("user")):
                 return refusal, True
-        elif not refusal.texts("leases") and _may_end_session(refusal, expiry.text("lease")):
+        elif not refusal.texts("leases") and _may_end_session(refusal, expiry):
             is_of_user = refusal.text("user") in ("", expiry.text("user"))
             if is_of_user and refusal.host == expiry.host != "":
                 possible = possible or refusal
     return possible, False
 
 
-def _may_end_session(refusal: Event, lease: str) -> bool:
-    """A program that is denied the key of its own lock may exit on that error, before its next renewal."""
-    is_own_key = bool(lease) and f"/{lease}'" in refusal.text("reason")
-    return is_own_key or refusal.text("operation") in ("", "lease_keep_alive")
+def _may_end_session(refusal: Event, expiry: Event) -> bool:
+    """A program that is denied any request may exit on that error, before its next renewal."""
+    is_holder = refusal.text("client") == expiry.text("client") != ""
+    return is_holder or refusal.text("operation") in ("", "lease_keep_alive")
 
 
 def _reports(logs: Logs) -> dict[tuple[str, str], Event]:
