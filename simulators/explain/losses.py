@@ -107,19 +107,18 @@ def _is_in_time(incident: Incident, fact: Fact, truth: Truth) -> bool:
     return incident.began_s - _LATE_S <= max(fact.began_s, _applied_s(fact, truth) or inf)
 
 
-def _of_holder(kind: str, loss: Fact, truth: Truth) -> bool:
+def _of_holder(kind: str, loss: Fact, truth: Truth) -> list[Fact]:
     facts = truth.find([kind], None, -inf, loss.began_s)
-    return any(one.details["address"] == loss.details["holder"][1] for one in facts)
+    return [one for one in facts if one.details["address"] == loss.details["holder"][1]]
 
 
 def _was_refused(loss: Fact, truth: Truth) -> bool:
-    return loss.details["how"] == "expiry" and _of_holder("refusal", loss, truth)
+    return loss.details["how"] == "expiry" and bool(_of_holder("refusal", loss, truth))
 
 
 def _outage_follows_refusals(loss: Fact, truth: Truth) -> bool:
     """The holder may then have given up because of the outage, so either cause is true."""
-    refusals = truth.find(["refusal"], None, -inf, loss.began_s)
-    last_s = max(one.began_s for one in refusals if one.details["address"] == loss.details["holder"][1])
+    last_s = max(one.began_s for one in _of_holder("refusal", loss, truth))
     return any(min(end_s, loss.began_s) - max(start_s, last_s) >= TTL_S / 2 for start_s, end_s in truth.commit_gaps())
 
 
