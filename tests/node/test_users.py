@@ -521,7 +521,7 @@ def test_the_log_names_the_user_of_a_refused_read_write_or_login() -> None:
         await refused(ann, Method.RANGE, b"secret")
         await refused(ann, Method.SNAPSHOT)
         await refused(ann, Method.RANGE)
-        await refused(SimClient(node, login=Login(address="10.0.0.8")), Method.WATCH_CREATE, b"app/1")
+        await refused(SimClient(node, login=Login(address="10.0.0.8")), Method.WATCH_CREATE, b"app/1f")
         with pytest.raises(PermissionDenied):
             await ann.put(b"secret", b"x")
         await refused(ann, Method.AUTHENTICATE, "ann", "guess")
@@ -531,6 +531,7 @@ def test_the_log_names_the_user_of_a_refused_read_write_or_login() -> None:
             ("10.0.0.7", "ann", "snapshot"),
             ("10.0.0.8", "", "watch_create"),
         ], "a request that is wrong is no matter of permissions"
+        assert [line["key_lease"] for line in machine.log.of("client.read.denied")] == [None, None, 0x1F]
         assert machine.log.of("client.read.denied")[0]["reason"].endswith("user 'ann': it may not read 'secret'")
         (write,) = machine.log.of("client.write.denied")
         assert (write["peer"], write["user"]) == ("10.0.0.7", "ann")

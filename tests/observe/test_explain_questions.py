@@ -67,8 +67,8 @@ def test_a_report_stands_alone_if_the_holder_has_revoked_its_lease():
         (DENIED, "n1 refused a client of that user and host"),
         (changed(DENIED, peer="10.0.0.2"), "client was away"),
         (changed(DENIED, operation="range"), "client was away"),
-        (changed(DENIED, operation="range", client="app"), "n1 refused a client"),
-        (changed(DENIED, operation="range", client="other"), "client was away"),
+        (changed(DENIED, operation="range", key_lease="ff"), "n1 refused a client"),
+        (changed(DENIED, operation="range", client="app", key_lease="ee"), "client was away"),
         (("client.login.refused", {"user": "ann", "peer": "10.0.0.1", "reason": "no"}), "n1 refused a client"),
     ],
 )

@@ -511,8 +511,10 @@ _warn("client.write.denied",
       limited=True, peer=TEXT, user=TEXT, code=TEXT, reason=TEXT)
 _warn("client.read.denied",
       "A client was refused a read, a watch, or another request that is no write. It has not logged in, its token "
-      "has expired, or its user lacks the permission. A renewal of `leases` is also logged if a limit refuses it.",
-      limited=True, peer=TEXT, user=TEXT, operation=TEXT, code=TEXT, reason=TEXT, client=TEXT, leases=IDS)
+      "has expired, or its user lacks the permission. A renewal of `leases` is also logged if a limit refuses it. "
+      "If the request's key ends with the id of a lease, as the key of a lock does, `key_lease` is that id.",
+      limited=True, peer=TEXT, user=TEXT, operation=TEXT, code=TEXT, reason=TEXT, client=TEXT, leases=IDS,
+      key_lease=ID)
 _info("client.call.failed",
       "A call of etcd's API failed. Its client got etcd's text, `error`. Few clients show the details, which have the "
       "`reason`.",

@@ -152,7 +152,7 @@ class LockWaits(Part):
                 try:
                     self._examine(waiter)
                 except ApiError as error:
-                    self.on_refused(waiter.sink, Method.LOCK_WAIT, (), error)
+                    self.on_refused(waiter.sink, Method.LOCK_WAIT, waiter.wait, error)
                     self._fail(waiter, error)
             if not due or self.clock() >= ends:
                 return bool(due)

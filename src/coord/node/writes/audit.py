@@ -31,6 +31,7 @@ from coord.observe.events import CONDITIONS, TAKEN_FIELDS
 from coord.protocol.entries import Frame, decode_entry, read_writes
 from coord.protocol.id_run import Ids
 from coord.protocol.intervals import format_interval, interval, prefix_interval
+from coord.protocol.locks import lease_in_name
 from coord.protocol.ops import AUTH_CHANGES, AlarmAction, EntryKind, Method, OldPassword, Op
 from coord.protocol.requests import SHAPES, Access, accessed
 from coord.protocol.user_limits import KEEP, Limits
@@ -238,6 +239,7 @@ class Audit(Part):
             # A login is checked before the arguments are.
             asked = arguments[0] if is_renewal and arguments and type(arguments[0]) is list else []
             leases = [lease for lease in asked[:_LEASES_SHOWN] if type(lease) is int and 0 < lease <= LEASE_ID_MAX]
+            key = arguments[0] if arguments and type(arguments[0]) is bytes else b""
             self.log(
                 "client.read.denied",
                 peer=login.address,
@@ -247,6 +249,7 @@ class Audit(Part):
                 reason=error.text,
                 client=client_of(sink)["client"],
                 leases=leases or None,
+                key_lease=lease_in_name(key) or None,
             )
 
     def _log_write(self, changes: dict[int, Changes], actor: Actor, write: list[Any], answer: Answer) -> Iterator[None]:

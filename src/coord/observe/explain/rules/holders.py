@@ -217,9 +217,9 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
 
 
 def _may_end_session(refusal: Event, expiry: Event) -> bool:
-    """A program that is denied any request may exit on that error, before its next renewal."""
-    is_holder = refusal.text("client") == expiry.text("client") != ""
-    return is_holder or refusal.text("operation") in ("", "lease_keep_alive")
+    """A program that is denied the key of its own lock may exit on that error, before its next renewal."""
+    is_own_key = refusal.text("key_lease") == expiry.text("lease") != ""
+    return is_own_key or refusal.text("operation") in ("", "lease_keep_alive")
 
 
 def _reports(logs: Logs) -> dict[tuple[str, str], Event]:
