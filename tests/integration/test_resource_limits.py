@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 import coord
 from coord.errors import CoordError
-from coord.limits import WAL_SEGMENT_BYTES
+from coord.limits import FLUSH_DUE_BYTES, WAL_SEGMENT_BYTES
 
 from .cluster import NodeProcess
 from .conftest import MakeCluster
@@ -78,3 +80,15 @@ def test_the_command_lists_the_clients_of_a_node_that_takes_no_more(
         assert connect_until_refused(stack, node.endpoint) == 4
         command = [sys.executable, "-m", "coord", "clients", "--endpoints", node.endpoint, "-w", "json"]
         assert json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["count"] >= 5
+
+
+def test_a_node_that_only_writes_keeps_little_of_its_store_mapped(node: NodeProcess) -> None:
+    node.start()
+    pairs = {f"k{number}": bytes(1000) for number in range(FLUSH_DUE_BYTES // 1000)}
+    mapped_kib = []
+    with coord.connect_sync(node.endpoint, timeout=20) as client:
+        for _ in range(40):
+            client.put_many(pairs)
+            maps = Path(f"/proc/{node.pid}/smaps").read_text()
+            mapped_kib.append(int(re.search(r"/data\.mdb\n.*?Rss: +(\d+)", maps, re.DOTALL)[1]))
+    assert min(mapped_kib[-10:]) < 1024

@@ -112,6 +112,10 @@ class StorePort(Backend, Protocol):
         """The size of the changes that wait to be flushed. If it is too large, no more entries are applied."""
 
     @property
+    def file_lookups(self) -> int:
+        """How often records were looked up in the file. Scans do not count, because they read each page only once."""
+
+    @property
     def must_spill(self) -> bool:
         """True if a half-applied entry must wait for a `spill_job`, because its records take too much memory (S39)."""
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from coord.limits import MIB, STORE_SCAN_MAPPED_BYTES_MAX
+from coord.store.layout import RECORD_KEY
 from coord.store.lmdb import memory_map
 from coord.store.lmdb.memory_map import StoreMap, mapped_bytes
 from coord.store.store import Store
@@ -54,6 +55,35 @@ def test_a_scan_may_add_little_to_what_was_mapped_before_it(tmp_path: Path, monk
         monkeypatch.setattr(memory_map, "mapped_bytes", lambda mapped=mapped: mapped)
         store_map.trim_scan(is_scanning=is_scanning)
     assert limits == [2, 2, 6]
+
+
+def test_flushes_release_pages_unless_records_were_looked_up_lately(tmp_path, monkeypatch):
+    store_map = StoreMap(tmp_path)
+    trimmed_at = []
+    monkeypatch.setattr(StoreMap, "trim", lambda _, bytes_max: trimmed_at.append(flushes))
+    for flushes in sorted([*range(272)] * 2):
+        store_map.trim_flushed(flushes, lookups=int(flushes >= 10))
+    assert trimmed_at == [4, 8, 266, 270]
+
+
+def test_only_lookups_in_the_file_are_counted(open_lmdb):
+    store = open_lmdb()
+    fill(store)
+    list(store.scan(0, 10))
+    assert store.file_lookups == 0
+    for _ in range(2):
+        store.read(2, 0)
+        store.read_many([(2, 0)])
+    assert store.file_lookups == 1, "the cache answers the others"
+    store.read_many([(3, 0)])
+    store.join_ends([RECORD_KEY.pack(4, 0)], [b""], [1])
+    assert store.file_lookups == 3
+
+
+def test_a_map_is_found_behind_a_symbolic_link(directory, open_lmdb, tmp_path):
+    open_lmdb()
+    (tmp_path / "link").symlink_to(directory)
+    assert StoreMap(tmp_path / "link").trim(1) is IS_KNOWN
 
 
 def test_a_small_map_is_not_released(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import mmap
+import os
 import resource
 import sys
 from collections.abc import Iterator
@@ -24,15 +25,31 @@ from coord.store.lmdb.env import UNMAPPING
 
 _MAPS: Final = Path("/proc/self/maps")
 _SIZES: Final = Path("/proc/self/statm")
+FLUSHES_PER_TRIM: Final = 4
+"""A flush leaves about 160 KiB mapped, because the kernel also maps the neighbours of each page that LMDB copies."""
+FLUSHES_AFTER_LOOKUP: Final = 256
+"""For so many flushes, readers keep their pages: 100 s under a light load, and about 10 s under a full one."""
 
 
 @define
 class StoreMap:
     """The map of the store in `directory`. It does nothing on systems without `/proc`, such as macOS."""
 
-    directory: Path
+    directory: Path = field(converter=lambda path: path.resolve())
+    """The kernel lists a map under its real path."""
     _process: ctypes.CDLL = field(factory=lambda: ctypes.CDLL(None))
     _before_scan_bytes: int | None = None
+    _lookups: int = 0
+    _trim_at_flush: int = FLUSHES_PER_TRIM
+
+    def trim_flushed(self, flushes: int, lookups: int) -> None:
+        """Release the pages that flushes add while nobody reads the file. Call it often, with both totals."""
+        if lookups != self._lookups:
+            self._lookups = lookups
+            self._trim_at_flush = flushes + FLUSHES_AFTER_LOOKUP
+        elif flushes >= self._trim_at_flush:
+            self._trim_at_flush = flushes + FLUSHES_PER_TRIM
+            self.trim(bytes_max=1)
 
     def trim_scan(self, *, is_scanning: bool) -> None:
         """Release the pages that a scan of the whole store adds, because it reads each only once. Call it often."""
@@ -47,7 +64,7 @@ class StoreMap:
     def trim(self, bytes_max: int | None = None) -> bool:
         """Release the map's pages if too many are in memory. Return True if they were released.
 
-        It takes 20 µs, and a millisecond for each 100 MiB that it releases.
+        The check takes 20 µs. A release takes about a millisecond, and one more for each 100 MiB.
         """
         if not sys.platform.startswith("linux") or not UNMAPPING.acquire(blocking=False):
             return False
@@ -66,7 +83,9 @@ class StoreMap:
     def _find(self) -> Iterator[tuple[int, int]]:
         """Yield the address and the size of the map, and of those that a repack has replaced."""
         path = str(self.directory / DATA_FILE)
-        for line in _MAPS.read_text().splitlines():
+        for line in os.fsdecode(_MAPS.read_bytes()).splitlines():
+            if path not in line:
+                continue
             bounds, permissions, _, _, _, *name = line.split(maxsplit=5)
             # For a private map, this would throw away data that was written.
             # After a spill, Linux calls the file deleted, although it has its name again.
