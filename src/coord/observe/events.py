@@ -512,7 +512,7 @@ _warn("client.write.denied",
 _warn("client.read.denied",
       "A client was refused a read, a watch, or another request that is no write. It has not logged in, its token "
       "has expired, or its user lacks the permission. A renewal of `leases` is also logged if a limit refuses it. "
-      "If the request's key ends with the id of a lease, as the key of a lock does, `key_lease` is that id.",
+      "`key_lease` is the hexadecimal number at the end of the key, if any. For the key of a lock, that is its lease.",
       limited=True, peer=TEXT, user=TEXT, operation=TEXT, code=TEXT, reason=TEXT, client=TEXT, leases=IDS,
       key_lease=ID)
 _info("client.call.failed",

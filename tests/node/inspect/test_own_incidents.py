@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from coord import op
-from coord.errors import ApiError, LockLost, QuotaExceeded
+from coord.errors import ApiError, LockLost, PermissionDenied, QuotaExceeded
 from coord.limits import EXPIRIES_WITH_LOCKS_LOGGED_PER_S
 from coord.observe.event_spec import Level
 from coord.protocol.ops import Method
@@ -190,3 +190,19 @@ async def test_a_holder_whose_renewals_were_refused_was_not_away(cluster, root, 
         assert "away" not in summary
     (summary,), _ = await told(root, lock="app/abandoned")
     assert summary.endswith("so the client was away.")
+
+
+@scene("ann")
+async def test_the_log_names_the_lease_of_a_waiter_that_is_denied(cluster, root, client):
+    async def wait():
+        with pytest.raises(PermissionDenied):
+            async with client.lock("l"):
+                pass
+
+    async with trio.open_nursery() as nursery, root.lock("app/l"):
+        nursery.start_soon(wait)
+        await trio.sleep(1)
+        (waiter,) = (await root.locks("app/l")).locks[0].waiters
+        await root.user_revoke("ann", "app")
+    denied = [line for member in cluster.members.values() for line in member.host.log.of("client.read.denied")]
+    assert {line["key_lease"] for line in denied if line["operation"] == "lock_wait"} == {waiter.lease.id}

@@ -28,19 +28,22 @@ _SIZES: Final = Path("/proc/self/statm")
 FLUSHES_PER_TRIM: Final = 4
 """A flush leaves about 160 KiB mapped, because the kernel also maps the neighbours of each page that LMDB copies."""
 FLUSHES_AFTER_LOOKUP: Final = 256
-"""For so many flushes, readers keep their pages: 100 s under a light load, and about 10 s under a full one."""
+"""For so many flushes, readers keep their pages. That is 100 s under light writes, and less under heavy ones."""
 
 
 @define
 class StoreMap:
     """The map of the store in `directory`. It does nothing on systems without `/proc`, such as macOS."""
 
-    directory: Path = field(converter=lambda path: path.resolve())
-    """The kernel lists a map under its real path."""
+    directory: Path
     _process: ctypes.CDLL = field(factory=lambda: ctypes.CDLL(None))
     _before_scan_bytes: int | None = None
     _lookups: int = 0
     _trim_at_flush: int = FLUSHES_PER_TRIM
+
+    def __attrs_post_init__(self) -> None:
+        # The kernel lists a map under its real path.
+        self.directory = self.directory.resolve()
 
     def trim_flushed(self, flushes: int, lookups: int) -> None:
         """Release the pages that flushes add while nobody reads the file. Call it often, with both totals."""
