@@ -36,6 +36,8 @@ Every line has these fields:
 
 - Ids are hexadecimal. Fields that end in `ms` are milliseconds. A field that does not apply is left out.
 - `seq` also counts the lines from `info` upwards that `--log-level` hides. The node keeps those in memory.
+- The node keeps no `debug` lines. The next line of a higher level counts them in `debug_lines`, so that `coord explain`
+  does not take their numbers for a gap.
 - The words of a `reason` or an `error` are for people. Some have a stable `reason_code` beside them:
   {", ".join(f"`{code}`" for code in ReasonCode if code not in UNLOGGED_CODES)}.
 - Keys are escaped, and cut if they are long. Values are never logged.

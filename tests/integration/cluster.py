@@ -82,7 +82,7 @@ def check_line(line: dict[str, Any]) -> None:
     assert line["level"] == spec.level.name.lower(), line
     # Older releases limit the events that are conditions now.
     added = {"began", "suppressed"} if spec.name in CONDITIONS else {"suppressed"} if spec.limited else set()
-    given = line.keys() - _COMMON - added - {"reason_code"}
+    given = line.keys() - _COMMON - added - {"reason_code", "debug_lines"}
     assert line.keys() >= _COMMON, line
     assert given <= spec.fields.keys(), line
     for name in given:

@@ -82,14 +82,20 @@ def test_a_killed_leader_and_then_no_quorum(calm: ProcessCluster) -> None:
     kind = "unknown" if all(reset in node.log_path.read_bytes() for node in calm.running) else "member_died"
     assert f"{second} took over" in expect(calm.directory, kind, leader, since_s)
     calm[second].kill()
-    expect(calm.directory, "quorum_lost", None, since_s)
+    (last,) = calm.running
+    lost = last.wait_for_event("peer.link.lost", name=second, direction="in")
+    last.wait_for_event("cluster.leader.missing", after_seq=lost["seq"])
+    # Two resets are also what a firewall shows, and behind it the other two could have a quorum.
+    is_proven = last.log_path.read_bytes().count(reset) < 2
+    if is_proven:
+        expect(calm.directory, "quorum_lost", None, since_s)
 
     # The last node has no quorum, and still tells it.
-    (last,) = calm.running
     command = [sys.executable, "-m", "coord", "explain", f"--endpoints={last.endpoint}"]
     said = subprocess.run(command, capture_output=True, text=True, check=True, timeout=WAIT_S).stdout
     assert f"{second} took over from {leader}" in said
-    assert f"Without {' and '.join(sorted((leader, second)))}, too few" in said
+    assert (f"Without {' and '.join(sorted((leader, second)))}, too few" if is_proven else "No quorum") in said
+    assert " lacks " not in said
     assert all(f"{name} gave no events" in said for name in (leader, second))
 
 

@@ -66,6 +66,33 @@ class Story:
         return " ".join([*explainer.unseen, *explainer.notes, *(one.summary for one in incidents)])
 
 
+@pytest.mark.parametrize(("skipped", "is_gap"), [(0, False), (3, False), (2, True), (4, True)])
+def test_debug_lines_are_no_gap_that_could_hide_a_members_return(skipped: int, is_gap: bool) -> None:
+    story = Story(3)
+    story.say(10, "n3", "peer.link.lost", "n1", direction="in", end="broken", reason="end of stream")
+    story.say(10, "n3", "peer.process.gone", "n1")
+    story.seq["n3"] += skipped
+    story.say(11, "n3", "raft.leader.found", leader="b", debug_lines=3)
+    story.say(20, "n3", "peer.link.lost", "n2", direction="in", end="broken", reason="Connection reset by peer")
+    story.say(20, "n3", "peer.process.gone", "n2")
+    story.say(20, "n3", "raft.leader.lost", leader="b")
+    story.go_on(25)
+    story.lose_log("n1")
+    story.lose_log("n2")
+    assert (f"lacks {skipped} lines" in story.text) == is_gap
+    assert ("Without n1 and n2, too few" in story.text) != is_gap
+
+
+def test_debug_lines_during_a_start_change_nothing() -> None:
+    story = Story(1)
+    story.start(10, "n1", boot=2)
+    story.go_on(20)
+    at_info = story.text
+    story.lines = [line | {"seq": 2 * line["seq"] - 1, "debug_lines": int(line["seq"] > 1)} for line in story.lines]
+    assert "died without a shutdown" in at_info
+    assert story.text == at_info
+
+
 def test_a_restart_within_one_tick_of_the_clock_is_over() -> None:
     story = Story(1)
     story.say(10, "n1", "node.process.failed", error="DiskError")

@@ -54,6 +54,16 @@ def test_a_line_has_node_cluster_term_and_time() -> None:
     assert json.loads(output.lines[1])["seq"] == 2
 
 
+@pytest.mark.parametrize(("level", "counts"), [(Level.DEBUG, [None, 2, None, 1]), (Level.INFO, [None] * 4)])
+def test_a_kept_line_counts_the_debug_lines_before_it(level: Level, counts: list[int | None]) -> None:
+    log, _, _ = make(level)
+    for debug_lines in (0, 2, 0, 1):
+        for _ in range(debug_lines):
+            log("client.connection.opened", peer="a", connections=1)
+        log("wal.segment.rolled", segment=3, index=1200)
+    assert [json.loads(line).get("debug_lines") for line in log.recent.lines.values()] == counts
+
+
 def test_an_events_own_term_and_role_override_the_current_context() -> None:
     log, output, _ = make()
     log.context = lambda: LogContext("n1", 1, 9, "leader")
@@ -150,7 +160,7 @@ def test_every_kind_of_event_can_be_written() -> None:
 
 
 def test_names_are_regular_and_no_field_holds_a_secret() -> None:
-    own = {"ts", "level", "event", "node", "cluster", "term", "role", "seq", "suppressed"}
+    own = {"ts", "level", "event", "node", "cluster", "term", "role", "seq", "suppressed", "debug_lines"}
     for name, spec in CATALOGUE.items():
         assert len(name.split(".")) == 3, name
         assert name.replace(".", "").replace("_", "").islower(), name

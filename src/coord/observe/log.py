@@ -100,6 +100,7 @@ class Log:
         self._now_ns = now_ns
         self._clock = clock
         self._seq = 0
+        self._debug_lines = 0
         self._deferred: deque[Callable[[], None]] = deque()
         self._limits: dict[str, tuple[int, int, int]] = {}
         self._conditions = Conditions(self._write_end, lambda: self._seq)
@@ -207,6 +208,12 @@ class Log:
         context = self.context()
         level = _LEVEL_NAMES[record["level"]]
         line = {"ts": self._time(self._now_ns()), "level": level, "event": record["event"], **record["fields"]}
+        if record["level"] is Level.DEBUG:
+            self._debug_lines += 1
+        elif self._debug_lines:
+            # `recent` keeps no debug lines. Without their count, its readers would take their numbers for a gap.
+            line["debug_lines"] = self._debug_lines
+            self._debug_lines = 0
         line |= {"node": clip(context.node), "cluster": show_id(context.cluster)}
         line |= {"term": line.get("term", context.term), "role": line.get("role", context.role), "seq": self._seq}
         return {**record, "line": line}

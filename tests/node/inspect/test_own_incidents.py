@@ -6,7 +6,6 @@ import trio
 from coord import op
 from coord.errors import ApiError, LockLost, PermissionDenied, QuotaExceeded
 from coord.limits import EXPIRIES_WITH_LOCKS_LOGGED_PER_S
-from coord.observe.event_spec import Level
 from coord.protocol.ops import Method
 from tests.client.test_namespace import scene
 
@@ -20,12 +19,6 @@ async def abandon(client, *locks, ttl_s=2):
     await client.put_many({f"{name}/{lease:x}": b"" for name in locks}, lease=lease)
 
 
-def log_at_info(cluster):
-    """Simulated nodes log at debug. They number those lines but do not keep them, which looks like a gap."""
-    for member in cluster.members.values():
-        member.host.log.set_level(Level.INFO)
-
-
 async def told(client, **options):
     """Return the summaries and the answer. `secret` is in the names of all that belongs to others."""
     answer = await client.incidents(evidence=True, **options)
@@ -37,7 +30,6 @@ async def told(client, **options):
 
 @scene("ann")
 async def test_a_user_learns_of_the_locks_that_it_may_read(cluster, root, client):
-    log_at_info(cluster)
     async with cluster.client("secret-program", user="root", password="old") as other:
         await abandon(other, "secret")
         await abandon(other, "app0secret")
@@ -177,7 +169,6 @@ async def test_a_user_learns_who_deleted_its_keys_and_nothing_of_the_others(clus
 
 @scene("ann")
 async def test_a_holder_whose_renewals_were_refused_was_not_away(cluster, root, client):
-    log_at_info(cluster)
     await abandon(client, "abandoned", ttl_s=10)
     with pytest.raises(LockLost):  # noqa: PT012
         async with client.lock("l"):

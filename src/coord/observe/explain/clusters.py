@@ -85,7 +85,7 @@ def _drop_second_processes(cluster: Cluster) -> None:
         run
         for run in cluster.runs
         if (run.node, run.stretches[-1].last_s, run.stretches[-1].last_seq) in ends
-        and all(one.last_seq + 1 == later.first_seq for one, later in pairwise(run.stretches))
+        and all(later.follows(one.last_seq) for one, later in pairwise(run.stretches))
     }
     lines: set[Event] = set()
     for run in second:

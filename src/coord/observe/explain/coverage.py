@@ -40,6 +40,12 @@ class Stretch:
     has_info: bool
     first_place: int
     last_place: int
+    debug_lines: int
+    """How many debug lines the process wrote just before the first line."""
+
+    def follows(self, seq: int) -> bool:
+        """Return whether only debug lines, which no rule needs, lie between the line `seq` and this stretch."""
+        return self.first_seq - seq - 1 in (0, self.debug_lines)
 
 
 @define(eq=False)
@@ -61,10 +67,10 @@ class Numbering:
         self._stretches: list[Stretch] = []
         self._count = 0
 
-    def add(self, cluster: str, at_s: float, seq: int, is_info: bool) -> None:
+    def add(self, cluster: str, at_s: float, seq: int, is_info: bool, debug_lines: int) -> None:
         """Note a line."""
         self._count += 1
-        self._stretches.append(Stretch(cluster, at_s, seq, at_s, seq, is_info, self._count, self._count))
+        self._stretches.append(Stretch(cluster, at_s, seq, at_s, seq, is_info, self._count, self._count, debug_lines))
         if len(self._stretches) > STRETCHES_MAX:
             self._stretches = self._joined()[-STRETCHES_MAX // 2 :]
 
@@ -75,7 +81,7 @@ class Numbering:
             last = latest.get(one.cluster)
             if last and (
                 (one.first_s <= last.last_s and last.first_seq <= one.first_seq <= last.last_seq)
-                or (one.cluster and one.first_seq == last.last_seq + 1)
+                or (one.cluster and one.follows(last.last_seq))
             ):
                 last.last_s = max(last.last_s, one.last_s)
                 last.last_seq = max(last.last_seq, one.last_seq)
@@ -93,7 +99,7 @@ class Numbering:
             run = _continued(runs[-_CONCURRENT_MAX:], one)
             if run is None:
                 runs.append(run := Run(self._node))
-            elif not run.cluster and run.stretches[-1].last_seq + 1 < one.first_seq:
+            elif not run.cluster and not one.follows(run.stretches[-1].last_seq):
                 run.is_mixed = True
             run.stretches.append(one)
             run.cluster = one.cluster
@@ -103,7 +109,7 @@ class Numbering:
 def _continued(runs: list[Run], one: Stretch) -> Run | None:
     """Return the run that a stretch continues."""
     fitting = [run for run in runs if run.cluster in ("", one.cluster)]
-    exact = [run for run in fitting if run.stretches[-1].last_seq + 1 == one.first_seq]
+    exact = [run for run in fitting if one.follows(run.stretches[-1].last_seq)]
     if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
         return in_file[-1]
     exact = [run for run in exact if not run.cluster]
@@ -150,7 +156,7 @@ class Coverage:
         for one in run.stretches:
             first_s = one.first_s - offset_s
             last_s = one.last_s - offset_s
-            follows = one.first_seq == seq + 1
+            follows = one.follows(seq)
             running.append((running.pop()[0] if follows and seq else first_s, last_s))
             whole.append((whole.pop()[0] if follows and (seq or self._has_info.get(node)) else first_s, last_s))
             seq = one.last_seq
@@ -233,9 +239,9 @@ class Coverage:
             lines = counted(first.first_seq - 1, "earlier line")
             yield f"The log of {node} begins at {show_second(first.first_s - offset_s)}, without {lines}."
         gaps = [
-            (before.last_s - offset_s, after.first_s - offset_s, missing)
+            (before.last_s - offset_s, after.first_s - offset_s, after.first_seq - 1 - seq)
             for (run, before), (later, after) in pairwise((run, one) for run in runs for one in run.stretches)
-            if (missing := after.first_seq - 1 - (before.last_seq if run is later else 0)) > 0
+            if not after.follows(seq := before.last_seq if run is later else 0)
         ]
         if gaps:
             lines = counted(sum(gap[2] for gap in gaps), "line")

@@ -16,7 +16,7 @@ _SKEW_S: Final = 0.06
 
 _FRAME: Final = frozenset({
     "ts", "level", "event", "node", "cluster", "term", "role", "seq", "began", "suppressed", "reason_code",
-    "condition", "began_seq", "count", "lasted_ms", "total_ms", "quiet_ms", "ended_by",
+    "condition", "began_seq", "count", "lasted_ms", "total_ms", "quiet_ms", "ended_by", "debug_lines",
 })  # fmt: skip
 
 SAYS: Final = {

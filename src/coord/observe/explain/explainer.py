@@ -158,7 +158,7 @@ class Explainer:
             return
         level = level_of(name, line)
         if seq:
-            self._nodes[node].add(cluster, at_s, seq, not level)
+            self._nodes[node].add(cluster, at_s, seq, not level, read_seq(line.get("debug_lines")))
         line = translated(name, line)
         if level or self._is_read(name, line):
             self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))

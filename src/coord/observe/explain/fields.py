@@ -12,7 +12,7 @@ from coord.observe.event_spec import LIST_ITEMS_SHOWN, Kind
 from coord.observe.events import CATALOGUE
 
 TEXT_MAX: Final = 1_100
-COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "suppressed": Kind.INT, "began": Kind.BOOL}
+COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "debug_lines": Kind.INT, "suppressed": Kind.INT, "began": Kind.BOOL}
 """The fields of any event that are no text."""
 _FIELDS_MAX: Final = 40
 _INT_MAX: Final = 2**63
