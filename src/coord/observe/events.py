@@ -610,7 +610,7 @@ _warn("client.request.slow",
       "`bytes`, and the first is described. For a read, `bytes` are those of the answer.",
       client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, prefix=KEY, outcome=TEXT, requests=INT, bytes=INT, ms=FLOAT,
       queue_ms=FLOAT, sync_ms=FLOAT, quorum_ms=FLOAT, apply_ms=FLOAT, send_ms=FLOAT)
-_warn("client.message.refused", "A client sent an invalid message.", limited=True, peer=TEXT, error=TEXT)
+_warn("client.message.refused", "This node refused a client's message.", limited=True, peer=TEXT, error=TEXT)
 _warn("client.write.postponed",
       "The log takes no lines, so `--audit-strict` refuses writes at this node. Free the log's disk, or repair its "
       "reader.",
