@@ -93,6 +93,33 @@ def test_debug_lines_during_a_start_change_nothing() -> None:
     assert story.text == at_info
 
 
+@pytest.mark.parametrize(
+    ("event", "cluster", "is_replaced"),
+    [
+        ("snapshot.state.installed", "2aaaaaaaa", True),
+        ("snapshot.state.installed", "2baaaaaaa", False),
+        ("node.service.ready", "2baaaaaaa", True),
+    ],
+)
+def test_one_log_shows_that_a_restored_cluster_has_replaced_the_old_one(
+    event: str, cluster: str, is_replaced: bool
+) -> None:
+    story = Story(3)
+    story.link(1, "n2", "n1", url="http://n1:2380")
+    story.say(10, "n2", "peer.process.gone", "n3")
+    story.say(20, "n2", "node.shutdown.started")
+    story.start(30, "n2", boot=1, incarnation="new")
+    story.link(31, "n2", "n1", url="http://n1:2380")
+    story.say(32, "n2", event, revision=10**9)
+    story.lose_log("n1")
+    story.lose_log("n3")
+    for line in story.lines:
+        if line["cluster"] == "c1":
+            line["cluster"] = "1aaaaaaaa" if line["ts"] < show_time(1030) else cluster
+    assert ("A restored cluster has taken the place" in story.text) == is_replaced
+    assert ("It is not back" in story.text) != is_replaced
+
+
 def test_a_restart_within_one_tick_of_the_clock_is_over() -> None:
     story = Story(1)
     story.say(10, "n1", "node.process.failed", error="DiskError")

@@ -19,6 +19,8 @@ from coord.reasons import ReasonCode
 _LOGGED: Final = attrgetter("logged_s")
 _RESTORED_REVISION_MIN: Final = 10**9
 """S27: a restore raises the revision by at least so much."""
+_FAMILY: Final = slice(-8, None)
+"""The digits of a cluster's id that a restore keeps."""
 
 
 @define
@@ -129,20 +131,24 @@ def _addresses(cluster: Cluster) -> set[str]:
 
 def _find_restores(clusters: dict[str, Cluster]) -> None:
     """Find the clusters at whose addresses a restored one began. A trial restore elsewhere replaces nothing."""
-    known = [one for name, one in clusters.items() if name and one.events]
-    known.sort(key=lambda one: one.events[0].logged_s)
-    for place, new in enumerate(known):
-        served = (event for event in new.events if event.name == "node.service.ready")
+    known = [name for name, one in clusters.items() if name and one.events]
+    known.sort(key=lambda name: clusters[name].events[0].logged_s)
+    for place, name in enumerate(known):
+        new = clusters[name]
+        served = (event for event in new.events if event.name in ("node.service.ready", "snapshot.state.installed"))
         ready = next((one for one in served if one.number("revision") >= _RESTORED_REVISION_MIN), None)
         if ready is None:
             continue
-        olds = [one for one in known[:place] if one.replaced_s == inf and _was_down(one, ready.logged_s)]
+        # A member that joins gets the revision with a snapshot. But its host may come from a cluster that goes on.
+        has_joined = ready.name == "snapshot.state.installed"
+        olds = [clusters[old] for old in known[:place] if not has_joined or old[_FAMILY] == name[_FAMILY]]
+        olds = [one for one in olds if one.replaced_s == inf and _was_down(one, ready.logged_s)]
         olds = [one for one in olds if _addresses(one) & _addresses(new)]
         if len(olds) == 1:
             olds[0].replaced_s = ready.logged_s
             # The restored node runs before all others.
             first = next(one for one in new.events if one.cluster or one is ready)
-            _copy_starts(new, olds[0], ready.node if first.node == ready.node else "")
+            _copy_starts(new, olds[0], ready.node if first.node == ready.node and not has_joined else "")
 
 
 def _was_down(cluster: Cluster, at_s: float) -> bool:
