@@ -84,40 +84,61 @@ def test_debug_lines_are_no_gap_that_could_hide_a_members_return(skipped: int, i
 
 
 def test_debug_lines_during_a_start_change_nothing() -> None:
-    story = Story(1)
-    story.start(10, "n1", boot=2)
-    story.go_on(20)
+    story = after_restore()
     at_info = story.text
     story.lines = [line | {"seq": 2 * line["seq"] - 1, "debug_lines": int(line["seq"] > 1)} for line in story.lines]
     assert "died without a shutdown" in at_info
     assert story.text == at_info
 
 
-@pytest.mark.parametrize(
-    ("event", "cluster", "is_replaced"),
-    [
-        ("snapshot.state.installed", "2aaaaaaaa", True),
-        ("snapshot.state.installed", "2baaaaaaa", False),
-        ("node.service.ready", "2baaaaaaa", True),
-    ],
-)
-def test_one_log_shows_that_a_restored_cluster_has_replaced_the_old_one(
-    event: str, cluster: str, is_replaced: bool
-) -> None:
+def after_restore(
+    event: str = "snapshot.state.installed", cluster: str = "1aaaaaaaa", url: str = "http://n1:2380", boot: int = 1
+) -> Story:
+    """The log of n2, which sees n3 end, is killed itself, and then starts in a restored cluster."""
     story = Story(3)
     story.link(1, "n2", "n1", url="http://n1:2380")
     story.say(10, "n2", "peer.process.gone", "n3")
-    story.say(20, "n2", "node.shutdown.started")
-    story.start(30, "n2", boot=1, incarnation="new")
-    story.link(31, "n2", "n1", url="http://n1:2380")
+    story.go_on(20)
+    story.start(30, "n2", boot=boot, incarnation="new")
+    story.link(31, "n2", "n1", url=url)
     story.say(32, "n2", event, revision=10**9)
     story.lose_log("n1")
     story.lose_log("n3")
     for line in story.lines:
         if line["cluster"] == "c1":
-            line["cluster"] = "1aaaaaaaa" if line["ts"] < show_time(1030) else cluster
-    assert ("A restored cluster has taken the place" in story.text) == is_replaced
-    assert ("It is not back" in story.text) != is_replaced
+            line["cluster"] = "2aaaaaaaa" if line["ts"] < show_time(1030) else cluster
+    return story
+
+
+@pytest.mark.parametrize(
+    ("options", "is_replaced"),
+    [
+        ({}, True),
+        ({"cluster": "1baaaaaaa"}, False),
+        ({"cluster": "1baaaaaaa", "event": "node.service.ready"}, True),
+        ({"url": "http://trial:2380"}, False),
+    ],
+)
+def test_one_log_shows_that_a_restored_cluster_has_replaced_the_old_one(
+    options: dict[str, Any], is_replaced: bool
+) -> None:
+    text = after_restore(**options).text
+    assert ("A restored cluster has taken the place" in text) == is_replaced
+    assert ("It is not back" in text) != is_replaced
+
+
+def test_a_cluster_that_still_runs_is_not_replaced() -> None:
+    story = after_restore()
+    story.say(40, "n1", "raft.election.won", cluster="2aaaaaaaa")
+    assert "A restored cluster" not in story.text
+
+
+@pytest.mark.parametrize(
+    ("event", "boot", "is_first"),
+    [("snapshot.state.installed", 1, True), ("snapshot.state.installed", 2, False), ("node.service.ready", 2, True)],
+)
+def test_only_the_first_start_after_a_restore_shows_a_death_before_it(event: str, boot: int, is_first: bool) -> None:
+    assert ("n2 died" in after_restore(event, boot=boot).text) == is_first
 
 
 def test_a_restart_within_one_tick_of_the_clock_is_over() -> None:
