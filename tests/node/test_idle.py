@@ -100,7 +100,6 @@ def test_a_sleeping_follower_notices_in_time_that_it_is_cut_off() -> None:
 
 
 def test_flushed_entries_stay_in_memory_only_for_a_member_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.storage.flusher.LOG_TAIL_ENTRIES", 0)
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_ALL_PRESENT_MAX", 2_000)
 
     async def kept_bytes(cluster: ClusterRig) -> list[int]:

@@ -291,7 +291,6 @@ def test_log_keeps_what_is_about_to_be_sent() -> None:
 
 
 def test_log_of_large_entries_keeps_the_last_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord.node.storage.flusher.LOG_TAIL_ENTRIES", 0)
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", 1_000)
     rig = FlusherRig(catch_up_entries=64)
     rig.apply(100, durable=100)
@@ -302,12 +301,23 @@ def test_log_of_large_entries_keeps_the_last_ones(monkeypatch: pytest.MonkeyPatc
     assert log.bytes_above(log.base_index) + len(log.slice(log.last_index, log.last_index)[0][2]) > 1_000, "no fewer"
 
 
-@pytest.mark.parametrize(("value_bytes", "kept"), [(1_000_000, 16), (100_000, 128), (50_000, 167)])
-def test_a_follower_keeps_more_bytes_of_large_entries(value_bytes: int, kept: int) -> None:
+@pytest.mark.parametrize(
+    ("sizes", "kept"),
+    [
+        ([1_000_000] * 20, 16),
+        ([50_000] * 200, 167),
+        ([1_000_000] * 3 + [100] * 500 + [1_000_000] * 9, 512),
+        ([1_000_000] + [50_000] * 160, 161),
+        ([50_000] * 200 + [1_000_000], 168),
+    ],
+    ids=["large", "small", "small between large", "large first", "large last"],
+)
+def test_a_follower_keeps_more_bytes_of_large_entries(sizes: list[int], kept: int) -> None:
     """It may become the leader, and then a member that lacks a dozen large values must need no snapshot."""
     rig = FlusherRig()
     rig.flusher.is_member_away = lambda: False
-    rig.apply(kept + 5, durable=kept + 5, value_bytes=value_bytes)
+    for index, size in enumerate(sizes, 1):
+        rig.apply(index, durable=index, value_bytes=size)
     rig.flush()
     rig.work()
     assert rig.raft_log.last_index - rig.raft_log.base_index == kept
@@ -315,7 +325,6 @@ def test_a_follower_keeps_more_bytes_of_large_entries(value_bytes: int, kept: in
 
 def test_log_may_grow_while_a_member_is_brought_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     """The member needs the entries written during its snapshot. Without them it would need another snapshot."""
-    monkeypatch.setattr("coord.node.storage.flusher.LOG_TAIL_ENTRIES", 0)
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", 100)
     rig = FlusherRig(catch_up_entries=20)
     rig.needed = 30
@@ -334,7 +343,6 @@ def test_log_of_large_entries_may_grow_while_a_member_is_brought_up_to_date(
     rig.needed = needed
     rig.apply(100, durable=100)
     log = rig.raft_log
-    monkeypatch.setattr("coord.node.storage.flusher.LOG_TAIL_ENTRIES", 0)
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_IN_MEMORY_MAX", log.bytes_above(90))
     monkeypatch.setattr("coord.node.storage.flusher.LOG_BYTES_CATCHING_UP_MAX", log.bytes_above(12))
     rig.flush()
