@@ -169,3 +169,31 @@ def test_common_warnings_are_one_line_and_all_else_is_told(tmp_path: Path, capsy
     assert [text in short for text in ("KeyError: 7", "read-only file system", "not now")] == [True, True, False]
     assert "n1 logged http.check.failed 1 time (reason: not now)" in run("-v")
     assert len(json.loads(run("-w", "json"))["warnings"]) == 2
+
+
+def test_changes_are_one_line_but_deletes_of_ranges_are_told(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    logged = [
+        {"event": "node.cluster.restored"},
+        *({"event": "client.access.changed", "operation": "user_add", "users": [user]} for user in ("ann", "bob")),
+        {"event": "client.order.ended", "operation": "defragment", "outcome": "done"},
+        {"event": "client.keys.deleted", "keys": 3, "prefix": "config/", "start": "config/", "revision": 9},
+        {"event": "cluster.member.added", "member": "ff", "name": "n2", "role": "leader"},
+    ]
+    lines = [{"ts": f"2027-01-15T08:0{at}:00Z", "node": "n1", "level": "info", **one} for at, one in enumerate(logged)]
+    log = tmp_path / "log"
+    log.write_text("".join(json.dumps(line) + "\n" for line in lines))
+
+    def run(*flags: str) -> str:
+        assert main(["explain", str(log), *flags]) == 0
+        return capsys.readouterr().out
+
+    short = run()
+    assert "\nChanges: cluster restored, access changed (2), operator's request. --verbose shows them.\n" in short
+    assert "deleted 3 keys with the prefix config/" in short
+    assert "The member n2 was added." in short
+    assert "user_add" not in short
+    assert run("--verbose").count("A client changed the access") == 2
+    assert len(json.loads(run("-w", "json"))["changes"]) == len(logged)
+    assert "The cluster began with a restore" in run("--lock", "report")

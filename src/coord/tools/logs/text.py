@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
 from itertools import groupby, zip_longest
@@ -29,6 +30,33 @@ def folded(warnings: Sequence[Incident], width: int | None) -> list[str]:
     """Return one sentence that names the events of all warnings."""
     names = {str(line.get("condition", line["event"])) for one in warnings for line in one.evidence}
     return _wrapped(f"Warnings: {', '.join(sorted(names))}. --verbose shows them.", width)
+
+
+def folded_changes(changes: Sequence[Incident], width: int | None) -> list[str]:
+    """Return one sentence that counts the changes of each kind, and then the changes that the reader must not miss."""
+    shown = [one for one in changes if _stays_visible(one)]
+    counts = Counter(_kind_of_change(one) for one in changes if not _stays_visible(one))
+    if counts:
+        kinds = ", ".join(kind if count == 1 else f"{kind} ({count})" for kind, count in counts.items())
+        heading = _wrapped(f"Changes: {kinds}. --verbose shows them.", width)
+    else:
+        heading = ["Changes:"] if shown else []
+    return [*heading, *report(shown, width, has_evidence=False)]
+
+
+def _stays_visible(change: Incident) -> bool:
+    """A delete of a range may have been a mistake, and a new member that has not joined yet still needs somebody."""
+    return change.kind == "keys_deleted" or (change.kind == "member_added" and change.ended_s is None)
+
+
+def _kind_of_change(change: Incident) -> str:
+    if change.kind != "action" or not change.evidence:
+        return "cluster version changed" if change.kind == "cluster_version" else change.kind.replace("_", " ")
+    event = str(change.evidence[0]["event"])
+    if event == "client.order.ended":
+        return "operator's request"
+    # The name of an action is "client", its subject and a verb, as in "client.history.compacted".
+    return " ".join(event.split(".")[1:])
 
 
 def _wrapped(text: str, width: int | None) -> list[str]:

@@ -31,7 +31,7 @@ from coord.observe.explain.rules.actions import outside_namespace
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
-from coord.tools.logs.text import folded, report
+from coord.tools.logs.text import folded, folded_changes, report
 
 _PIPE_WAIT_S: Final = 2.0
 """A script may leave standard input open, and never write to it."""
@@ -70,7 +70,9 @@ def _explain(line: Parsed, settings: Settings) -> None:
     lines = [*map(printable, unseen), ""] if unseen else []
     nothing = _nothing(line, reader, explainer, bool(unseen)) if own is None else "No incidents of yours were found."
     lines += list(paragraphs(incidents)) or [nothing, ""]
-    if explainer.changes:
+    if not line.on("verbose") and not _asked(line):
+        lines += folded_changes(explainer.changes, width)
+    elif explainer.changes:
         lines += ["Changes:", *paragraphs(explainer.changes)]
     if explainer.warnings:
         lines += (
@@ -203,8 +205,8 @@ explain = Command(
     text="""
     Say what went wrong in a cluster and why, with the cost and the next step.
 
-    The report begins with what the logs do not cover. Incidents follow, then what was done on purpose.
-    One line names the warnings that healthy clusters log too.
+    The report begins with what the logs do not cover. Incidents follow. One line sums up what was done on
+    purpose, but deletes of ranges are shown in full. Another line names the warnings that healthy clusters log too.
 
     Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum. Nodes
     keep their recent events through restarts. A user without the role root learns only how its locks, instances and
@@ -227,7 +229,7 @@ explain = Command(
     journalctl -u coord | coord explain -
     """,
     flags=(
-        Flag("verbose", "Show each warning, and the evidence with a lane for each node.", short="v"),
+        Flag("verbose", "Show each change and warning, and the evidence with a lane for each node.", short="v"),
         Flag("since", f"Leave out incidents that ended before this time: {TIME_EXAMPLES}.", "", _time_value, "TIME"),
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
         Flag("lock", "Show only how this lock, election, job or partition was lost.", "", text_value, "NAME"),
