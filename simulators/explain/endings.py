@@ -34,9 +34,8 @@ def endings(cases: Sequence[Case], ledger: Ledger, played: Replay) -> Iterator[A
         case = next((one for one in cases if deleted[0][0].startswith(one.prefix.encode())), None)
         is_other = bool(case and write and _is_of_other(case, write))
         actor = _actor(case, write, is_other=is_other)
-        if write is not None:
-            is_range = is_other and write.op == Op.DELETE_RANGE and b"/set/" in write.arguments[0]
-            yield entry | actor | {"what": "keys end", "name": is_range and case and f"{case.prefix}set/"}
+        is_range = write and is_other and write.op == Op.DELETE_RANGE and b"/set/" in write.arguments[0]
+        yield entry | actor | {"what": "keys end", "name": is_range and case and f"{case.prefix}set/"}
         for key, _, _, _, lease, _ in deleted:
             if case is not None and key == case.key(lease) and (is_other or write is None):
                 yield entry | actor | {

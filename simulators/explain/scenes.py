@@ -13,7 +13,7 @@ from coord.errors import ApiError
 from coord.limits import KIB, LARGE_DELETE_KEYS
 from coord.mvcc.auth.store import ROOT, Login
 from coord.protocol.features import USERS
-from coord.protocol.ops import Op
+from coord.protocol.ops import Method, Op
 from coord.testing.cluster import Cluster
 from coord.testing.sim.node import SimClient
 from coord.types import PermissionType
@@ -44,7 +44,7 @@ async def power_cut(cluster: Cluster, randomness: random.Random) -> None:
 
 
 async def large_delete(cluster: Cluster, randomness: random.Random) -> None:
-    """Many keys go with one write. Sometimes they are a few too few to be named."""
+    """Many keys go with one write. Sometimes they are a few too few to be named, or their expiry was planned."""
     client = _client(cluster, randomness)
     count = LARGE_DELETE_KEYS + randomness.choice((-1, 0, 200, 500))
     lease, _ = await client.write(Op.LEASE_GRANT, [3])
@@ -53,8 +53,12 @@ async def large_delete(cluster: Cluster, randomness: random.Random) -> None:
         await client.write_many(puts[first : first + 250])
     everything = [b"many/", b"many0"]
     ways = ((Op.DELETE_RANGE, everything), (Op.TXN, [[], [[2, everything]], []]), (Op.LEASE_REVOKE, [lease]), None)
-    cluster.trace("deletes", keys=count)
-    if way := randomness.choice(ways):
+    way = randomness.choice(ways)
+    is_planned = way is None and randomness.random() < 0.5
+    if not is_planned:
+        await client.request(Method.LEASE_KEEP_ALIVE, [[lease]])
+        cluster.trace("deletes", keys=count)
+    if way:
         await client.write(*way)
     await trio.sleep(5)
 

@@ -482,9 +482,10 @@ _info("lease.holder.expired",
       "That is counted from the last `renewal`, or is a lower bound: from this leader's `election`, or from a "
       "`checkpoint` of the leader before. The leader itself stalled for `stalled_ms` of it. Of very many locks, some "
       "stay `unexamined`, and are in neither list. `services` have lost an instance, and those in `emptied` their "
-      "last one. `names` has all that it held, as programs call it.",
+      "last one. `names` has all that it held, as programs call it. `was_renewed` says whether this leader has ever "
+      "renewed the lease.",
       lease=ID, client=TEXT, user=TEXT, peer=TEXT, ttl_s=INT, silent_ms=FLOAT, counted_from=TEXT, stalled_ms=FLOAT,
-      **LOSS_FIELDS, keys=INT)
+      was_renewed=BOOL, **LOSS_FIELDS, keys=INT)
 _warn("lease.mass.expired", "More leases expired than are logged one by one. `holders` of them held locks.",
       leases=INT, holders=INT, **LOSS_FIELDS, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)

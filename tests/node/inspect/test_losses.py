@@ -55,7 +55,6 @@ async def fill(client, count, lease=0):
         ((Op.TXN, [[], [[2, APP], [1, [b"z", b""]]], []]), 1_000, "1,000 keys with the prefix app/ in a transaction"),
         ((Op.TXN, [[], [[2, APP], [1, [b"z", b""]]], []]), 999, ""),
         ((Op.LEASE_REVOKE, [255]), 1_000, "root at 10.0.0.1:1 revoked the lease ff, which deleted 1,000 keys"),
-        (None, 1_000, "The lease ff of a client ("),
     ],
 )
 def test_a_large_delete(write, count, says):
@@ -63,12 +62,29 @@ def test_a_large_delete(write, count, says):
         async with cluster.client("app") as client:
             await client.lease_grant(3, lease=255)
         await fill(root, count, 255)
-        if write:
-            await root.write(*write)
+        await root.write(*write)
         await trio.sleep(5)
 
     found = play(scene)
     assert [(kind, says in summary) for kind, summary in found] == [("large_delete", True)] * bool(says), found
+
+
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_many_keys_that_expire_are_an_incident_only_if_their_lease_was_renewed(is_renewed):
+    async def scene(cluster, root):
+        async with cluster.client("app") as client:
+            # An earlier lease with the same id must not count.
+            await client.lease_grant(3, lease=255)
+            await client.lease_keep_alive_once(255)
+            await client.lease_revoke(255)
+            await client.lease_grant(3, lease=255)
+            if is_renewed:
+                await client.lease_keep_alive_once(255)
+        await fill(root, LARGE_DELETE_KEYS, 255)
+        await trio.sleep(5)
+
+    found = [(kind, summary.startswith("The lease ff of a client (")) for kind, summary in play(scene)]
+    assert found == [("large_delete", True)] * is_renewed
 
 
 @pytest.mark.slow

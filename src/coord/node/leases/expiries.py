@@ -41,6 +41,8 @@ class Silence:
     silent_s: float
     counted_from: str
     stalled_s: float
+    was_renewed: bool
+    """Whether this leader has ever renewed the lease."""
 
 
 @frozen
@@ -182,6 +184,7 @@ class ExpiryLog:
             silent_ms=round(silence.silent_s * 1000),
             counted_from=silence.counted_from,
             stalled_ms=round(silence.stalled_s * 1000),
+            was_renewed=silence.was_renewed,
             **one.losses.fields(self.machine.locks.leases.named),
             keys=one.keys,
         )

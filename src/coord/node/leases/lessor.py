@@ -147,6 +147,8 @@ class Lessor(Part):
     stalls: Stalls = field(factory=Stalls)
     _stalls_before: dict[int, float] = field(factory=dict)
     """The total of stalls when each deadline was set."""
+    _renewed_leases: dict[int, None] = field(factory=dict)
+    """The leases that this leader has renewed. The log uses this to tell a failed client from a planned expiry."""
     _timers: TimerWheel = field(init=False)
     _overdue: dict[int, float] = field(factory=dict)
     """Leases that were past their deadline at their last check, with its time. A renewal still saves them."""
@@ -220,6 +222,7 @@ class Lessor(Part):
         self.led_term = 0
         self._deadlines.clear()
         self._stalls_before.clear()
+        self._renewed_leases.clear()
         self._suspects.clear()
         self._timers.reset(0.0)
         for leases in (self._overdue, self._expiring, self._with_checkpoint, self._clearing, self.to_clear):
@@ -312,6 +315,7 @@ class Lessor(Part):
             ttl_s = self.machine.lease_ttl(lease)
             if ttl_s:
                 self._extend(lease, now + ttl_s)
+                self._renewed_leases[lease] = None
                 self.renewed += 1
             renewed.append([lease, ttl_s])
         return renewed
@@ -351,7 +355,14 @@ class Lessor(Part):
     def _forget(self, lease: int) -> None:
         self._timers.discard(lease)
         self._suspects.discard(lease)
-        for table in (self._deadlines, self._stalls_before, self._overdue, self._clearing, self.to_clear):
+        for table in (
+            self._deadlines,
+            self._stalls_before,
+            self._renewed_leases,
+            self._overdue,
+            self._clearing,
+            self.to_clear,
+        ):
             table.pop(lease, None)
         self._expiring.discard(lease)
         self._with_checkpoint.discard(lease)
@@ -431,4 +442,5 @@ class Lessor(Part):
         ttl_s = self.machine.lease_ttl(lease)
         inherited = self._promoted_at + ttl_s
         counted_from = "renewal" if deadline > inherited else "election" if deadline == inherited else "checkpoint"
-        return Silence(self.clock() - deadline + ttl_s, counted_from, self.stalls.total_s - self._stalls_before[lease])
+        stalled_s = self.stalls.total_s - self._stalls_before[lease]
+        return Silence(self.clock() - deadline + ttl_s, counted_from, stalled_s, lease in self._renewed_leases)

@@ -10,6 +10,7 @@ from attrs import define
 
 from coord.helpers.printable import printable
 from coord.observe.events import CATALOGUE
+from coord.observe.explain.keys import readable
 from coord.types import host_of
 
 CONDITION_ENDED: Final = "log.condition.ended"
@@ -49,6 +50,10 @@ class Event:
         """Return a field that is text, or an empty text."""
         value = self.line.get(field)
         return printable(value) if isinstance(value, str) else ""
+
+    def key(self, field: str, *, is_beginning: bool = False) -> str:
+        """Return a field that is a key as its owner wrote it. `text` would return it with its bytes escaped."""
+        return readable(self.text(field), is_beginning=is_beginning)
 
     def texts(self, field: str) -> list[str]:
         """Return the texts in a field that is a list."""

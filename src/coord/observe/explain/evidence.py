@@ -7,6 +7,8 @@ from collections.abc import Container
 from typing import Any, Final
 
 from coord.helpers.printable import printable
+from coord.observe.event_spec import Kind
+from coord.observe.events import CATALOGUE
 from coord.observe.explain.event import HOST_ENDED, Event, show_time, span
 from coord.observe.explain.logs import Logs
 
@@ -114,10 +116,17 @@ SAYS: Final = {
 """Phrases for the evidence. Of the level info, the rules get only these events, and the actions of clients."""
 
 
+def _keys(event: Event) -> dict[str, str]:
+    """Return the fields that are keys, as their owners wrote them."""
+    kinds = CATALOGUE[event.name].fields if event.name in CATALOGUE else {}
+    return {name: event.key(name) for name, kind in kinds.items() if kind is Kind.KEY and event.text(name)}
+
+
 def own_fields(logs: Logs, event: Event, left_out: Container[str] = ()) -> str:
     """Return the fields that only this kind of event has, with names for the ids of members."""
+    keys = _keys(event)
     shown = {
-        name: logs.name(event.text(name)) or " ".join(map(logs.name, event.texts(name))) or value
+        name: keys.get(name) or logs.name(event.text(name)) or " ".join(map(logs.name, event.texts(name))) or value
         for name, value in event.line.items()
         if name not in _FRAME and name not in left_out and value not in ("", None, [])
     }
@@ -130,6 +139,7 @@ def _says(logs: Logs, event: Event) -> str:
     words: dict[str, str] = defaultdict(lambda: "?")
     for name, value in event.line.items():
         words[name] = event.text(name) or ", ".join(event.texts(name)) or str(value)
+    words.update(_keys(event))
     for name in ("member", "leader", "candidate", "voter", "to"):
         words[name] = logs.name(words[name])
     words["detail"] = event.text("detail")

@@ -9,7 +9,9 @@ from typing import Final
 
 from coord.observe.explain.event import Event, counted, level_of, listed, show_second
 from coord.observe.explain.evidence import own_fields
+from coord.observe.explain.keys import shell_word
 from coord.observe.explain.logs import Finding, Logs, runs
+from coord.observe.explain.rules.times import LOADED_S
 from coord.types import program_of
 
 AUDITED: Final = "client.change.made"
@@ -23,10 +25,11 @@ _REPEATS_JOINED_MIN: Final = 5
 _PARTS_MAX: Final = 10
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
 _LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ts", "seq", "term", "role"})
-_PLAIN_WORD: Final = re.compile(r"[\w./][\w./:@-]*", re.ASCII)
-"""A prefix that a shell and the command take as it is."""
 _MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
 """The line of an order has the id in decimal, and all commands show it in hexadecimal."""
+_URL: Final = re.compile(r"'([^']*)'")
+_EXPIRY_S_MAX: Final = 60.0
+"""The line about a holder can follow the delete of its keys by so much."""
 _REVERT: Final = "coord revert"
 _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 
@@ -70,10 +73,15 @@ def sentence_about(event: Event, did: str) -> str:
     return f"{who[0].upper()}{who[1:]} {did}"
 
 
+def _prefix_of(event: Event) -> str:
+    """Return the key that a write has deleted, or else the common beginning of its keys."""
+    return event.key("prefix", is_beginning=event.number("keys") > 1)
+
+
 def deleted_keys(event: Event) -> str:
     """Return how many keys a write has deleted, and which. A team is not told the number of other teams' keys."""
     count = int(event.number("keys"))
-    prefix = event.text("prefix")
+    prefix = _prefix_of(event)
     if not count:
         return f"a range that includes {prefix}"
     if count == 1:
@@ -88,13 +96,30 @@ def deletion(event: Event) -> str:
     return f"{did} {deleted_keys(event)}{_DELETED_BY.get(event.text('operation'), '')}"
 
 
+def is_expiry(event: Event) -> bool:
+    """Return whether `client.keys.deleted` tells of a lease that has expired. No client has made that write."""
+    return event.text("operation") == "lease_expire"
+
+
+def holder_lines(logs: Logs, expiry: Event) -> list[Event]:
+    """Return the lines about the holder of the lease whose expiry has deleted many keys."""
+    near = logs.named("lease.holder.expired", since_s=expiry.at_s - LOADED_S, until_s=expiry.at_s + _EXPIRY_S_MAX)
+    return [one for one in near if one.text("lease") == expiry.text("lease")]
+
+
+def sentence_about_expiry(expiry: Event, holders: list[Event]) -> str:
+    """Return the beginning of a sentence about the keys that have expired with a lease."""
+    owner = f" of {who_of(holders[0])}" if holders and holders[0].text("peer") else ""
+    return f"The lease {expiry.text('lease')}{owner} expired, which deleted {deleted_keys(expiry)}"
+
+
 def revert_advice(event: Event) -> str:
     """Return how to undo a write. A revert brings no key back whose lease has ended."""
     if event.text("lease") or event.text("operation").startswith("lease"):
         return "Check whether that client meant to end all keys of the lease."
-    prefix = event.text("prefix") or " ".join(event.texts("keys"))
-    shown = prefix if _PLAIN_WORD.fullmatch(prefix) else "PREFIX"
-    command = f"{_REVERT} --to {int(event.number('revision')) - 1} {shown}"
+    keys = event.texts("keys")
+    prefix = keys[0] if len(keys) == 1 else _prefix_of(event)
+    command = f"{_REVERT} --to {int(event.number('revision')) - 1} {shell_word(prefix, 'PREFIX')}"
     return f"If that was a mistake, try '{command}' before the next compaction."
 
 
@@ -146,20 +171,26 @@ def _change(logs: Logs, run: list[Event]) -> Finding:
     kind = "action"
     advice = ""
     which = "last"
+    holders: list[Event] = []
     if event.name == KEYS_DELETED:
         event = max(reversed(run), key=lambda one: one.number("keys"))
         kind = "keys_deleted"
-        did = f"{deletion(event)} (revision {int(event.number('revision'))})"
-        advice = revert_advice(event)
         which = "largest"
+        if is_expiry(event):
+            holders = holder_lines(logs, event)[:1]
+            cause = sentence_about_expiry(event, holders)
+            advice = "If these keys were not meant to expire, their program has to renew the lease."
+        else:
+            cause = sentence_about(event, deletion(event))
+            advice = revert_advice(event)
+        cause += f" (revision {int(event.number('revision'))})."
     elif event.name == AUDITED:
         kind = "keys_changed"
         did = f"changed {listed(event.texts('keys'))} by {event.text('operation')}"
-        did += f" (revision {int(event.number('revision'))})"
+        cause = sentence_about(event, f"{did} (revision {int(event.number('revision'))}).")
         advice = revert_advice(event)
     else:
-        did = _did(logs, event)
-    cause = f"{sentence_about(event, did)}."
+        cause = sentence_about(event, f"{_did(logs, event)}.")
     if len(run) > 1:
         cause += f" It was the {which} of {counted(len(run), 'such action')}, at {show_second(event.at_s)}."
         if advice:
@@ -171,7 +202,7 @@ def _change(logs: Logs, run: list[Event]) -> Finding:
         ended_s=run[-1].at_s,
         cause=cause,
         advice=advice,
-        events=run,
+        events=[*run, *holders],
         is_change=True,
     )
 
@@ -181,10 +212,37 @@ def _did(logs: Logs, event: Event) -> str:
     *subject, verb = event.name.split(".")[1:]
     did = f"{verb} the {' '.join(subject)}"
     if event.name == "client.order.ended":
-        asked = [_MEMBER_ID.sub(lambda found: f"{int(found[0]):x}", one) for one in event.texts("asked")]
-        return f"asked for {' '.join([event.text('operation'), *asked])}: {event.text('outcome')}"
+        return f"asked for {_order(event.text('operation'), event.texts('asked'))}: {event.text('outcome')}"
     if event.name == "client.connection.ended":
         did = "was disconnected"
     false_flags = {name for name, value in event.line.items() if value is False}
     fields = own_fields(logs, event, _ACTOR_FIELDS | false_flags)
     return f"{did} ({fields})" if fields else did
+
+
+def _order(operation: str, asked: list[str]) -> str:
+    """Return what an order asked for.
+
+    A line has the arguments as they were on the wire. There, 0 leaves the choice to the cluster, and flags and
+    fingerprints have no names, so printing them as they are would mislead the reader.
+    """
+    match operation, asked:
+        case "cluster_version", ["0"]:
+            return "the newest cluster version that all members know"
+        case "cluster_version", [version]:
+            return f"cluster version {version}"
+        case "move_leader", ["0"]:
+            return "another leader"
+        case "snapshot", _:
+            return "a backup"
+        case "member_add", [urls, *is_learner]:
+            return f"a new {'learner' if is_learner == ['True'] else 'member'} at {listed(_URL.findall(urls))}"
+        case "member_update", [member, urls]:
+            return f"new peer URLs of the member {_in_hexadecimal(member)} ({listed(_URL.findall(urls))})"
+        case "member_key", [member, *_]:
+            return f"a change of the key of the member {_in_hexadecimal(member)}"
+    return " ".join([operation, *map(_in_hexadecimal, asked)])
+
+
+def _in_hexadecimal(members: str) -> str:
+    return _MEMBER_ID.sub(lambda found: f"{int(found[0]):x}", members)

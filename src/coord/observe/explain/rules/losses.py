@@ -13,14 +13,14 @@ from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.actions import (
     KEYS_DELETED,
     WHICH_ONE,
-    deleted_keys,
     deletion,
+    holder_lines,
+    is_expiry,
     revert_advice,
     sentence_about,
+    sentence_about_expiry,
     told_together,
-    who_of,
 )
-from coord.observe.explain.rules.times import LOADED_S
 
 _REPEATS_S: Final = 3_600.0
 _SEARCH_S: Final = 600.0
@@ -42,8 +42,6 @@ _CHANGED: Final = {
     "role_revoke": "removed the permission for {keys} from the role {role}, which {user} had",
     "role_grant": "narrowed the permission for {keys} of the role {role}, which {user} had",
 }
-_EXPIRY_S_MAX: Final = 60.0
-"""The line about a holder can follow the delete of its keys by so much."""
 
 
 def reported_rollbacks(logs: Logs) -> Iterator[Finding]:
@@ -110,7 +108,7 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
     """`large_delete`. What one user does again and again in one place is one incident."""
     # A member that restarts may log a revision again.
     large = [event for event in logs.named(KEYS_DELETED) if event.number("keys") >= LARGE_DELETE_KEYS]
-    once = {event.number("revision"): event for event in reversed(large)}
+    once = {event.number("revision"): event for event in reversed(large) if not _may_be_planned(logs, event)}
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
     for event in reversed(once.values()):
         place = event.text("prefix").partition("/")[0]
@@ -121,16 +119,24 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
                 yield _large_delete(logs, part)
 
 
+def _may_be_planned(logs: Logs, deleted: Event) -> bool:
+    """Return whether keys may have expired because their program wanted that. They are then listed among the changes.
+
+    Only a renewal, a lock or an instance shows that a lease was meant to last.
+    """
+    return is_expiry(deleted) and not any(
+        one.line.get("was_renewed") is True or one.texts("locks") or one.texts("services") or one.number("unexamined")
+        for one in holder_lines(logs, deleted)
+    )
+
+
 def _large_delete(logs: Logs, run: list[Event]) -> Finding:
     largest = max(run, key=lambda one: one.number("keys"))
-    lease = largest.text("lease")
     revision = int(largest.number("revision"))
     events = list(run)
-    if largest.text("operation") == "lease_expire":
-        near = logs.named("lease.holder.expired", since_s=largest.at_s - LOADED_S, until_s=largest.at_s + _EXPIRY_S_MAX)
-        holders = [one for one in near if one.text("lease") == lease and one.text("peer")][:1]
-        cause = f"The lease {lease}{''.join(f' of {who_of(one)}' for one in holders)} expired, which deleted "
-        cause += deleted_keys(largest)
+    if is_expiry(largest):
+        holders = holder_lines(logs, largest)[:1]
+        cause = sentence_about_expiry(largest, holders)
         advice = "Check why its client stopped renewing it."
         events = events + holders
     else:

@@ -18,7 +18,7 @@ def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
     """`quota_exceeded`, for each prefix."""
     by_prefix: dict[str, list[Event]] = defaultdict(list)
     for event in logs.named(EXCEEDED):
-        by_prefix[event.text("prefix")].append(event)
+        by_prefix[event.key("prefix")].append(event)
     for prefix, events in by_prefix.items():
         for run in runs(events, _GAP_S, by_node=False):
             last = run[-1]

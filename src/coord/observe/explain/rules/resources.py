@@ -165,7 +165,7 @@ def _costliest(logs: Logs, run: list[Event]) -> Event | None:
 
 
 def _time_taken(event: Event) -> str:
-    what = " of ".join(filter(None, [event.text("operation"), event.text("prefix")]))
+    what = " of ".join(filter(None, [event.text("operation"), event.key("prefix", is_beginning=True)]))
     share = f"{event.number('client_percent'):.0f} % of the time of {event.node}"
     return f"The costliest requests came from {who_of(event)}, and took {share}{f' ({what})' if what else ''}."
 

@@ -1,0 +1,104 @@
+"""What the sentences and the advice say of keys, orders and expiries."""
+
+import re
+import shlex
+
+import pytest
+
+from coord.observe.event_spec import KEY_BYTES_SHOWN, show_key
+from tests.observe.test_explain_questions import EXPIRY, changed, explained
+
+DELETED = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 3, "revision": 9}
+
+
+def deleted(prefix, **fields):
+    (change,) = explained(changed(DELETED, prefix=show_key(prefix), **fields))[1].changes
+    return change
+
+
+@pytest.mark.parametrize(
+    ("prefix", "shown", "reverted"),
+    [
+        ("größen/".encode(), "größen/", "größen/"),
+        ("हिन्दी/🙂".encode(), "हिन्दी/🙂", "हिन्दी/🙂"),
+        ("订单/一".encode()[:-1], "订单/", "订单/"),
+        (b"my app/*;(1)", "my app/*;(1)", "my app/*;(1)"),
+        (b"~a", "~a", "~a"),
+        (b"""o'brien "jr"/""", """o'brien "jr"/""", "PREFIX"),
+        (b"$(reboot)", "$(reboot)", "PREFIX"),
+        (b"`reboot`", "`reboot`", "PREFIX"),
+        (b"--yes", "--yes", "PREFIX"),
+        (rb"C:\new", r"C:\new", "PREFIX"),
+        (b"a\n\x1b[2J\xff/", r"a\n\x1b[2J\xff/", "PREFIX"),
+        ("a\u202e\x9b/".encode(), r"a\u202e\u009b/", "PREFIX"),
+        ("订".encode() * 50, "订" * (KEY_BYTES_SHOWN // 3) + "… (150 bytes)", "PREFIX"),
+    ],
+)
+def test_a_deleted_prefix_is_shown_as_it_was_written_and_is_safe_in_a_command(prefix, shown, reverted):
+    change = deleted(prefix)
+    assert f"with the prefix {shown} (revision 9)" in change.summary
+    (command,) = re.findall("'(coord .*)'", change.advice)
+    assert shlex.split(command) == ["coord", "revert", "--to", "8", reverted]
+    assert not set(re.sub('".*"', "", command)) & set("*;()~'")
+
+
+def test_a_single_key_keeps_its_last_byte():
+    assert r"the key a\xc3 (" in deleted(b"a\xc3", keys=1).summary
+
+
+@pytest.mark.parametrize(("keys", "reverted"), [(["größe"], "größe"), (["a", "b"], "PREFIX"), (["a … b"], "PREFIX")])
+def test_only_a_single_key_of_an_audited_write_goes_into_the_command(keys, reverted):
+    line = {"operation": "txn", "outcome": "done", "keys": keys, "revision": 9, "lock": ""}
+    (change,) = explained(("client.change.made", line))[1].changes
+    assert f"--to 8 {reverted}'" in change.advice
+
+
+@pytest.mark.parametrize(
+    "event",
+    ["client.quota.exceeded", "client.quota.changed", "cluster.quota.dropped", "client.request.slow", "node.load.high"],
+)
+def test_every_sentence_shows_a_prefix_as_it_was_written(event):
+    _, explainer = explained((event, {"prefix": show_key("订单/".encode()), "peer": "h", "client_percent": 90}))
+    (found,) = [*explainer.incidents(), *explainer.changes, *explainer.warnings]
+    assert "订单/" in found.summary
+    assert "\\x" not in found.evidence[0]["says"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "arguments", "words"),
+    [
+        ("cluster_version", [0], "the newest cluster version that all members know"),
+        ("cluster_version", [5], "cluster version 5"),
+        ("move_leader", [0], "another leader"),
+        ("move_leader", [0xC60E61EE47788EFD], "move_leader c60e61ee47788efd"),
+        ("snapshot", [0, 0, False], "a backup"),
+        ("member_add", [["http://a:1"], True], "a new learner at http://a:1"),
+        ("member_add", [["http://a:1", "http://b:1"], False], "a new member at http://a:1 and http://b:1"),
+        ("member_update", [2**60, ["http://a:1"]], "new peer URLs of the member 1000000000000000 (http://a:1)"),
+        ("member_key", [2**60, b"\x01\xff"], "a change of the key of the member 1000000000000000"),
+    ],
+)
+def test_an_order_is_told_by_its_meaning(operation, arguments, words):
+    order = {"operation": operation, "asked": list(map(str, arguments)), "outcome": "done"}
+    (change,) = explained(("client.order.ended", order))[1].changes
+    assert change.summary == f"A client asked for {words}: done."
+
+
+@pytest.mark.parametrize(
+    ("holder", "is_incident"),
+    [
+        (None, False),
+        ({"was_renewed": False}, False),
+        ({"was_renewed": True, "lease": "ee"}, False),
+        ({"was_renewed": True}, True),
+        ({"was_renewed": False, "locks": ["a"]}, True),
+        ({"was_renewed": False, "services": ["a"]}, True),
+    ],
+)
+def test_an_expiry_of_many_keys_is_a_change_unless_the_lease_was_meant_to_last(holder, is_incident):
+    expired = "client.keys.deleted", {"operation": "lease_expire", "lease": "ff", "keys": 1_000, "prefix": "events/"}
+    _, explainer = explained(expired, *([changed(EXPIRY, **{"locks": [], **holder})] if holder else []))
+    (told,) = [one for one in (*explainer.incidents(), *explainer.changes) if "events/" in one.summary]
+    assert told.kind == ("large_delete" if is_incident else "keys_deleted")
+    assert re.match("The lease ff .*expired, which deleted 1,000 keys with the prefix events/", told.summary)
+    assert ("stopped renewing" in told.advice) == is_incident
