@@ -21,7 +21,7 @@ from interpreter import describe
 
 RESULTS: Final = sides.BENCH / "results.json"
 COMMANDS: Final = {
-    "side_by_side": "side_by_side.py --seconds 0.7 --pairs 5 --earlier 1c5117a6 --no-context",
+    "side_by_side": "side_by_side.py --seconds 0.7 --pairs 5 --earlier 8195ae91 --no-context",
     "neighbour": "neighbour.py",
     "commands": "commands.py ae44e430",
     "spread_reads": "spread_reads.py --cpus 0.2 --pairs 3 --seconds 2 --keys 2000",

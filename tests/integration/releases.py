@@ -28,7 +28,18 @@ SIXTH: Final = "8adc7634ffe570c59952ceebf2d660c3d9e2c324"
 """Release 0.6.0."""
 SEVENTH: Final = "1c5117a613378684b7e4ebfc0a73d7965aee8b5e"
 """Release 0.7.0."""
-EARLIER: Final = {"0.1": FIRST, "0.2": SECOND, "0.3": THIRD, "0.4": FOURTH, "0.5": FIFTH, "0.6": SIXTH, "0.7": SEVENTH}
+EIGHTH: Final = "8195ae918b491938ea483259064b1d612ac6ae16"
+"""Release 0.8.0."""
+EARLIER: Final = {
+    "0.1": FIRST,
+    "0.2": SECOND,
+    "0.3": THIRD,
+    "0.4": FOURTH,
+    "0.5": FIFTH,
+    "0.6": SIXTH,
+    "0.7": SEVENTH,
+    "0.8": EIGHTH,
+}
 EACH_EARLIER: Final = [
     pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER
 ]

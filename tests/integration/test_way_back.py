@@ -19,7 +19,7 @@ from coord.tools.setup.layout import Layout, render_settings
 from tests.docs.hosts import ROOT
 from tests.docs.test_runbooks import Page
 
-from .releases import EARLIER, FIFTH, FOURTH, SEVENTH, SIXTH, THIRD, TODAY, Release, unpack
+from .releases import EACH_EARLIER, EARLIER, EIGHTH, FIFTH, FOURTH, SEVENTH, SIXTH, THIRD, TODAY, Release, unpack
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 from .test_leave import application, form, leave, secrets_of
 from .test_registered_keys import certificate, put
@@ -72,13 +72,14 @@ def end_unregistered_certificates(cluster: list[Host]) -> None:
         put(first, certificate(first, "root"))
 
 
-def test_earlier_releases_take_the_settings_of_init(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", EACH_EARLIER[2:])
+def test_earlier_releases_take_the_settings_of_init(tmp_path: Path, name: str) -> None:
     layout = Layout.within(tmp_path)
     layout.settings.write_text(render_settings(layout, "n1", Url("10.0.0.1", 7379, is_tls=True), 7380, ["::"], {}))
     program = f"from coord.config import *; load({{'config-file': '{layout.settings}'}}, {{}}, read_file)"
-    for commit, block in ((SEVENTH, ""), (SIXTH, ""), (FIFTH, ""), (FOURTH, ""), (THIRD, SETTINGS_OF_THIRD)):
-        run(block, tmp_path)
-        subprocess.run([*unpack(commit, tmp_path / commit).wrapper, sys.executable, "-c", program], check=True)
+    if name == "0.3":
+        run(SETTINGS_OF_THIRD, tmp_path)
+    subprocess.run([*unpack(EARLIER[name], tmp_path / name).wrapper, sys.executable, "-c", program], check=True)
 
 
 def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> None:
@@ -96,7 +97,7 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_back_to_the_last_five_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
+def test_back_to_the_last_six_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
     cluster = hosts[:3]
     first = hosts[0]
     login = "--user=root:secret"
@@ -104,6 +105,7 @@ def test_back_to_the_last_five_releases_and_up_again(hosts: list[Host], tmp_path
     third = unpack(THIRD, tmp_path / "0.3")
     form(*cluster)
     with application(first):
+        install(cluster, unpack(EIGHTH, tmp_path / "0.8"), "0.8")
         install(cluster, unpack(SEVENTH, tmp_path / "0.7"), "0.7")
         assert first.run("upgrade", "lower", "--to=0.6") == 0
         install(cluster, unpack(SIXTH, tmp_path / "0.6"), "0.6")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 
 from coord.protocol import features
-from coord.protocol.features import NEWEST, OLDEST, RELEASES, SPILLED_KINDS, Feature
+from coord.protocol.features import NEWEST, OLDEST, RELEASES, Feature
 from tests.protocol.features import FEATURES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: [feature.name for feature in FEATURES].index(SPILLED_KINDS.name) + 1]
-"""The features of release 0.7."""
-RELEASED_SHA256 = "892f932b909e1c8a8c37f627367bca3ac4c5ef6f4e4e1ce501500dd66f65b39f"
+RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("seen-revisions") + 1]
+"""The features of release 0.8."""
+RELEASED_SHA256 = "789401fda301980bf918b819b3fa048eca970bd162e0d66f5eb327ecc7a38fa6"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:
