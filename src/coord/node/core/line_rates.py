@@ -2,6 +2,10 @@
 
 Each line takes a token from three buckets: that of its user, that of its program, and that of the thing that it is
 about. So a program that clears one prefix all day silences neither its user's other programs nor its own other deletes.
+
+A program is known by its name and its host, because all of etcd's clients in one language have the same name. Without
+authentication they also share one user, and a service on a few hosts could use up all lines of that user. So the last
+part of a user's bucket is kept for programs that have caused hardly any lines.
 """
 
 from __future__ import annotations
@@ -11,9 +15,16 @@ from collections.abc import Callable, Hashable
 
 from attrs import define, field
 
-from coord.limits import LINE_BUCKETS_MAX, LINES_OF_PROGRAM, LINES_OF_SUBJECT, LINES_OF_USER
+from coord.limits import (
+    LINE_BUCKETS_MAX,
+    LINES_KEPT_FOR_QUIET_PROGRAMS,
+    LINES_OF_PROGRAM,
+    LINES_OF_QUIET_PROGRAM,
+    LINES_OF_SUBJECT,
+    LINES_OF_USER,
+)
 from coord.node.core.ports import Log
-from coord.types import program_of
+from coord.types import host_of, program_of
 
 
 @define(eq=False)
@@ -24,17 +35,23 @@ class LineRates:
     clock: Callable[[], float]
     _full_at: OrderedDict[Hashable, float] = field(factory=OrderedDict)
 
-    def admits(self, kind: str, user: str | None, client: str | None, subject: Hashable) -> bool:
+    def admits(self, kind: str, user: str | None, client: str | None, peer: str | None, subject: Hashable) -> bool:
         """Return whether a line may be written. Otherwise it is counted, as a repeat of `log.rate.reached`."""
         now = self.clock()
-        program = program_of(client or "")
-        buckets = {
-            (kind, user or "", program, hash(subject)): LINES_OF_SUBJECT,
-            (kind, user or "", program): LINES_OF_PROGRAM,
-            (kind, user or ""): LINES_OF_USER,
+        of_user = kind, user or ""
+        of_program = (*of_user, program_of(client or ""), host_of(peer or ""))
+        busy_until = now + LINES_OF_QUIET_PROGRAM * LINES_OF_PROGRAM[1]
+        is_busy = self._full_at.get(of_program, now) > busy_until
+        buckets: dict[Hashable, tuple[int, float]] = {
+            (*of_program, hash(subject)): LINES_OF_SUBJECT,
+            of_program: LINES_OF_PROGRAM,
+            of_user: (LINES_OF_USER[0] - is_busy * LINES_KEPT_FOR_QUIET_PROGRAMS, LINES_OF_USER[1]),
         }
         full_at = {key: max(self._full_at.get(key, now), now) + each_s for key, (_, each_s) in buckets.items()}
         if any(full_at[key] - now > burst * each_s for key, (burst, each_s) in buckets.items()):
+            if of_program in self._full_at:
+                # A program that goes on causing lines must not count as quiet just because they are refused.
+                self._full_at[of_program] = max(self._full_at[of_program], busy_until + LINES_OF_PROGRAM[1])
             self.log("log.rate.reached", kind=kind, user=user or None, client=client or None)
             return False
         for key, at in full_at.items():

@@ -169,7 +169,7 @@ class ExpiryLog:
         first = next((one for one in ended if one.losses.names), ended[0])
         kind = event if first.losses.names else f"{event} without locks"
         holder = first.holder or Holder("", "", "", 0)
-        return self.rates.admits(kind, holder.user, holder.name, (first.lease, *first.losses.names[:1]))
+        return self.rates.admits(kind, holder.user, holder.name, holder.address, (first.lease, *first.losses.names[:1]))
 
     def _log_one(self, one: _Expiry) -> None:
         holder = one.holder

@@ -143,7 +143,7 @@ class Audit(Part):
         event, fields = note
         subject = str(fields.get("start") or [fields.get(name) for name in _SUBJECT_FIELDS])
         # A condition counts its repeats by itself.
-        if event in CONDITIONS or self.context.line_rates.admits(event, actor.user, actor.name, subject):
+        if event in CONDITIONS or self.context.line_rates.admits(event, actor.user, actor.name, actor.address, subject):
             self.log(event, client=actor.name or None, user=actor.user, peer=actor.address or None, **fields)
 
     def _log_break(
@@ -156,8 +156,9 @@ class Audit(Part):
         if deletion.keys >= LARGE_DELETE_KEYS:
             self._log_action(actor, lines.range_line())
         lock = format_interval(*interval(guard[0], b""))
+        rates = self.context.line_rates
         for number, lost in enumerate(lines.fields_of(deletion.revoked)):
-            if not (self.is_full or self.context.line_rates.admits(_CHANGE, actor.user, actor.name, (lease, number))):
+            if not (self.is_full or rates.admits(_CHANGE, actor.user, actor.name, actor.address, (lease, number))):
                 continue
             yield from self._log_change(
                 actor,
@@ -192,7 +193,9 @@ class Audit(Part):
         subject = method, str(arguments)
         if self.is_full or (
             method != Method.SNAPSHOT
-            and rates.admits("client.order.given", sink.login.name, client_of(sink)["client"], subject)
+            and rates.admits(
+                "client.order.given", sink.login.name, client_of(sink)["client"], sink.login.address, subject
+            )
         ):
             self.orders.given(sink, request_id, method, arguments)
 
