@@ -12,7 +12,7 @@ from websockets.uri import parse_uri
 
 from coord.etcd.json_server import JsonServer
 from coord.node.clients import tokens
-from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message
+from coord.transport.http2.events import Called, Ended, Event, HalfClosed, Message, TooLarge
 
 
 class Browser:
@@ -100,7 +100,7 @@ def test_a_message_that_is_no_object_is_passed_on_to_be_refused() -> None:
 
 def test_a_message_above_the_limit_closes_the_websocket() -> None:
     browser = Browser("/v3/watch")
-    assert (browser.say(bytes(1_334)), browser.close_code) == ([Ended("")], 1009)
+    assert (browser.say(bytes(1_334)), browser.close_code) == ([TooLarge(1), Ended("")], 1009)
 
 
 def test_a_close_of_the_client_ends_the_call() -> None:

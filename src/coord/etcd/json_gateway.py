@@ -19,7 +19,7 @@ from coord.etcd.json_paths import method_of
 from coord.etcd.services.handler_table import HANDLERS
 from coord.etcd.status import INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, UNIMPLEMENTED
 from coord.transport.http import HttpRequest
-from coord.transport.http2.events import Called, Cancelled, Event, HalfClosed, Message
+from coord.transport.http2.events import Called, Cancelled, Event, HalfClosed, Message, TooLarge
 from coord.transport.http2.request_headers import timeout_ms_of
 from coord.transport.http2.response_headers import DEBUG_INFO
 
@@ -188,7 +188,7 @@ class JsonGateway(ABC):
         if size > self.message_bytes_max:
             text = f"grpc: received message larger than max ({size} vs. {self.message_bytes_max})"
             self.finish(stream, RESOURCE_EXHAUSTED, text)
-            self._events.append(Cancelled(stream))
+            self._events += TooLarge(stream), Cancelled(stream)
             call.response.abort()
 
     def _on_body_end(self, stream: int, *, can_go_on: bool = False) -> None:

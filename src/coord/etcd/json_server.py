@@ -25,7 +25,7 @@ from coord.transport.http import (
     is_upgrade,
     request_of,
 )
-from coord.transport.http2.events import Ended, Event
+from coord.transport.http2.events import Ended, Event, TooLarge
 from coord.transport.websocket.response import WebSocketResponse
 
 _PHRASES: Final = {int(status): status.phrase.encode() for status in HTTPStatus}
@@ -146,9 +146,12 @@ class JsonServer(JsonGateway):
     def _upgrade(self, request: HttpRequest) -> None:
         call, answer = _accept(request)
         self._add(answer)
-        self._websocket = WebSocketResponse(self.message_bytes_max, self._add, self.abort)
+        self._websocket = WebSocketResponse(self.message_bytes_max, self._add, self.abort, self._on_too_large)
         self._begin_call(self._stream, call, self._websocket)
         self._read_websocket(self._websocket, self._http.trailing_data[0])
+
+    def _on_too_large(self) -> None:
+        self._events.append(TooLarge(self._stream))
 
     def _read_websocket(self, websocket: WebSocketResponse, data: bytes) -> None:
         for part, is_last in websocket.receive(data):

@@ -569,6 +569,10 @@ _warn("client.quota.exceeded",
       "A write of a client of this member was refused, because it would exceed the quota of a prefix. `unit` is "
       "`bytes` or `keys`.",
       client=TEXT, user=TEXT, peer=TEXT, prefix=KEY, unit=TEXT, used=INT, limit=INT)
+_warn("client.size.exceeded",
+      "A request was refused, because it is larger than the `limit` in bytes. Split it, or raise `--max-request-bytes` "
+      "on all nodes.",
+      client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, prefix=KEY, limit=INT)
 _warn("cluster.quota.dropped",
       "The cluster version was lowered to one without quotas, so this prefix has lost its limits. Set them again after "
       "the next upgrade.",
@@ -662,6 +666,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "loop.watchdog.withheld": Condition(quiet_s=35),
     "cluster.leader.missing": Condition(until=_LEADER_FOUND, quiet_s=3),
     "client.quota.exceeded": Condition(("prefix", "unit", "user", "peer")),
+    "client.size.exceeded": Condition(("user", "peer")),
     "cluster.version.refused": Condition(("reason",), ("cluster.version.changed",), quiet_s=inf),
     "raft.role.changed": _VOTING,
     "raft.election.started": _VOTING,

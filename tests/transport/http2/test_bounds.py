@@ -16,7 +16,7 @@ from coord.limits import (
     SEND_BUFFER_HARD_BYTES,
 )
 from coord.transport.http2 import Called, Cancelled, Ended, HalfClosed, Http2Server, Message
-from coord.transport.http2.events import Body
+from coord.transport.http2.events import Body, TooLarge
 from coord.transport.http2.frames import (
     CONTINUATION,
     DATA,
@@ -38,7 +38,7 @@ def test_message_that_is_too_large_ends_its_stream_alone_and_at_once() -> None:
     other = client.call(end=False)
     client.exchange()
     client.send(stream, b"\0" + (3_000_010).to_bytes(4, "big"))
-    assert client.exchange() == [Cancelled(stream)]
+    assert client.exchange() == [TooLarge(stream), Cancelled(stream)]
     answer = client.answers[stream]
     assert answer.status == ("8", "grpc: received message larger than max (3000010 vs. 2097152)")
     assert (answer.is_ended, answer.reset_code) == (True, 0)

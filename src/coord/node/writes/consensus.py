@@ -32,6 +32,7 @@ from coord.node.core.context import Part
 from coord.node.core.ports import Sink
 from coord.node.core.replies import reply_error
 from coord.node.core.sink import ClientSink
+from coord.node.core.slow_requests import client_of, describe
 from coord.node.writes.copy_limiter import Copied, CopyLimiter, split_frame
 from coord.node.writes.forwarder import Forwarder
 from coord.node.writes.waiters import Waiter, Waiters, Waiting
@@ -326,9 +327,18 @@ class Consensus(Part):
             return errors.too_many_requests()
         return None
 
-    def _check_size(self, size_bytes: int) -> ApiError | None:
+    def _check_size(self, sink: Sink, write: list[Any]) -> ApiError | None:
+        size_bytes = len(encode(write))
         limit = self.options.max_request_bytes
         if size_bytes > limit:
+            what = describe(write[1], write[3], None)
+            self.log(
+                "client.size.exceeded",
+                **client_of(sink),
+                operation=what["operation"],
+                prefix=what["prefix"],
+                limit=limit,
+            )
             return errors.request_too_large()
         # A limit that release 0.2 allowed stays in force, or an upgrade would refuse what a program has always written.
         if size_bytes > WRITE_BYTES_SAFE_FOR_0_2 and limit > MAX_REQUEST_BYTES_MAX_OF_0_2:
@@ -355,7 +365,7 @@ class Consensus(Part):
         for position, write in enumerate(writes_of(decoded)):
             error = check_write(write, max_txn_ops)
             if is_measured:
-                error = self._check_size(len(encode(write))) or error
+                error = self._check_size(sink, write) or error
             if error is None and write[1] in REQUIRED_FEATURE:
                 error = self.check_feature(*REQUIRED_FEATURE[write[1]])
             if error is None and grows(write[1], write[3]):

@@ -57,6 +57,12 @@ class HalfClosed(NamedTuple):
     stream: int
 
 
+class TooLarge(NamedTuple):
+    """A message was refused for its size, before all of it was read. The end of its stream or connection follows."""
+
+    stream: int
+
+
 class Cancelled(NamedTuple):
     """The stream was cancelled, or ended by an error of the client. Nothing more can be sent on it."""
 
@@ -69,4 +75,4 @@ class Ended(NamedTuple):
     reason: str
 
 
-Event = Called | Message | Compressed | Requested | Body | HalfClosed | Cancelled | Ended
+Event = Called | Message | Compressed | Requested | Body | HalfClosed | TooLarge | Cancelled | Ended

@@ -63,6 +63,10 @@ class CallFault(Exception):
         self.text = text
 
 
+class MessageTooLarge(CallFault):
+    """The client has announced a message above the limit."""
+
+
 def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -> list[Message | Compressed]:
     """Return the messages that end in `payload`, and keep the start of the next one in `stream`."""
     if stream.incomplete is not None:
@@ -82,7 +86,8 @@ def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -
         if is_compressed and not stream.takes_gzip:
             raise CallFault(INTERNAL, "grpc: compressed flag set with identity or empty encoding")
         if length > bytes_max:
-            raise CallFault(RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({length} vs. {bytes_max})")
+            text = f"grpc: received message larger than max ({length} vs. {bytes_max})"
+            raise MessageTooLarge(RESOURCE_EXHAUSTED, text)
         needed = PREFIX_BYTES + length
         if end - at < needed:
             break

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from websockets.exceptions import PayloadTooBig
 from websockets.frames import DATA_OPCODES, Frame
 from websockets.protocol import Protocol, Side, State
 
@@ -15,12 +16,22 @@ from coord.transport.websocket.link import SILENT_LOGGER
 
 
 class WebSocketResponse:
-    """A WebSocket after its handshake. It passes its bytes to `send`, and at last calls `on_end`."""
+    """A WebSocket after its handshake. It passes its bytes to `send`, and at last calls `on_end`.
 
-    def __init__(self, message_bytes_max: int, send: Callable[[bytes], None], on_end: Callable[[], None]) -> None:
+    If a message above `message_bytes_max` is what ends it, it calls `on_too_large` first.
+    """
+
+    def __init__(
+        self,
+        message_bytes_max: int,
+        send: Callable[[bytes], None],
+        on_end: Callable[[], None],
+        on_too_large: Callable[[], None],
+    ) -> None:
         self._protocol = Protocol(Side.SERVER, max_size=message_bytes_max, logger=SILENT_LOGGER)
         self._send = send
         self._on_end = on_end
+        self._on_too_large = on_too_large
         self._is_in_message = False
         self._is_whole = False
         self.incomplete_bytes = 0
@@ -33,6 +44,8 @@ class WebSocketResponse:
         self._protocol.receive_data(data)
         frames = [event for event in self._protocol.events_received() if isinstance(event, Frame)]
         self.incomplete_bytes = 0 if frames else self.incomplete_bytes + len(data)
+        if isinstance(self._protocol.parser_exc, PayloadTooBig):
+            self._on_too_large()
         self._flush()
         return [(bytes(frame.data), frame.fin) for frame in frames if frame.opcode in DATA_OPCODES]
 

@@ -82,8 +82,8 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     nodes = sorted({event.node for event in run})
     kind = level_of(name, run[0].line)
     cause = f"{listed(nodes)} logged {name} {counted(max(count_of(run), 1), 'time')}"
-    # Of the events with one reason, the longest or else the last stands for all.
-    examples = {event.text("error") or event.text("reason"): event for event in sorted(run, key=Event.seconds)}
+    # Of the events with one reason, the longest or else the last stands for all. Without a reason, each host has one.
+    examples = {one.text("error") or one.text("reason") or one.host: one for one in sorted(run, key=Event.seconds)}
     texts = "; ".join(own_fields(logs, event) for event in list(examples.values())[-_TEXTS_MAX:])
     cause += f" ({texts})." if texts else "."
     meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
