@@ -6,7 +6,8 @@ import shlex
 import pytest
 
 from coord.observe.event_spec import KEY_BYTES_SHOWN, show_key
-from tests.observe.test_explain_questions import EXPIRY, changed, explained
+from tests.observe.test_explain_doubt import Story, read
+from tests.observe.test_explain_questions import EXPIRY, REPORT, changed, explained
 
 DELETED = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 3, "revision": 9}
 
@@ -102,3 +103,36 @@ def test_an_expiry_of_many_keys_is_a_change_unless_the_lease_was_meant_to_last(h
     assert told.kind == ("large_delete" if is_incident else "keys_deleted")
     assert re.match("The lease ff .*expired, which deleted 1,000 keys with the prefix events/", told.summary)
     assert ("stopped renewing" in told.advice) == is_incident
+
+
+def test_a_certificate_that_the_other_side_refuses_may_only_have_an_unknown_ca():
+    refused = {"peer": "10.0.0.1:5", "reason": "the other side refused this side's certificate"}
+    (incident,) = explained(("client.connection.refused", refused))[1].incidents()
+    assert incident.advice.index("CA file") < incident.advice.index("renew")
+
+
+def test_a_warning_without_a_reason_names_each_of_its_hosts():
+    _, explainer = explained(*(("client.size.exceeded", {"peer": f"10.0.0.{host}:5"}) for host in (1, 2)))
+    (incident,) = explainer.incidents()
+    assert "(peer: 10.0.0.1:5; peer: 10.0.0.2:5)" in incident.summary
+
+
+@pytest.mark.parametrize("fault", ["died", "died before the log begins", "stopped", "paused"])
+@pytest.mark.parametrize(("away_s", "is_to_blame"), [(15, True), (2, False)])
+def test_a_lock_that_was_lost_while_the_only_member_was_away(fault, away_s, is_to_blame):
+    story = Story(1)
+    back_s = 100 + away_s
+    if fault == "died before the log begins":
+        story.lose_log("n1")
+    if fault == "paused":
+        story.say(back_s, "n1", "loop.wake.delayed", ms=away_s * 1000)
+    else:
+        for event in ("node.shutdown.started", "node.shutdown.finished") * (fault == "stopped"):
+            story.say(100, "n1", event)
+        story.start(back_s, "n1", boot=2)
+        story.say(back_s, "n1", "node.downtime.measured", boot=2, ms=away_s * 1000, state="serving", cluster_id="c1")
+        story.say(back_s, "n1", "raft.election.won", term=2)
+    story.say(116, "n1", REPORT[0], **REPORT[1] | {"cause": "unanswered", "ago_ms": 7_000, "term": 2})
+    (lost,) = [one for one in read(story.lines)[0] if one.kind == "lock_lost"]
+    assert ("The cluster was away: n1 did not answer" in lost.summary) == is_to_blame
+    assert ("client" in lost.advice) != is_to_blame

@@ -223,6 +223,8 @@ def test_both_sides_say_what_is_wrong_with_a_certificate(name: str, is_of_server
 def test_a_name_that_the_certificate_lacks_is_reported(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
     server, client = handshake_errors(*contexts, host="10.0.0.1")
     assert "lacks the name that was called" in server
+    # A program in Go sends the same alert if it has the wrong CA file, which is more common.
+    assert server.index("does not trust the CA") < server.index("lacks the name")
     assert client.startswith("the certificate of the other side is not for 10.0.0.1: ")
 
 

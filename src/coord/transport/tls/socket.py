@@ -42,8 +42,10 @@ _VERIFY_ERRORS: Final = {
 _NAME_MISMATCH: Final = (62, 64)
 _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
+    # Programs in Go send this one alert whatever they dislike, and a wrong CA file is the most common cause.
     "BAD_CERTIFICATE": (
-        "the other side refused this side's certificate: it is not valid yet, or lacks the name that was called"
+        "the other side refused this side's certificate: it does not trust the CA that signed it, "
+        "or the certificate lacks the name that was called, or it is not valid yet or has expired"
     ),
     "UNKNOWN_CA": "the other side does not know the CA that signed this side's certificate: it must trust that CA",
     "CERTIFICATE_EXPIRED": "this side's certificate has expired: renew it",

@@ -180,14 +180,23 @@ def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
     since_s = _silent_since_s(logs, expiry)
     led_s = next((one.at_s for one in logs.named(*LEADER_KNOWN, since_s=restore.began_s)), restore.began_s)
     # Leases do not age while the cluster is down.
-    outages = joined(
-        interval
-        for one in _faults_in(logs, led_s, since_s)
-        if one.kind == "quorum_lost" or one.away >= logs.voters(one.began_s)
-        for interval in one.intervals
-    )
-    down_s = sum(max(0, min(one.ended_s, since_s) - max(one.began_s, led_s)) for one in outages)
+    down_s = _held_for_s(_intervals_of(_outages_in(logs, led_s, since_s)), led_s, since_s)
     return restore if since_s - led_s - down_s < expiry.seconds("silent_ms") else None
+
+
+def _outages_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
+    """Return the faults of the whole cluster. The only member of a cluster is away without any lost quorum."""
+    faults = _faults_in(logs, since_s, until_s)
+    return [one for one in faults if one.kind == "quorum_lost" or one.away >= logs.voters(one.began_s)]
+
+
+def _intervals_of(faults: list[Finding]) -> list[Interval]:
+    return [interval for one in faults for interval in one.intervals]
+
+
+def _held_for_s(intervals: list[Interval], since_s: float, until_s: float) -> float:
+    """Return how much of a time the intervals cover."""
+    return sum(max(0, min(one.ended_s, until_s) - max(one.began_s, since_s)) for one in joined(intervals))
 
 
 def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
@@ -402,11 +411,25 @@ def _reported(logs: Logs, run: list[Event]) -> Finding:
     if first.text("cause") == "unanswered":
         faults = [one for one in _faults_in(logs, since_s, lost_s) if one.ended_s >= since_s]
         fault = next((one for one in faults if one.kind == "quorum_lost"), None)
+        outages = _outages_in(logs, since_s, lost_s)
+        away = _intervals_of(outages) or _downtime_before_logs(logs, first)
         if fault is not None:
             cause += " The cluster had no quorum in that time."
+            advice = _MEND_OUTAGE
+        elif _held_for_s(away, since_s, lost_s) >= first.number("ttl_s") / 2 > 0:
+            # As for an expiry, a shorter outage cannot have cost the session by itself.
+            fault = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
+            cause += f" The cluster was away: {first.node} did not answer in that time."
             advice = _MEND_OUTAGE
         elif faults:
             cause += f" {listed(sorted({name for one in faults for name in one.away}))} had a fault in that time."
             fault = faults[-1]
     # The client's clock for the loss is its word too, and must not move an incident to before the logs.
     return _finding(run, max(since_s, logs.events[0].at_s), cause, advice, fault)
+
+
+def _downtime_before_logs(logs: Logs, report: Event) -> list[Interval]:
+    """Return when the only member was down, if its log begins with the start after that, as a container's log does."""
+    if logs.voters(report.at_s) != {report.node}:
+        return []
+    return [Interval(one.at_s - one.seconds(), one.at_s) for one in logs.named(DOWNTIME, until_s=report.at_s)[:1]]

@@ -16,11 +16,13 @@ _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-a
 _COPIED: Final = ("copied", "earlier-start")
 _PASSING_S: Final = 10.0
 """These refusals are a part of each start or change of members, until all have the news."""
-_RENEW: Final = "Renew or replace that certificate, or add its CA to the CA file. Nodes read new files themselves."
+_RELOADED: Final = "Nodes read new files themselves."
 _TLS_ADVICE: Final[dict[str, str]] = {
     ReasonCode.TLS_SETTINGS: "Compare the TLS settings of both sides: http:// or https://, and the files.",
-    ReasonCode.OWN_CERTIFICATE: _RENEW,
-    ReasonCode.PEER_CERTIFICATE: _RENEW,
+    # The other side often does not say what it dislikes, and a new certificate would not help if its CA file is wrong.
+    ReasonCode.OWN_CERTIFICATE: "Check that the other side has the CA of that certificate in its CA file. "
+    f"If it has, renew or replace the certificate. {_RELOADED}",
+    ReasonCode.PEER_CERTIFICATE: f"Renew or replace that certificate, or add its CA to the CA file. {_RELOADED}",
 }
 _CHANGE_SEARCH_S: Final = 3 * _PASSING_S
 """A change of members causes refusals for so long."""
