@@ -49,7 +49,7 @@ NODE_LAYERS = (
     {"election"},
     {"snapshots"},
     {"writes"},
-    {"clients", "locks"},
+    {"clients", "locks", "authors"},
     {"reads"},
     {"storage"},
     {"peers", "watches", "leases"},

@@ -301,4 +301,19 @@ FEATURES = (
     Change("incidents-by-kind-of-name", 1, ("coord.cddl incidents",)),
     Change("lost-sessions", 1, ("coord.cddl session-lost",)),
     Change("seen-revisions", 1, ("coord.cddl revision-seen",)),
+    Change(
+        "authors",
+        1,
+        (
+            "coord.cddl newest-writes",
+            "coord.cddl newest-writes-result",
+            "coord.cddl past-write",
+            "coord.cddl authors",
+            "coord.cddl authors-result",
+            "coord.cddl member-authors",
+            "coord.cddl member-authors-result",
+            "coord.cddl author",
+            "coord.cddl result",
+        ),
+    ),
 )

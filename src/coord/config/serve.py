@@ -330,6 +330,12 @@ class ServeConfig:
         "Security",
         "Refuse writes at this node while its log cannot be written. Without it, lost lines are only counted.",
     )  # fmt: skip
+    record_authors: bool = switch(
+        "Security",
+        "Record the user, program and address behind each write that this node takes, in at most 16 MiB of its data "
+        "directory. 'coord history' and 'coord explain' show them to whoever may read the key.",
+        default="true",
+    )  # fmt: skip
     host_whitelist: tuple[str, ...] = optional_list(
         "Security", "HOSTS", parse_hosts,
         "More names that a request may have in its Host header. IP addresses, localhost, and the names in the "

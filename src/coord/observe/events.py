@@ -193,6 +193,10 @@ _warn("log.file.failed",
       "The node cannot save its events in its data directory. It goes on, and tries again. After a restart, "
       "`coord explain` may need its log.",
       error=TEXT)
+_warn("authors.file.failed",
+      "The node cannot read or write its record of authors, `store/authors` in its data directory. It goes on, and "
+      "tries again. `coord history` may not know who made some changes.",
+      error=TEXT)
 _warn("log.condition.ended",
       "The `condition` that began in line `began_seq` is over, since `quiet_ms`. Its event came `count` times in "
       "`lasted_ms`, and these took `total_ms` together. `ended_by` is `quiet`, `event`, `worse` or `shutdown`. The "
@@ -694,6 +698,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "archive.disk.failed": Condition(until=("archive.disk.recovered",), quiet_s=inf),
     "store.flush.slow": _TIMED,
     "store.disk.full": Condition(),
+    "authors.file.failed": Condition(),
     "store.repack.failed": Condition(until=("store.repack.finished",), quiet_s=65),
     "snapshot.file.started": Condition(until=("snapshot.file.finished",), quiet_s=65, is_decision=True),
     "snapshot.file.failed": Condition(("error",), ("snapshot.file.finished",), quiet_s=65),

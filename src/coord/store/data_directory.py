@@ -53,6 +53,7 @@ STORE_NAME: Final = "store"
 RESTORED_PART: Final = "restore.part"
 """Holds what a restore has made, until it is whole."""
 _SNAPSHOTS: Final = "snapshots"
+_AUTHORS: Final = "authors"
 EVENTS_NAME: Final = "events"
 ADDRESSES_NAME: Final = "addresses"
 NO_DATA: Final = frozenset((EVENTS_NAME, EVENTS_NAME + _PART, ADDRESSES_NAME, f".{ADDRESSES_NAME}{_PART}"))
@@ -122,6 +123,8 @@ class DataDirectory:
     _peers: dict[int, tuple[int, int, int]] = field(factory=dict)
     history: PeerHistory = field(factory=PeerHistory)
     lineage: Lineage = field(factory=Lineage)
+    previous_nonce: int = 0
+    """The nonce of the boot that last had this directory open, or 0."""
     _saved_peers: Mapping[int, tuple[int, int, int]] = field(init=False)
     _saved_history: PeerHistory = field(init=False)
     _saving: threading.Lock = field(init=False, factory=threading.Lock, eq=False)
@@ -257,6 +260,11 @@ class DataDirectory:
         return self.path / STORE_NAME
 
     @property
+    def authors(self) -> Path:
+        """The record of authors. It is inside the store's folder, because older releases move and remove that whole."""
+        return self.store / _AUTHORS
+
+    @property
     def snapshots(self) -> Path:
         """The snapshot files."""
         return self.path / _SNAPSHOTS
@@ -318,7 +326,9 @@ def open_data_directory(
     except BaseException:
         lock.release()
         raise
-    return DataDirectory(path, identity, found is None, lock, disk, peers, history, lineage)
+    return DataDirectory(
+        path, identity, found is None, lock, disk, peers, history, lineage, found.nonce if found else 0
+    )
 
 
 def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:

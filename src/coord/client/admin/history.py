@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, field, frozen
 
+from coord.client.admin.authors import Author, AuthorsResponse
 from coord.client.requests import Request
 from coord.client.responses import Header, key_value
 from coord.client.txn import Key, integer, interval, key_bytes, value_bytes
@@ -19,6 +20,7 @@ class KeyVersion:
     """One put or delete of a key. A delete has the value None, and 0 in the fields behind it.
 
     `time_ms` is Unix time, good to a second, or None if it is not known. `version` is 1 for a put that created the key.
+    `author` is None if it was not asked for, or is not known.
     """
 
     revision: Revision
@@ -27,19 +29,22 @@ class KeyVersion:
     version: int
     create_revision: Revision
     lease: LeaseId
+    author: Author | None = None
 
 
 @frozen
 class HistoryResponse:
     """Versions of a key, the newest first. If older ones follow, `next_revision` is where they begin, and else 0.
 
-    `compact_revision` is 0 if the store was never compacted. Otherwise, earlier versions may be gone.
+    `compact_revision` is 0 if the store was never compacted. Otherwise, earlier versions may be gone. If authors were
+    asked for, `silent` names the members that gave no answer, each with the reason.
     """
 
     header: Header
     versions: list[KeyVersion]
     next_revision: Revision
     compact_revision: Revision
+    silent: dict[str, str] = field(factory=dict)
 
     @property
     def more(self) -> bool:
@@ -82,6 +87,12 @@ class DiffResponse:
 def history(key: Key, revision: int, limit: int) -> Request[HistoryResponse]:
     """Read a page of a key's versions."""
     return Request(False, Method.HISTORY, [key_bytes(key), integer(revision), integer(limit)], _history)
+
+
+def with_authors(page: HistoryResponse, found: AuthorsResponse) -> HistoryResponse:
+    """Return the page with the authors of its versions."""
+    versions = [evolve(version, author=found.authors.get(version.revision)) for version in page.versions]
+    return evolve(page, versions=versions, silent={one.name: one.reason for one in found.silent})
 
 
 def revision_at(time_ms: int) -> Request[RevisionAtResponse]:

@@ -132,6 +132,10 @@ def _incidents(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
     return [*arguments[:2], *(space.prefix + lock for lock in arguments[2:3]), *arguments[3:]]
 
 
+def _authors(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
+    return [[_with_key(space, write) for write in arguments[0]], *arguments[1:]]
+
+
 def _permission(before: int) -> Callable[[Namespace, Sequence[Any]], list[Any]]:
     def add(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
         keys = list(arguments[before:])
@@ -191,6 +195,11 @@ def _diff_result(space: Namespace, result: Any) -> None:
     _strip_each(space, [result], 2)
 
 
+def _newest_writes_result(space: Namespace, result: Any) -> None:
+    _strip_each(space, [record for write in result[0] for pair in write[4] for record in pair[:2]])
+    _strip_each(space, [result], 3)
+
+
 def _permissions(space: Namespace, result: Any) -> None:
     """Keep what each permission allows within the namespace."""
     size = len(space.prefix)
@@ -233,6 +242,8 @@ RULES: Final[Mapping[int, Rule]] = {
     Method.HISTORY: Rule(_with_key, lambda space, result: _strip_each(space, [one[0] for one in result[0]])),
     Method.INCIDENTS: Rule(_incidents),
     Method.DIFF: Rule(_with_interval, _diff_result),
+    Method.NEWEST_WRITES: Rule(_with_interval, _newest_writes_result),
+    Method.AUTHORS: Rule(_authors),
 }
 """By `Op` or `Method`. Each of these is either here or in `WITHOUT_KEYS`."""
 
@@ -256,6 +267,6 @@ WITHOUT_KEYS: Final = frozenset(
         # A report is no call, and `LossReports` adds the namespace itself.
         Method.SESSION_LOST,
         # These describe the whole cluster. A key in a backup or in a log line stays whole.
-        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.REVISION_SEEN),
+        *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.REVISION_SEEN, Method.MEMBER_AUTHORS),
     )
 )

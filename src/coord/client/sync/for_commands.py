@@ -6,13 +6,17 @@ A public method would have to stay for good. With these functions, only `client/
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from coord.client.connection.endpoints import Endpoint
 from coord.client.requests import Request
 from coord.client.sync.client import BlockingClient
+from coord.errors import Unimplemented
 
 if TYPE_CHECKING:
+    from coord.client.admin.authors import Author
+    from coord.client.admin.writes import AuthorSearch
     from coord.client.layout.queue_counts import QueueCounts
     from coord.client.recipes.views.cache.sync import BlockingRangeCache
     from coord.client.steps import Outcome, Steps
@@ -49,6 +53,19 @@ def run_steps(client: BlockingClient, steps: Steps[Outcome]) -> Outcome:
     from coord.client.recipes.runner import bridge
 
     return bridge.run_steps(client._driver, steps)
+
+
+def find_authors(
+    client: BlockingClient, search: AuthorSearch, writes: Sequence[tuple[bytes, int]]
+) -> dict[int, Author]:
+    """Run `search.find`. If the client's node is too old to ask the others, the search names it as silent."""
+    from coord.client.admin.authors import of_older_node
+
+    try:
+        return run_steps(client, search.find(writes))
+    except Unimplemented:
+        search.silent = of_older_node(client._driver.core.active).silent
+        return {}
 
 
 def range_cache(client: BlockingClient, key: bytes, end: bytes) -> BlockingRangeCache:

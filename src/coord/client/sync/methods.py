@@ -31,6 +31,7 @@ from coord.protocol.ops import AlarmAction, Method, Op
 from coord.types import AlarmType, KeyValue, LeaseId, Revision
 
 if TYPE_CHECKING:
+    from coord.client.admin import authors as authorship
     from coord.client.admin import events as logged
     from coord.client.admin import history as past
     from coord.client.admin import incidents as explained
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from coord.client.admin import locks as held
     from coord.client.admin import overview as overviews
 else:
+    authorship = LazyModule("coord.client.admin.authors")
     logged, past, explained, listings, quotas, user_limits, held, overviews = (
         LazyModule(f"coord.client.admin.{name}")
         for name in ("events", "history", "incidents", "listings", "quotas", "user_limits", "locks", "overview")
@@ -271,13 +273,23 @@ class BlockingMethods:
 
     @checked
     def history(
-        self, key: Key, *, revision: int = 0, limit: int = 0, timeout: float | None = None
+        self, key: Key, *, revision: int = 0, limit: int = 0, authors: bool = False, timeout: float | None = None
     ) -> past.HistoryResponse:
         """Return a page of the puts and deletes of a key that are not compacted, from `revision` backwards.
 
         A page has at most `limit` versions, 1000, or about 1 MiB. For the next one, give its `next_revision`.
+        With `authors`, each version has its `author` if a member knows it. That takes a second request, which waits
+        about a second for a member that does not answer.
         """
-        return self._driver.send(past.history(key, revision, limit), timeout)
+        page = self._driver.send(past.history(key, revision, limit), timeout)
+        if not authors or not page.versions:
+            return page
+        try:
+            writes = [(key_bytes(key), version.revision) for version in page.versions]
+            found = self._driver.send(authorship.request(writes), timeout)
+        except Unimplemented:
+            found = authorship.of_older_node(self._driver.core.active)
+        return past.with_authors(page, found)
 
     @checked
     def revision_at(self, time_ms: int, *, timeout: float | None = None) -> past.RevisionAtResponse:

@@ -20,6 +20,7 @@ from coord.errors import ApiError, Unavailable
 from coord.etcd.requester import Requester
 from coord.etcd.services.handler import Connection, StreamHandler
 from coord.etcd.status import status_of
+from coord.limits import PROGRAM_NAME_CHARACTERS_MAX
 from coord.protocol.locks import LockState, LockWait
 from coord.protocol.ops import Method, Notification
 
@@ -76,6 +77,7 @@ class MultiStepCall(StreamHandler):
         self._login = connection.requester_for(metadata).login if self.needs_login else connection.login
         self._requester = Requester(connection.node, connection.metrics, self, login=self._login)
         self._requester.activity = connection.activity
+        self._requester.program = metadata.get("user-agent", "")[:PROGRAM_NAME_CHARACTERS_MAX]
         self._watcher: Requester | None = None
         """For an `AwaitChange` or a `LockWait`. It ends with that step."""
         self._steps: Steps[None] | None = None

@@ -47,6 +47,12 @@ def _positions(machine: StateMachine, key: bytes, revision: int) -> Iterator[Pos
         revision = position[0] - 1
 
 
+def was_written_at(machine: StateMachine, key: bytes, revision: int) -> bool:
+    """Return whether the key's history has a put or a delete with this revision."""
+    position = next(_positions(machine, key, revision), None)
+    return position is not None and position[0] == revision
+
+
 def revisions_at(machine: StateMachine, time_ms: int) -> bytes:
     """Return coord.cddl's `revision-at-result`."""
     low, high = machine.times.revisions_at(time_ms, machine.revision)

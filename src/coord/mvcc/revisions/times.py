@@ -78,6 +78,10 @@ class RevisionTimes:
         _, last, time_ms, _ = _SPAN.unpack_from(spans, (place - 1) * size)
         return time_ms if revision <= (self.last if place * size == len(spans) else last) else 0
 
+    def newest_second(self, revision: int) -> int:
+        """Return `time_ms` in whole seconds for the store's newest revision, without a search."""
+        return self.until_ms // _SECOND_MS - 1 if revision == self.last else 0
+
     def revisions_at(self, time_ms: int, newest: int) -> tuple[int, int]:
         """Return the lowest and the highest revision that the store can have had at a time. `newest` is its own."""
         place = bisect_right(self, time_ms, key=lambda span: span.time_ms)

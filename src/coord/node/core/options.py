@@ -95,6 +95,7 @@ class Options:
     """Each change of a client is logged."""
     is_audit_strict: bool = False
     """Writes are refused while the log takes no lines."""
+    records_authors: bool = True
     founds_newest: bool = False
     """A new cluster begins with the newest cluster version that the members know who run by then."""
     hash_check_interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
@@ -178,6 +179,10 @@ class Environment:
     """Writes backups by schedule, perhaps to a slow or dead network disk."""
     directory_worker: Worker
     """Writes what the data directory remembers of other members. New links wait for it, so it has no long jobs."""
+    authors: Path
+    """The file with the record of authors."""
+    author_worker: Worker
+    """Writes and searches that file. Nothing else waits for it."""
     is_log_stuck: Callable[[], bool]
     explain_stall: Callable[[float], dict[str, object]]
     """See `StallCauses.explain`."""

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from coord.mvcc.revisions import past
+from coord.mvcc.revisions.newest_writes import newest_writes
 from coord.mvcc.slicing import Steps
 from coord.node.core.request import Request
 from coord.node.dispatch import Dispatcher
@@ -16,6 +17,7 @@ _READS: Final[dict[int, Callable[..., bytes | Steps[bytes | None]]]] = {
     Method.HISTORY: past.key_history,
     Method.REVISION_AT: past.revisions_at,
     Method.DIFF: past.diff,
+    Method.NEWEST_WRITES: newest_writes,
 }
 
 

@@ -21,6 +21,7 @@ from coord.limits import OVERLAY_BYTES_MAX, TURN_BUDGET_S
 from coord.mvcc.apply_result import Answer, ApplyResult, PutRun
 from coord.mvcc.machine import read_entry
 from coord.mvcc.slicing import Steps
+from coord.node.authors.recorder import Recorder
 from coord.node.core.client_times import COSTLY_S
 from coord.node.core.context import Part
 from coord.node.core.ports import Sink
@@ -52,6 +53,7 @@ class Applier(Part):
     """Delays the reply to any other compaction until the other members know of it."""
     audit: Audit
     locks: LockWaits
+    recorder: Recorder | None
     archive: Callable[[Entry], None] | None
     """Receives each entry after it was applied."""
     must_wait: Callable[[], bool]
@@ -185,7 +187,9 @@ class Applier(Part):
             yield from self.audit.applied(applied, data, None if proposal is None else proposal.waiters)
         if self.locks.queues:
             yield from self.locks.follow(applied)
-        machine.finish(index, term)
+        before = machine.finish(index, term)
+        if applied.changes and self.recorder is not None:
+            self.recorder.record(applied, before, entry[2], waiters.writers_of(applied, data))
         self.queue.popleft()
         waiters.applying = None
         self.applied_entries += 1

@@ -11,13 +11,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from attrs import define, field
+from crc32c import crc32c
 
 from coord.codec import decode_trusted
 from coord.errors import ApiError, OutcomeUnknown
+from coord.limits import ABANDONED_FRAMES_MAX
+from coord.mvcc.apply_result import ApplyResult
 from coord.node.core.outbox import Outbox
 from coord.node.core.ports import Sink
 from coord.node.core.replies import reply_error
 from coord.node.core.slow_requests import LATE_S, SlowRequests
+from coord.protocol.authors import Writer
 from coord.protocol.entries import Frame, WritesHeader
 from coord.protocol.id_run import IdRun
 from coord.protocol.ops import EntryKind
@@ -47,6 +51,8 @@ class Waiter:
     copied_bytes_max: int = 0
     """What its puts with `ignore_value` copy, probably and at most (`copy_limiter.py`)."""
     received_at: float = 0.0
+    writer: tuple[Writer, int] = (("", "", ""), 0)
+    """The client and the count of its writes, for the record of authors. `sink` may be gone when they are applied."""
 
     @property
     def is_answered(self) -> bool:
@@ -116,6 +122,35 @@ class Load:
 
 
 @define
+class Abandoned:
+    """Remembers who wrote the entries that this member no longer waits for.
+
+    A follower gives an entry up when its clients have left or timed out, or when the link to the leader breaks. The
+    entry may be committed all the same, and its revisions should have their authors.
+    """
+
+    _entries: dict[int, tuple[int, list[tuple[Writer, int]]]] = field(factory=dict)
+    """The checksum and the writers of each entry by its number, the oldest first."""
+    _frames: int = 0
+
+    def add(self, proposal: Proposal) -> None:
+        """Remember a proposal that was given up."""
+        self._entries[proposal.number] = crc32c(proposal.data), [waiter.writer for waiter in proposal.waiters]
+        self._frames += len(proposal.waiters)
+        while self._frames > ABANDONED_FRAMES_MAX:
+            self._frames -= len(self._entries.pop(next(iter(self._entries)))[1])
+
+    def take(self, number: int, data: bytes) -> list[tuple[Writer, int]]:
+        """Return the writers of this entry, or none."""
+        # S13: other members use the same numbers, and so may have an earlier data directory of this one.
+        if number not in self._entries or self._entries[number][0] != crc32c(data):
+            return []
+        _, writers = self._entries.pop(number)
+        self._frames -= len(writers)
+        return writers
+
+
+@define
 class Waiters:
     """All entries in flight. Each is in `placed` or in `sent`."""
 
@@ -125,6 +160,7 @@ class Waiters:
     sent: dict[int, Proposal] = field(factory=dict)
     placed_load: Load = field(factory=Load)
     sent_load: Load = field(factory=Load)
+    abandoned: Abandoned = field(factory=Abandoned)
     applying: Proposal | None = None
     """The one that is half applied. Its outcome is certain, so its clients get that even after their deadline."""
     failed: int = 0
@@ -180,6 +216,12 @@ class Waiters:
             self.placed_load.remove(proposal)
         return proposal
 
+    def writers_of(self, applied: ApplyResult, data: bytes) -> list[tuple[Writer, int]]:
+        """Return `Waiter.writer` for each frame of the entry that is being applied, if this member took its writes."""
+        if self.applying is not None:
+            return [waiter.writer for waiter in self.applying.waiters]
+        return self.abandoned.take(applied.number, data)
+
     def overwritten(self, entries: Iterable[tuple[int, int, object]]) -> None:
         """Learn that the entries `(index, term, …)` are now in this member's log."""
         if self.placed:
@@ -209,6 +251,7 @@ class Waiters:
         for number in list(self.sent):
             proposal = self.take_sent(number)
             assert proposal is not None
+            self.abandoned.add(proposal)
             self._answer_all(proposal, error)
 
     def expire(self, now: float, is_leader: bool) -> None:
@@ -261,6 +304,7 @@ class Waiters:
             self.answer(waiter, error, now, proposal)
 
     def _drop(self, proposal: Proposal) -> None:
+        self.abandoned.add(proposal)
         if self.placed.get(proposal.index) is proposal:
             del self.placed[proposal.index]
             self.placed_load.remove(proposal)
@@ -270,4 +314,6 @@ class Waiters:
     def _lose(self, proposal: Proposal | None) -> None:
         if proposal is not None:
             self.placed_load.remove(proposal)
+            # An entry that was overwritten here can still be in another log, whose member may lead next.
+            self.abandoned.add(proposal)
             self._answer_all(proposal, LOST)

@@ -56,6 +56,7 @@ _DIRECTORY = Path("/data")
 _IDENTITY = Path("/data/member")
 _WAL = Path("/data/wal")
 _SNAPSHOTS = Path("/data/snapshots")
+AUTHORS = Path("/data/authors")
 
 Workers = tuple[SimWorker, SimWorker, SimWorker, SimWorker]
 """For the log, the store, the next segment of the log, and snapshots."""
@@ -234,6 +235,8 @@ class SimHost:
             archive_worker=workers[-1],
             backup_worker=workers[-1],
             directory_worker=workers[-1],
+            authors=AUTHORS,
+            author_worker=workers[-1],
             write_for_etcd=None,
             is_log_stuck=bool,
             explain_stall=lambda stall_s: UNKNOWN,

@@ -3,62 +3,162 @@
 from __future__ import annotations
 
 import os
+import time
+from typing import Any, Final
+
+from attrs import evolve
 
 from coord.cli.command import Command
+from coord.cli.commands.history.authors import Authors
 from coord.cli.commands.history.output import Output, lease_text, value_text
+from coord.cli.commands.history.revisions import Moment, moment_value
 from coord.cli.flags import Flag, Parsed, int_value
 from coord.cli.global_flags import Settings
+from coord.cli.stdio import show_message
 from coord.client.admin.history import KeyVersion
-from coord.helpers.moments import local_time, rfc3339
+from coord.client.admin.writes import Query, Write, WrittenKey, newest_writes
+from coord.client.sync.client import BlockingClient
+from coord.client.sync.for_commands import run_steps
+from coord.client.txn import interval
+from coord.helpers.moments import TIME_EXAMPLES, local_time, rfc3339, understood
+from coord.limits import PAST_PAGE_ITEMS
 from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
+_USAGE: Final = "coord history <key>"
+_WRITES_SHOWN: Final = 100
+_KEYS_SHOWN: Final = 3
+_KEYS_LISTED: Final = 100
+"""In JSON."""
+
 
 def _history(line: Parsed, settings: Settings) -> None:
+    is_prefix = line.on("prefix")
+    if len(line.words) != 1 or not (line.words[0] or is_prefix):
+        raise bad_arguments("history takes one key", _USAGE)
+    if line.number("limit") < 0 or line.number("rev") < 0:
+        raise bad_arguments("--limit and --rev cannot be negative")
+    output = Output(settings, "changes" if is_prefix else "versions")
+    with settings.client() as client:
+        # Scripts cut the columns of a key's history, so piped text has authors only on request.
+        by_default = is_prefix or output.is_on_screen or not output.is_text
+        authors = Authors(client, is_wanted=line.on("authors") if "authors" in line.given else by_default)
+        after = _revision_before(client, line)
+        (_of_prefix if is_prefix else _of_key)(client, line, after, authors, output)
+
+
+def _revision_before(client: BlockingClient, line: Parsed) -> int:
+    """Return the newest revision that `--since` leaves out. Revisions without a known time are not left out."""
+    moment: Moment | None = line.given.get("since")
+    if moment is None:
+        return 0
+    if moment.revision:
+        return moment.revision - 1
+    show_message(understood("since", moment.time_ms, time.time_ns() // 1_000_000))
+    # The flag names the end of a second. The store dates a whole second by its first write, so all of it is included.
+    return client.revision_at(moment.time_ms // 1000 * 1000 - 1).low
+
+
+def _of_key(client: BlockingClient, line: Parsed, after: int, authors: Authors, output: Output) -> None:
+    key = os.fsencode(line.words[0])
     limit = line.number("limit")
     revision = line.number("rev")
-    if len(line.words) != 1 or not line.words[0]:
-        raise bad_arguments("history takes one key", "coord history <key>")
-    if limit < 0 or revision < 0:
-        raise bad_arguments("--limit and --rev cannot be negative")
-    key = os.fsencode(line.words[0])
-    output = Output(settings, "versions")
     count = 0
-    with settings.client() as client:
-        while True:
-            page = client.history(key, revision=revision, limit=limit and limit - count)
-            for version, older in zip(page.versions, [*page.versions[1:], None], strict=False):
-                _add(output, version, older)
-            count = count + len(page.versions)
-            revision = page.next_revision
-            if not page.more or 0 < limit <= count:
-                break
-    until = f" up to revision {line.number('rev')}" if line.number("rev") else ""
-    words = [] if count else [f"{quote(key)} has no versions{until}."]
-    if page.more:
+    while True:
+        page = client.history(key, revision=revision, limit=limit and limit - count)
+        versions = [version for version in page.versions if version.revision > after]
+        authors.load([(key, version.revision) for version in versions])
+        for version, older in zip(versions, [*page.versions[1:], None], strict=False):
+            _add_version(output, version, older, authors)
+        count += len(versions)
+        revision = page.next_revision if page.next_revision > after else 0
+        if not revision or 0 < limit <= count:
+            break
+    words = [] if count else [f"{quote(key)} has no versions{_range_text(line)}."]
+    if revision:
         words.append(f"There are older versions: go on with --rev={revision}.")
-    elif page.compact_revision:
+    elif page.compact_revision > after:
         words.append(f"The history before revision {page.compact_revision} is compacted.")
-    output.end(words, key=key, more=page.more, next_revision=revision, compact_revision=page.compact_revision)
+    summary = {"more": bool(revision), "next_revision": revision, "compact_revision": page.compact_revision}
+    output.end([*words, *authors.notes()], key=key, **summary, **authors.summary())
 
 
-def _add(output: Output, version: KeyVersion, older: KeyVersion | None) -> None:
-    time = None if version.time_ms is None else rfc3339(version.time_ms)
-    when = "time unknown" if version.time_ms is None else local_time(version.time_ms)
-    change = {0: "removed", 1: "added"}.get(version.version, "changed")
-    shown = "" if version.value is None else value_text(version.value, (older and older.value) or b"")
-    shown += lease_text(version.lease)
+def _of_prefix(client: BlockingClient, line: Parsed, after: int, authors: Authors, output: Output) -> None:
+    prefix = os.fsencode(line.words[0])
+    limit = line.number("limit") if "limit" in line.given or "since" in line.given else _WRITES_SHOWN
+    keys_max = _KEYS_SHOWN if output.is_text else _KEYS_LISTED
+    query = Query(*interval(prefix, True, None), after, line.number("rev"), keys_max=keys_max, with_values=True)
+    count = 0
+    while True:
+        page_limit = min(limit - count, PAST_PAGE_ITEMS) if limit else PAST_PAGE_ITEMS
+        page = run_steps(client, newest_writes(evolve(query, limit=page_limit)))
+        authors.load([(write.keys[0].key, write.revision) for write in page.writes])
+        for write in page.writes:
+            _add_write(output, write, authors)
+        count += len(page.writes)
+        if not page.older or 0 < limit <= count:
+            break
+        query = evolve(query, until=page.older)
+    words = [] if count else [f"No key that begins with {quote(prefix)} has changed{_range_text(line)}."]
+    if page.older:
+        words.append(f"There are older changes: go on with --rev={page.older}.")
+    if page.compact_revision > max(after, page.older):
+        words.append(
+            f"The history before revision {page.compact_revision} is compacted. "
+            "Of that time, only the keys that still had their value then are listed."
+        )
+    summary = {"more": bool(page.older), "next_revision": page.older, "compact_revision": page.compact_revision}
+    output.end([*words, *authors.notes()], prefix=prefix, **summary, **authors.summary())
+
+
+def _range_text(line: Parsed) -> str:
+    since = f" since {line.given['since'].text}" if "since" in line.given else ""
+    return since + (f" up to revision {line.number('rev')}" if line.number("rev") else "")
+
+
+def _add_row(output: Output, authors: Authors, revision: int, time_ms: int | None, text: str, **fields: Any) -> None:
+    when = "time unknown" if time_ms is None else local_time(time_ms)
     output.row(
-        f"{version.revision:>8}  {when:<{len(local_time(version.time_ms or 0))}}  {change:<7}  {shown}".rstrip(),
-        {
-            "revision": version.revision,
-            "time": time,
-            "change": change,
-            "value": version.value,
-            "version": version.version,
-            "lease": version.lease,
-        },
+        f"{revision:>8}  {when:<{len(local_time(time_ms or 0))}}  {text}".rstrip() + authors.text(revision),
+        {"revision": revision, "time": None if time_ms is None else rfc3339(time_ms), **fields}
+        | authors.fields(revision),
     )
+
+
+def _change_of(version: int) -> str:
+    return {0: "removed", 1: "added"}.get(version, "changed")
+
+
+def _add_version(output: Output, version: KeyVersion, older: KeyVersion | None, authors: Authors) -> None:
+    change = _change_of(version.version)
+    shown = "" if version.value is None else value_text(version.value, (older and older.value) or b"")
+    text = f"{change:<7}  {shown}{lease_text(version.lease)}"
+    fields = {"change": change, "value": version.value, "version": version.version, "lease": version.lease}
+    _add_row(output, authors, version.revision, version.time_ms, text, **fields)
+
+
+def _add_write(output: Output, write: Write, authors: Authors) -> None:
+    count = write.puts + write.deletes
+    first = write.keys[0]
+    value = first.after.value if count == 1 and first.after is not None else None
+    keys = [_key_object(one) for one in write.keys]
+    if count == 1:
+        change = keys[0]["change"]
+        shown = quote(first.key) + ("" if value is None else f"  {value_text(value)}") + lease_text(keys[0]["lease"])
+    else:
+        change = "changed" if write.puts else "removed"
+        removed = f", {write.deletes} of them removed" if write.puts and write.deletes else ""
+        more = ", …" if count > len(write.keys) else ""
+        shown = f"{count} keys{removed}: {', '.join(quote(one.key) for one in write.keys)}{more}"
+    fields = {"change": change, "puts": write.puts, "deletes": write.deletes, "keys": keys, "value": value}
+    _add_row(output, authors, write.revision, write.time_ms, f"{change:<7}  {shown}", **fields)
+
+
+def _key_object(one: WrittenKey) -> dict[str, Any]:
+    """For a delete, `lease` is the one that the key had, if that is known."""
+    pair = one.after or one.before
+    change = _change_of(0 if one.after is None else one.after.version)
+    return {"key": one.key, "change": change, "lease": 0 if pair is None else pair.lease}
 
 
 history = Command(
@@ -66,16 +166,24 @@ history = Command(
     _history,
     usage="<key> [flags]",
     text="""
-    List the puts and deletes of a key that are not compacted, the newest first.
+    List the puts and deletes of a key that are not compacted, the newest first, and who made them.
 
     Each line has the revision, the time and the change. Long values are cut: 'coord get KEY --rev=N' shows all of one.
+    The author follows on a terminal, in JSON, and with --authors or --prefix.
+
+    With --prefix, it lists the newest 100 writes to all keys that begin so, also to those that no longer exist. A write
+    of many keys is one line.
     """,
     examples="""
     coord history cfg/port
     coord history cfg/port --limit=5 -w json
+    coord history cfg/ --prefix --since "1h ago"
     """,
     flags=(
-        Flag("limit", "The most versions to show. 0 shows all.", 0, int_value, "N"),
+        Flag("authors", "Show who made each change, also in a pipe. --authors=false never does."),
+        Flag("prefix", "List the changes of all keys that begin with the argument."),
+        Flag("since", f"Show only changes from this revision or time on: {TIME_EXAMPLES}.", "", moment_value, "WHEN"),
+        Flag("limit", "The most to show. 0 shows all. --prefix without --since shows 100.", 0, int_value, "N"),
         Flag("rev", "Begin at this revision, and not at the newest.", 0, int_value, "N"),
     ),
 )

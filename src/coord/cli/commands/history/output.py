@@ -26,8 +26,8 @@ class Output:
     def __init__(self, settings: Settings, name: str) -> None:
         self._printer = settings.printer("report")
         self._is_json = settings.format == "json"
-        self._is_text = settings.format in ("simple", "table")
-        self.is_on_screen = self._is_text and sys.stdout.isatty()
+        self.is_text = settings.format in ("simple", "table")
+        self.is_on_screen = self.is_text and sys.stdout.isatty()
         """True if the user has seen the rows."""
         self._name = name
         self._objects: list[dict[str, Any]] = []
@@ -36,7 +36,7 @@ class Output:
 
     def row(self, line: str, fields: dict[str, Any]) -> None:
         """Add a row. Keys and values in `fields` are bytes."""
-        if self._is_text:
+        if self.is_text:
             show(text_lines([line]))
         elif self._is_json:
             self._objects.append(self._encoded(fields))
@@ -56,6 +56,8 @@ class Output:
         for name, value in fields.items():
             if isinstance(value, bytes):
                 encoded |= {name: b64encode(value).decode()} if self._is_json else text_field(name, value)
+            elif isinstance(value, list):
+                encoded[name] = [self._encoded(one) if isinstance(one, dict) else one for one in value]
             else:
                 encoded[name] = self._encoded(value) if isinstance(value, dict) else value
         return encoded

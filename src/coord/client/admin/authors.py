@@ -1,0 +1,80 @@
+"""The request for the authors of writes, and its response."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from typing import Any
+
+from attrs import frozen
+
+from coord.client.core.calls import Connection
+from coord.client.requests import Request
+from coord.client.responses import Header
+from coord.protocol.authors import CLUSTER, EXPIRY, IMPORT, REVOKE
+from coord.protocol.ops import Method
+
+
+@frozen
+class Author:
+    """Who made a revision.
+
+    `kind` is `write`, `revoke` for a client that revoked a lease, `expiry`, `import`, or `cluster` for a change that
+    the cluster made by itself. `name` is the client's own claim, and for a client of etcd its user agent. `user` is
+    empty without a login. `address` is the host from which the node saw the client connect.
+    """
+
+    kind: str
+    name: str
+    user: str
+    address: str
+
+    def __str__(self) -> str:
+        user = f" (user {self.user})" if self.user else ""
+        client = f"{self.name or 'a client'}{user}" + (f" from {self.address}" if self.address else "")
+        return {
+            EXPIRY: "the expiry of a lease",
+            IMPORT: f"an import{user}",
+            CLUSTER: "the cluster itself",
+            REVOKE: f"{client}, which revoked a lease",
+        }.get(self.kind, client)
+
+
+@frozen
+class Silent:
+    """A member that gave no answer. `member` is its id, or 0 if the node that was asked cannot ask the others."""
+
+    member: int
+    name: str
+    reason: str
+
+
+@frozen
+class AuthorsResponse:
+    """The authors that are known, by revision."""
+
+    authors: dict[int, Author]
+    silent: list[Silent]
+
+
+def request(writes: Sequence[tuple[bytes, int]], skipped: Iterable[int] = ()) -> Request[AuthorsResponse]:
+    """Ask who made some writes, each given as a key and a revision that wrote it. `skipped` members are not asked."""
+
+    def parse(header: Header, wire: Any) -> AuthorsResponse:
+        known = {revision: Author(*one[:4]) for (_, revision), one in zip(writes, wire[0], strict=True) if one}
+        return AuthorsResponse(known, [Silent(*row[:3]) for row in wire[1]])
+
+    by_key = [[key, [revision for _, revision in group]] for key, group in groupby(writes, lambda write: write[0])]
+    return Request(False, Method.AUTHORS, [by_key, list(skipped)], parse)
+
+
+def of_older_node(connection: Connection | None) -> AuthorsResponse:
+    """Return what stands for the answer of a node whose release does not know the request."""
+    name = connection.hello.name if connection is not None and connection.hello is not None else "the node"
+    return AuthorsResponse({}, [Silent(0, name, "it runs an older release, which cannot ask the other members")])
+
+
+def why_unknown(silent: Iterable[Silent]) -> str:
+    """Return the reason for an unknown author, as a clause."""
+    reasons = [f"{one.name} gave no answer, because {one.reason}" for one in silent]
+    return "; ".join(reasons) or "no member has a record of it"

@@ -1,0 +1,75 @@
+"""Answers `authors`: checks that the asker may know, asks all members, and merges what they have recorded."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from attrs import define
+
+from coord import errors
+from coord.errors import DiskError
+from coord.mvcc.auth.store import SYSTEM
+from coord.mvcc.revisions.past import was_written_at
+from coord.node.authors.recorder import Recorder
+from coord.node.core.context import Part
+from coord.node.core.request import Request
+from coord.node.peers.calls import PeerCaller
+from coord.node.peers.fan_out import Answer, FanOut
+from coord.node.reads.reader import Reader
+from coord.protocol.authors import Author, check_asked
+from coord.protocol.ops import Method
+
+_TIMEOUT_S: Final = 0.8
+"""After a second without an answer, a client would send its request to another node too."""
+
+
+@define(eq=False, repr=False)
+class AuthorLookup(Part):
+    """The handlers of `authors` and `member-authors`. `recorder` is None if the record is turned off."""
+
+    recorder: Recorder | None
+    reader: Reader
+    fan_out: FanOut
+
+    def of_cluster(self, request: Request, writes: list[Any], skipped: list[Any] | None = None) -> None:
+        """Answer with the author of each write. The reader checks that the user may read all their keys."""
+        check_asked(writes)
+        self.reader.queue(request, partial(self._ask_members, request, writes, skipped or []))
+
+    def _ask_members(self, request: Request, writes: list[Any], skipped: list[Any]) -> None:
+        machine = self.machine
+        # A revision that did not write the key is left out. Otherwise one readable key would reveal every author.
+        asked = [one if was_written_at(machine, key, one) else 0 for key, revisions in writes for one in revisions]
+        revisions = [[one, machine.times.time_ms(one) // 1000] for one in sorted(set(asked) - {0})]
+        members = [member for member in self.fan_out.members() if member not in skipped] if revisions else []
+        done = partial(self.reader.responder.answer_with, request, partial(_merge, asked))
+        self.fan_out.ask(SYSTEM, Method.MEMBER_AUTHORS, [revisions], done, timeout_s=_TIMEOUT_S, members=members)
+
+    def of_member(self, request: Request, revisions: list[Any]) -> None:
+        """Answer another member with what this one has recorded."""
+        if not isinstance(request.sink, PeerCaller):
+            raise errors.PermissionDenied("coord: only members ask by revision alone: send authors, which names keys")
+        if self.recorder is None:
+            raise errors.FailedPrecondition("its record of authors is turned off")
+        seconds = {revision: second for revision, second, *_ in revisions}
+        # The member that asks may have applied the newest of these writes a moment before this one.
+        request.min_revision = max(seconds, default=0)
+        self.reader.serializable(request, partial(self.recorder.search, seconds, partial(self._on_found, request)))
+
+    def _on_found(self, request: Request, found: dict[int, Author], error: BaseException | None) -> None:
+        if error is None:
+            self.reader.responder.answer(request, [[revision, list(author)] for revision, author in found.items()])
+        else:
+            why = "its disk has failed" if isinstance(error, DiskError) else "its record of authors cannot be read"
+            self.reader.responder.refuse(request, errors.Unavailable(why))
+
+
+def _merge(asked: list[int], answers: list[Answer]) -> list[Any]:
+    """Return coord.cddl's `authors-result`. If two members disagree about a revision, its author is unknown."""
+    authors: dict[int, list[str] | None] = {}
+    for answer in answers:
+        for revision, author, *_ in answer.result or ():
+            authors[revision] = author if authors.get(revision, author) == author else None
+    silent = [[answer.member, answer.name, answer.problem] for answer in answers if answer.problem]
+    return [[authors.get(revision) for revision in asked], silent]

@@ -1,0 +1,211 @@
+"""Notes the author of each revision as its entry is applied, and has a worker save and search the notes.
+
+The loop only appends to a page in memory, and never waits for the worker. So a disk that is slow, full, frozen or
+damaged can cost records, but it holds up no write (S54).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import chain
+from typing import Final
+
+from attrs import define, field
+
+from coord import errors
+from coord.limits import AUTHOR_SEARCHES_MAX, AUTHORS_UNSAVED_PAGES_MAX
+from coord.mvcc.apply_result import ApplyResult, PutRun
+from coord.mvcc.auth.store import SYSTEM
+from coord.node.authors.file import AuthorFile, Boot, Head, PageCopy
+from coord.node.authors.page import Page, find
+from coord.node.core.context import Part
+from coord.protocol.authors import CLUSTER, EXPIRY, IMPORT, REVOKE, WRITE, Author, Writer
+from coord.protocol.entries import Frame
+from coord.protocol.ops import EntryKind, Op
+from coord.protocol.write_batches import writes_of
+
+_KINDS: Final[Mapping[int, str]] = {EntryKind.EXPIRY: EXPIRY, EntryKind.IMPORT_STEP: IMPORT, EntryKind.NOOP: CLUSTER}
+"""The entries that change keys without a client. Every member records them."""
+_OF_CLUSTER: Final = (CLUSTER, "", "", "")
+_HEADS_COMPARED: Final = 256
+_HUNG_S: Final = 1.0
+_STOP_WAIT_S: Final = 1.0
+
+Found = Callable[[dict[int, Author], BaseException | None], None]
+
+
+@define(eq=False, repr=False)
+class Recorder(Part):
+    """Owns the pages that are not wholly saved yet. The file belongs to the worker."""
+
+    _file: AuthorFile = field(init=False)
+    _page: Page = field(init=False)
+    _pages: deque[Page] = field(factory=lambda: deque(maxlen=AUTHORS_UNSAVED_PAGES_MAX))
+    """The newest is `_page`. While the disk takes nothing, the oldest are dropped."""
+    _page_count: int = 0
+    _start_revision: int = field(init=False)
+    _boot: Boot | None = None
+    """None until the file has been read."""
+    _saved_revision: int = 0
+    _is_saving: bool = False
+    _searches: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self._file = AuthorFile(self.env.disk, self.env.authors)
+        self._start_revision = self.machine.revision
+        self._begin_page(self._start_revision)
+        self.schedule.start.add(self.save)
+        self.schedule.second.add(self.save)
+
+    def record(
+        self, applied: ApplyResult, before: int, frames: Sequence[Frame], writers: Sequence[tuple[Writer, int]]
+    ) -> None:
+        """Record an entry that has just made the revisions above `before`.
+
+        If this member took the entry's writes, `writers` has the client and the count of writes for each frame.
+        """
+        last = self.machine.revision
+        second = self.machine.times.newest_second(last)
+        if not writers:
+            if kind := _KINDS.get(applied.kind):
+                self._add(before, last, second, (kind, "", applied.importer, ""))
+        elif len(writers) == 1 and not applied.leases_revoked:
+            self._add(before, last, second, (WRITE, *writers[0][0]))
+        elif len(applied.outcomes) == 1 and type(applied.outcomes[0]) is PutRun:
+            for writer, count in writers:
+                self._add(before, before + count, second, (WRITE, *writer))
+                before += count
+        else:
+            for revision, author in _answered_at(applied, frames, writers):
+                # A refusal, a write that changes nothing and the recorded answer of a retry (S18) all carry a revision
+                # too. But an earlier write has made that one, so only a rise counts.
+                if revision > before:
+                    self._add(before, revision, second, author)
+                    before = revision
+
+    def _add(self, before: int, last: int, second: int, author: Author) -> None:
+        if author[2] == SYSTEM.name:
+            author = _OF_CLUSTER
+        if not self._page.add(before, last, second, author):
+            self._set_tip(self._page.last)
+            self._page.close()
+            # A raised revision (S55) can jump further than a page reaches. No key was written in the gap.
+            self._begin_page(max(before, last - (1 << 16)))
+            self._page.add(before, last, second, author)
+
+    def _begin_page(self, base: int) -> None:
+        self._page = Page(base)
+        self._pages.append(self._page)
+        self._page_count += 1
+
+    def _set_tip(self, revision: int) -> None:
+        self._page.tip = revision
+        self._page.tip_ms = self.machine.times.time_ms(revision)
+
+    def _copies(self) -> list[PageCopy]:
+        first = self._page_count - len(self._pages)
+        return [
+            PageCopy(count, page.base, page.tip, page.tip_ms, bytes(page.data))
+            for count, page in enumerate(self._pages, first)
+        ]
+
+    def save(self) -> None:
+        """Start writing what is new, unless the worker is still busy with the last time."""
+        if self._is_saving or self.machine.revision == self._saved_revision:
+            return
+        self._is_saving = True
+        if self._boot is None:
+            heads: list[Head] = []
+            self.env.author_worker.submit(lambda: heads.extend(self._file.load()), partial(self._on_loaded, heads))
+            return
+        # While a snapshot is being loaded, the machine's revision can be lower than the last one that was recorded.
+        self._set_tip(max(self.machine.revision, self._page.last))
+        copies = self._copies()
+        self.env.author_worker.submit(partial(self._file.save, self._boot, copies), partial(self._on_saved, copies[-1]))
+
+    def _on_loaded(self, heads: list[Head], error: BaseException | None) -> None:
+        if self._has_succeeded(error):
+            self._boot = Boot(self.options.nonce, *self._parent_among(heads))
+            self.save()
+
+    def _parent_among(self, heads: list[Head]) -> tuple[int, int]:
+        """Return the boot whose history the store continues, and up to which revision that is certain.
+
+        Usually the data directory names that boot. But a process in between may have written no page, because it ran an
+        older release, had the record turned off, or failed to start. The data may have gone back meanwhile, and made
+        the same revisions again. A page then counts only if the store has its tip, with the same time.
+        """
+        previous = self.env.directory.previous_nonce
+        if any(head.nonce == previous for head in heads):
+            return previous, self._start_revision
+        for head in heads[:_HEADS_COMPARED]:
+            if head.tip_ms and head.tip_ms == self.machine.times.time_ms(head.tip):
+                return head.nonce, head.tip
+        return 0, 0
+
+    def _on_saved(self, newest: PageCopy, error: BaseException | None) -> None:
+        if self._has_succeeded(error):
+            self._saved_revision = newest.tip
+            while len(self._pages) > self._page_count - newest.count_before:
+                self._pages.popleft()
+
+    def _has_succeeded(self, error: BaseException | None) -> bool:
+        self._is_saving = False
+        if error is not None:
+            self.log("authors.file.failed", error=str(error))
+        return error is None
+
+    async def stop(self) -> None:
+        """Save the last records at a shutdown, unless the disk is too slow."""
+        deadline = self.clock() + _STOP_WAIT_S
+        # The first round waits for a job that began before the last entries were applied.
+        for _ in range(2):
+            self.save()
+            while self._is_saving and self.clock() < deadline:
+                await self.loop.poll()
+
+    def search(self, seconds: Mapping[int, int], done: Found) -> None:
+        """Look for the authors of revisions on the worker, and then call `done`. Raises `ApiError` if that is busy.
+
+        `seconds` has the Unix second of each revision in the store of whoever asks, or 0 if that store does not know.
+        A record with another second is of a revision that only has the same number.
+        """
+        if self.env.author_worker.busy_for_s > _HUNG_S:
+            raise errors.Unavailable("its disk does not answer")
+        if self._searches >= AUTHOR_SEARCHES_MAX:
+            raise errors.Unavailable("it is busy with other questions")
+        found: dict[int, Author] = {}
+        boot = self._boot
+        copies = self._copies()
+
+        def job() -> None:
+            revisions = sorted(seconds)
+            in_memory = chain.from_iterable(find(page.data, page.base, revisions) for page in copies)
+            for revision, second, author in chain(self._file.search(boot, revisions) if boot else (), in_memory):
+                if not second or seconds[revision] in (0, second):
+                    found[revision] = author
+
+        def on_done(error: BaseException | None) -> None:
+            self._searches -= 1
+            done(found, error)
+
+        self._searches += 1
+        self.env.author_worker.submit(job, on_done)
+
+
+def _answered_at(
+    applied: ApplyResult, frames: Sequence[Frame], writers: Sequence[tuple[Writer, int]]
+) -> Iterator[tuple[int, Author]]:
+    """Yield the highest revision in the answers of each frame, or of each write if the entry revokes a lease."""
+    answers = applied.answers
+    end = 0
+    for frame, (writer, count) in zip(frames, writers, strict=True):
+        own = answers[end : end + count]
+        end += count
+        if applied.leases_revoked:
+            for write, (revision, _, _) in zip(writes_of(frame.decoded), own, strict=False):
+                yield revision, (REVOKE if write[1] == Op.LEASE_REVOKE else WRITE, *writer)
+        else:
+            yield max(own)[0], (WRITE, *writer)
