@@ -141,14 +141,14 @@ def delete_of(prefix, keys, revision):
 
 
 @pytest.mark.parametrize("keys", [10, 1_000])
-def test_each_of_a_few_deletes_has_its_own_revert(keys):
+def test_each_of_a_few_deletes_is_told_by_itself(keys):
     frequent = [delete_of("prod/cache/", 3 * keys, revision) for revision in range(1, 6)]
     few = delete_of("prod/config/", 2 * keys, 8), delete_of("prod/config/", keys, 9)
     _, explainer = explained(*frequent, *few, question=Question("key", "prod/"))
-    cache, first, second = (one.advice for one in explainer.incidents())
-    assert "'coord history KEY'" in cache
-    assert "--to 7 prod/config/" in first
-    assert "--to 8 prod/config/" in second
+    cache, first, second = explainer.incidents()
+    assert "'coord history KEY'" in cache.advice
+    assert "prod/config/ (revision 8)" in first.summary
+    assert "prod/config/ (revision 9)" in second.summary
 
 
 @pytest.mark.parametrize(("deletes", "changes"), [(10, 10), (11, 1)])

@@ -18,7 +18,7 @@ def deleted(prefix, **fields):
 
 
 @pytest.mark.parametrize(
-    ("prefix", "shown", "reverted"),
+    ("prefix", "shown", "asked"),
     [
         ("größen/".encode(), "größen/", "größen/"),
         ("हिन्दी/🙂".encode(), "हिन्दी/🙂", "हिन्दी/🙂"),
@@ -35,11 +35,11 @@ def deleted(prefix, **fields):
         ("订".encode() * 50, "订" * (KEY_BYTES_SHOWN // 3) + "… (150 bytes)", "PREFIX"),
     ],
 )
-def test_a_deleted_prefix_is_shown_as_it_was_written_and_is_safe_in_a_command(prefix, shown, reverted):
+def test_a_deleted_prefix_is_shown_as_it_was_written_and_is_safe_in_a_command(prefix, shown, asked):
     change = deleted(prefix)
     assert f"with the prefix {shown} (revision 9)" in change.summary
     (command,) = re.findall("'(coord .*)'", change.advice)
-    assert shlex.split(command) == ["coord", "revert", "--to", "8", reverted]
+    assert shlex.split(command) == ["coord", "explain", "--prefix", asked]
     assert not set(re.sub('".*"', "", command)) & set("*;()~'")
 
 
@@ -47,11 +47,11 @@ def test_a_single_key_keeps_its_last_byte():
     assert r"the key a\xc3 (" in deleted(b"a\xc3", keys=1).summary
 
 
-@pytest.mark.parametrize(("keys", "reverted"), [(["größe"], "größe"), (["a", "b"], "PREFIX"), (["a … b"], "PREFIX")])
-def test_only_a_single_key_of_an_audited_write_goes_into_the_command(keys, reverted):
+@pytest.mark.parametrize(("keys", "asked"), [(["größe"], "größe"), (["a", "b"], "PREFIX"), (["a … b"], "PREFIX")])
+def test_only_a_single_key_of_an_audited_write_goes_into_the_command(keys, asked):
     line = {"operation": "txn", "outcome": "done", "keys": keys, "revision": 9, "lock": ""}
     (change,) = explained(("client.change.made", line))[1].changes
-    assert f"--to 8 {reverted}'" in change.advice
+    assert f"--prefix {asked}'" in change.advice
 
 
 @pytest.mark.parametrize(

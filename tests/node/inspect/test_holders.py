@@ -300,8 +300,12 @@ def test_actions_are_changes_and_a_question_for_a_key_finds_its_range():
                 ("action", f"compacted the history (revision: {revision})."),
             ]
             for key in ("conf", "config/", "config/7"):
-                (one,) = (await client.incidents(key=key)).incidents
-                assert f"'coord revert --to {revision} config/'" in one.advice
+                answer = await client.incidents(key=key)
+                (one,) = answer.incidents
+                assert f"(revision {revision + 1})" in one.summary
+                assert "'coord explain --prefix config/'" in one.advice
+                assert "coord revert" not in one.advice
+                assert "a later change may be missing" in answer.unseen[-1]
             answer = await client.incidents(key="configure")
             assert not answer.incidents
             assert "No line tells how that key was lost" in answer.unseen[-1]
@@ -370,7 +374,7 @@ def test_a_question_uses_the_lines_of_the_audit():
         summaries, explainer = explained(cluster, "key", "config/a")
         assert summaries[-1].endswith(f"changed config/a by delete_range (revision {revision + 1}).")
         assert not any("other" in one for one in summaries)
-        assert f"coord revert --to {revision} config/a'" in explainer.incidents()[-1].advice
+        assert f"(revision {revision + 1})" in explainer.incidents()[-1].summary
 
     play(scene, is_audited=True)
 

@@ -14,12 +14,17 @@ from coord.protocol.ops import Method
 
 @frozen
 class Evidence:
-    """A log event of the member `node`. `text` says in words what happened. `time_ms` is Unix time."""
+    """A log event of the member `node`. `text` says in words what happened. `time_ms` is Unix time.
+
+    `revision` and `lease` are the event's, if it has them. The lease's id is in hexadecimal, as in the log.
+    """
 
     node: str
     time_ms: int
     event: str
     text: str
+    revision: int = 0
+    lease: str = ""
 
 
 @frozen
@@ -66,7 +71,7 @@ def request(
 
 def _response(header: Header, wire: Any) -> IncidentsResponse:
     found = [
-        Incident(kind, node, began, ended, summary, advice, [Evidence(*row[:4]) for row in evidence])
+        Incident(kind, node, began, ended, summary, advice, [Evidence(*row[:6]) for row in evidence])
         for kind, node, began, ended, summary, advice, evidence, *_ in wire[0]
     ]
     return IncidentsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]}, *wire[3:4])

@@ -26,6 +26,7 @@ from coord.node.core.request import Request, Serve
 from coord.node.peers.fan_out import Answer, FanOut
 from coord.node.reads.reader import Reader
 from coord.observe.explain import user_incidents
+from coord.observe.explain.counted_lines import is_about_counted_lines
 from coord.observe.explain.event import parse_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
@@ -181,16 +182,22 @@ class Incidents:
         auth = self.machine.auth
         sees_all = not auth.is_enabled or auth.permissions_of(user).is_root
         if question or not sees_all:
-            viewer = user_incidents.Viewer(user, partial(self._may_read, user), question)
+            viewer = user_incidents.Viewer(user, partial(self._may, Access.READ, user), question, self._may_write)
             return (yield from self._own(viewer, limit, has_evidence, [] if question else [_ONLY_OWN]))
         rows = self._encoded.get(has_evidence, [])[-limit:]
         tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides
         return array_head(6) + array_head(len(rows)) + b"".join(rows) + tail
 
-    def _may_read(self, user: str, prefix: str) -> bool:
+    def _may_write(self, user: str, prefix: str) -> bool:
+        try:
+            return self._may(Access.WRITE, user, prefix)
+        except ApiError:
+            return True  # the user was deleted since, so its permissions are unknown
+
+    def _may(self, access: Access, user: str, prefix: str) -> bool:
         auth = self.machine.auth
         keys = prefix_interval(prefix.encode())
-        return not auth.is_enabled or auth.permissions_of(user).has(Access.READ, *keys)
+        return not auth.is_enabled or auth.permissions_of(user).has(access, *keys)
 
     def _own(self, viewer: user_incidents.Viewer, limit: int, has_evidence: bool, unseen: list[str]) -> Steps[bytes]:
         if self._has_news_of_users:
@@ -230,7 +237,7 @@ class Incidents:
         self._encoded = encoded
         self._count = len(found)
         self._read = explainer.read
-        self._unseen = explainer.unseen
+        self._unseen = [text for text in explainer.unseen if not is_about_counted_lines(text)]
         self._besides = encode(explainer.unseen) + b"".join(
             encode([_to_wire(one, False) for one in others[-INCIDENTS_MAX:]])
             for others in (explainer.changes, explainer.warnings)
@@ -239,7 +246,7 @@ class Incidents:
 
 def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:
     evidence = [
-        [event["node"], _ms(parse_time(event["at"]) or 0), event["event"], event["says"]]
+        [event["node"], _ms(parse_time(event["at"]) or 0), event["event"], event["says"], *_write_of(event)]
         for event in (incident.evidence if has_evidence else ())
     ]
     ended_ms = None if incident.ended_s is None else _ms(incident.ended_s)
@@ -252,6 +259,13 @@ def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:
         incident.advice,
         evidence,
     ]
+
+
+def _write_of(event: dict[str, Any]) -> tuple[int, str]:
+    """Return the revision and the lease of a line, by which `coord explain` matches it to a write of the history."""
+    revision = event.get("revision")
+    lease = event.get("lease")
+    return revision if type(revision) is int and revision > 0 else 0, lease if type(lease) is str else ""
 
 
 def _ms(time_s: float) -> int:

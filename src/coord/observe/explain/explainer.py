@@ -13,6 +13,7 @@ from attrs import evolve
 from coord.helpers.printable import printable
 from coord.observe.explain.clocks import find_offsets
 from coord.observe.explain.clusters import Cluster, split_clusters
+from coord.observe.explain.counted_lines import COUNTED, counted_lines
 from coord.observe.explain.coverage import Coverage, Numbering, Run
 from coord.observe.explain.event import CONDITION_ENDED, Event, level_of, listed, parse_time, show_second, span
 from coord.observe.explain.evidence import SAYS
@@ -20,10 +21,10 @@ from coord.observe.explain.fields import TEXT_MAX, read_cluster, read_fields, re
 from coord.observe.explain.hidden_gaps import hidden_gaps
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.jumps import Jump, Line, SteadyClock, moved, remove_jumps
-from coord.observe.explain.logs import Finding, Logs, count_text
+from coord.observe.explain.logs import Finding, Logs
 from coord.observe.explain.old_texts import translated
 from coord.observe.explain.present import Present, present_faults
-from coord.observe.explain.questions import ABOUT_NAMES, Question
+from coord.observe.explain.questions import ABOUT_NAMES, LATER_CHANGE, Question, is_short_stall
 from coord.observe.explain.repeats import with_repeats_joined
 from coord.observe.explain.rules import (
     actions,
@@ -89,7 +90,8 @@ _STATE: Final = ("node.id", "node.s", "node.p", "peer.link.", "peer.process.", "
 _NODES_MAX: Final = 64
 _POOLS_MAX: Final = 256
 _FAULTS_MAX: Final = 5
-_COUNTED: Final = "log.rate.reached"
+_RECENT_S: Final = 600.0
+"""Without --since, a question that no line answers gets only the faults of this last stretch of time."""
 _MARGIN_S: Final = 3_600.0
 """Events beyond `until_s` are kept for so long, because clocks differ and incidents end later."""
 
@@ -130,6 +132,8 @@ class Explainer:
         """The warnings that belong to no incident, and that healthy clusters log too."""
         self.notes: list[str] = []
         """What else the reader should know, such as clocks that differ."""
+        self.faults: list[Incident] = []
+        """For a question that the history has answered: the faults of the cluster, which may lie near its ends."""
         self.read: list[Logs] = []
         """For each cluster, with what the rules have found."""
 
@@ -168,7 +172,7 @@ class Explainer:
         if name == actions.AUDITED and "lock" not in line:
             return self._question is not None and line.get("outcome") == "done" and not line.get("no_key_changed")
         is_action = actions.is_action(name) and str(line.get("level")).lower() != "debug"
-        return name in SAYS or is_action or line.get("condition") == _COUNTED
+        return name in SAYS or is_action or line.get("condition") == COUNTED
 
     def _keep(self, event: Event) -> None:
         if event.name == CONDITION_ENDED:
@@ -218,6 +222,7 @@ class Explainer:
         self.changes = []
         self.warnings = []
         self.notes = []
+        self.faults = []
         incidents: list[Incident] = []
         read: dict[str, Logs] = {}
         for name, cluster in sorted(clusters.items()):
@@ -230,7 +235,8 @@ class Explainer:
             label = f"Cluster {name or 'unknown'}: " if len(named) > 1 else ""
             if name or not named:
                 self.unseen += [label + text for text in logs.unseen()]
-            self.unseen += [label + text for text in self._counted(logs)]
+            counted = counted_lines(logs, self._could_answer, self._since_s, self._until_s)
+            self.unseen += [label + text for text in counted]
             faults: list[Incident] = []
             for finding in with_repeats_joined(logs, with_disks_joined(logs, self._wanted(logs, label))):
                 incident = incident_of(logs, finding, self.present.get(name))
@@ -286,33 +292,37 @@ class Explainer:
             return partial(holders.expired_leases, is_any_wanted=True)
         return rule
 
-    def _counted(self, logs: Logs) -> Iterator[str]:
-        """Users without the role root read these sentences too, so they name no user."""
-        by_kind: dict[str, list[Event]] = defaultdict(list)
-        for event in logs.named(_COUNTED, until_s=self._until_s):
-            if logs.end_of([event]) >= self._since_s and not event.text("kind").endswith("without locks"):
-                by_kind[event.text("kind")].append(event)
-        for kind, events in by_kind.items():
-            since = show_second((logs.start_of(events[0]) or events[0]).at_s)
-            count = count_text(events)
-            pending = "" if count.isdigit() else " A node logs the whole count when that has stopped for a minute."
-            yield f"Since {since}, clients caused too many lines of {kind}. Only counted: {count}.{pending}"
+    def _could_answer(self, counted: Event) -> bool:
+        return self._question is None or self._question.may_be_answered_by(counted.text("kind"))
 
-    def _answer(self, question: Question, findings: list[Finding], label: str) -> list[Finding]:
+    def _answer(self, question: Question, logs: Logs, findings: list[Finding], label: str) -> list[Finding]:
         """Return what tells of a name. If that is no loss of it, add the faults that may have caused one."""
-        if answers := list(filter(question.is_answered_by, findings)):
-            causes = {one.caused_by for one in answers}
-            return [one for one in findings if one in causes] + [evolve(one, is_change=False) for one in answers]
-        self.unseen.append(label + question.unanswered)
         faults = [one for one in findings if (one.away or one.alarm) and not (one.is_change or one.is_minor)]
+        answers = list(filter(question.is_answered_by, findings))
+        causes = {one.caused_by for one in answers}
+        told = [one for one in findings if one in causes] + [evolve(one, is_change=False) for one in answers]
+        restores = [one for one in findings if one.kind == changes.RESTORED and one not in causes]
+        if question.in_history is not None:
+            now = self.present.get(logs.cluster)
+            self.faults += [incident_of(logs, one, now) for one in with_repeats_joined(logs, faults)]
+            ranges = [one for one in findings if question.is_told_by(one) and not question.is_answered_by(one)]
+            return told + [evolve(one, is_change=False) for one in ranges] + restores
+        if answers:
+            self.unseen.append(label + LATER_CHANGE)
+            return told
+        self.unseen.append(label + question.unanswered)
+        faults = [one for one in faults if self._is_recent(logs, one) and not is_short_stall(one.kind, one.intervals)]
         if faults:
             newest = f"newest {_FAULTS_MAX} " if len(faults) > _FAULTS_MAX else ""
             self.unseen.append(
                 f"{label}These are the cluster's {newest}faults. Choose the time with --since and --until."
             )
-        return faults[-_FAULTS_MAX:] + [
-            one for one in findings if one.kind == changes.RESTORED or question.is_told_by(one)
-        ]
+        return faults[-_FAULTS_MAX:] + restores + list(filter(question.is_told_by, findings))
+
+    def _is_recent(self, logs: Logs, fault: Finding) -> bool:
+        now = self.present.get(logs.cluster)
+        last_s = now.at_s if now else max(map(logs.coverage.last_s, logs.nodes), default=-inf)
+        return self._since_s > -inf or fault.ended_s >= min(last_s, self._until_s) - _RECENT_S
 
     def _wanted(self, logs: Logs, label: str) -> list[Finding]:
         self.notes += [
@@ -330,7 +340,7 @@ class Explainer:
             if one not in planned or any(e.name == "node.shutdown.forced" for e in one.events)
         ]
         wanted = list(filter(self.is_in_time, wanted))
-        return wanted if self._question is None else self._answer(self._question, wanted, label)
+        return wanted if self._question is None else self._answer(self._question, logs, wanted, label)
 
     def is_in_time(self, one: Finding | Incident) -> bool:
         """Return whether it overlaps the time from `since_s` to `until_s`."""

@@ -2,40 +2,60 @@
 
 from __future__ import annotations
 
-import re
+from collections.abc import Iterable
 from typing import Final
 
 from attrs import evolve, frozen
 
 from coord.observe.event_spec import KEY_BYTES_SHOWN
 from coord.observe.explain.event import Event
+from coord.observe.explain.incident import Incident
+from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding
-from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED
-from coord.observe.explain.rules.holders import KINDS, LOSSES, locks_of
+from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED
+from coord.observe.explain.rules.holders import EXPIRIES, KINDS, LOSSES, REVOKED, locks_of
 from coord.observe.lock_names import is_named
 
 ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
 """The events that a question narrows."""
-_CUT: Final = re.compile(r"… \(\d+ bytes\)\Z")
+ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
+"""The events that tell why a lease has ended."""
+LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."
+_SHORT_STALL_S: Final = 2.0
+_LEASE_DIGITS_MIN: Final = 12
+"""A name that ends with so many digits of a lease's id is that id behind a namespace."""
 _UNKNOWN: Final = {
     "lock": "The logs have nothing about a lock that its holder has released, or a session that it has closed. "
     "A client before 0.8, or one of etcd, does not report why it gave up a session, and clients of etcd with the same "
     "user and host cannot be told apart.",
     "service": "The logs have nothing about an instance that its program has removed, as after a failed health check. "
-    "'coord history' shows when its key was deleted.",
+    "'coord history NAME/ --prefix' shows when its key was deleted.",
     "key": "Without --audit, the logs have nothing about a put, a delete of single keys, or a key whose lease has "
-    "expired. 'coord history' shows when it changed, and 'coord revert' brings it back.",
+    "expired. 'coord history' shows when it changed, and who changed it.",
 }
-_NAMESPACE: Final = "If the program has a namespace and you have none, put that namespace before the name."
+NAMESPACE_HINT: Final = "If the program has a namespace and you have none, put that namespace before the name."
 SUBJECTS: Final = tuple(_UNKNOWN)
 
 
 @frozen
+class InHistory:
+    """The writes that the store's history has found for a name. It has all those above `searched_after`."""
+
+    revisions: frozenset[int]
+    leases: frozenset[str]
+    searched_after: int
+
+
+@frozen
 class Question:
-    """`about` is `lock`, `service` or `key`. The name of a key also stands for all keys that begin with it."""
+    """`about` is `lock`, `service` or `key`. The name of a key also stands for all keys that begin with it.
+
+    If the store's history has answered too, `in_history` says which lines can add a reason.
+    """
 
     about: str
     name: str
+    in_history: InHistory | None = None
 
     @property
     def prefix(self) -> str:
@@ -45,7 +65,11 @@ class Question:
     @property
     def unanswered(self) -> str:
         """What to say if no line tells of it."""
-        return f"No line tells how that {self.about} was lost. {_NAMESPACE} {_UNKNOWN[self.about]}"
+        return f"No line tells how that {self.about} was lost. {NAMESPACE_HINT} {_UNKNOWN[self.about]}"
+
+    def outlasts_history(self, sentence: str) -> bool:
+        """Return False for what a node says of an answer from the logs alone, which the history has made up for."""
+        return sentence != LATER_CHANGE and not sentence.startswith(self.unanswered.partition(".")[0])
 
     def is_told_by(self, finding: Finding) -> bool:
         """Return whether a line of a finding tells of the name."""
@@ -55,12 +79,30 @@ class Question:
         """Return whether a finding says how it was lost. A delete of a range may have found no lock there."""
         return (self.about == "key" or finding.kind in KINDS) and self.is_told_by(finding)
 
+    def is_only_about_lease(self, incident: Incident) -> bool:
+        """Return whether an incident does not tell of the name, and was kept only for a lease of `in_history`."""
+        by_name = evolve(self, in_history=None)
+        events = (Event(str(line["event"]), "", 0, 0, line, "", 0) for line in incident.evidence)
+        return incident.kind in KINDS and not any(one.name in LOSSES and by_name.matches(one) for one in events)
+
+    def may_be_answered_by(self, kind: str) -> bool:
+        """Return whether a line of a `kind` that nodes have only counted could have added to the answer."""
+        if self.in_history is not None and not self.in_history.searched_after:
+            return kind in EXPIRIES and bool(self.in_history.leases)
+        return kind in LOSSES or (kind == KEYS_DELETED and self.about == "key")
+
     def matches(self, event: Event) -> bool:
-        """Return whether a line tells of the name, or of a range that includes it."""
+        """Return whether a line tells of the name, or of a write that the history has or may lack."""
+        if (history := self.in_history) is not None:
+            if event.name in ABOUT_LEASES and event.text("lease") in history.leases:
+                return True
+            is_range = event.name == KEYS_DELETED or (event.name == AUDITED and "lock" not in event.line)
+            if is_range and event.number("revision") > history.searched_after:
+                return event.number("revision") in history.revisions
         if event.name == KEYS_DELETED:
-            start = _key_of(event.text("prefix"))
-            end = _key_of(event.text("end")) if event.text("end") else None
-            return self._overlaps(start, start) and self._overlaps(_key_of(event.text("start")), end)
+            start = key_of(event.text("prefix"))
+            end = key_of(event.text("end")) if event.text("end") else None
+            return self._overlaps(start, start) and self._overlaps(key_of(event.text("start")), end)
         if event.name == AUDITED and "lock" not in event.line:
             return any(map(self._is_audited, event.texts("keys")))
         if self.about == "key":
@@ -69,7 +111,8 @@ class Question:
         if self.about == "service":
             return _shown(self.name.rstrip("/")) in event.texts("services")
         # An error about a session shows the id of its lease.
-        is_session = event.text("lease") == self.name != ""
+        lease = event.text("lease")
+        is_session = lease == self.name != "" or (len(lease) >= _LEASE_DIGITS_MIN and self.name.endswith(lease))
         stored = locks_of(event) + event.texts("services")
         return is_session or any(is_named(one, _shown(self.name)) for one in stored)
 
@@ -100,11 +143,8 @@ def _shown(name: str) -> str:
     return name.encode(errors="replace")[:KEY_BYTES_SHOWN].decode(errors="backslashreplace")
 
 
-def _key_of(shown: str) -> bytes:
-    """Undo `show_key`."""
-    escaped = _CUT.sub("", shown).encode(errors="replace")
-    return re.sub(rb"\\(?:x[0-9a-f]{2}|[\\'nrt])", _unescape, escaped)
-
-
-def _unescape(found: re.Match[bytes]) -> bytes:
-    return found[0].decode("unicode_escape").encode("latin-1")
+def is_short_stall(kind: str, intervals: Iterable[tuple[float, float | None]]) -> bool:
+    """Return whether a fault is a stall of the sort that busy hosts often have, and that holders outlast."""
+    return kind in ("member_paused", "slow_disk", "overload") and all(
+        ended_s is not None and ended_s - began_s < _SHORT_STALL_S for began_s, ended_s in intervals
+    )

@@ -11,17 +11,17 @@ from typing import Final
 
 from attrs import evolve, frozen
 
+from coord.observe.explain.counted_lines import counted_lines
 from coord.observe.explain.event import Event
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Logs
-from coord.observe.explain.questions import ABOUT_NAMES, Question
+from coord.observe.explain.questions import ABOUT_NAMES, LATER_CHANGE, Question
 from coord.observe.explain.rules import actions, holders, losses, quotas, user_limits
 from coord.observe.explain.wording import incident_of
 from coord.observe.lock_names import title_of
 
 EVENTS: Final = (*ABOUT_NAMES, quotas.EXCEEDED, *user_limits.EVENTS)
 _RULES: Final = (
-    holders.expired_leases,
     holders.taken_locks,
     holders.reported_losses,
     losses.large_deletes,
@@ -33,11 +33,23 @@ _HIDDEN: Final = "(of others)"
 
 @frozen
 class Viewer:
-    """`may_read` takes a prefix. With a `question`, only what tells of its name counts."""
+    """`may_read` takes a prefix. With a `question`, only what tells of its name counts.
+
+    `may_write` takes another user and a prefix. Only a user who may write there can have changed those keys.
+    """
 
     user: str
     may_read: Callable[[str], bool]
     question: Question | None = None
+    may_write: Callable[[str, str], bool] = lambda user, prefix: True
+
+    def may_miss(self, counted: Event) -> bool:
+        """Return whether this user's answer may lack one of the lines that a node has only counted."""
+        kind = counted.text("kind")
+        if not (self.question.may_be_answered_by(kind) if self.question else kind in EVENTS):
+            return False
+        user = counted.text("user")
+        return user in ("", self.user) or self.may_write(user, self.question.prefix if self.question else "")
 
     def view_of(self, event: Event) -> Event | None:
         """Return what this user may know of an event, if it concerns the user."""
@@ -89,6 +101,7 @@ def own_incidents(
     """Return the user's incidents, oldest first, and what they leave out. `should_yield` counts the work."""
     question = viewer.question
     incidents = []
+    unseen: list[str] = []
     omits_locks = False
     for logs in read:
         seen = []
@@ -99,7 +112,10 @@ def own_incidents(
             if should_yield(1 + len(holders.locks_of(event))):
                 yield
         narrowed = logs.narrowed(EVENTS, seen)
-        findings = [finding for rule in _RULES for finding in rule(narrowed)]
+        unseen += counted_lines(logs, viewer.may_miss)
+        # A question for the id of a lease also wants its expiry if it held no lock.
+        findings = list(holders.expired_leases(narrowed, is_any_wanted=question is not None))
+        findings += [finding for rule in _RULES for finding in rule(narrowed)]
         if question is not None and question.about == "key":
             told = {event for finding in findings for event in finding.events}
             deletes = [one for one in narrowed.named(actions.KEYS_DELETED) if one not in told]
@@ -108,7 +124,7 @@ def own_incidents(
             if question is None or question.is_answered_by(finding):
                 incidents.append(incident_of(narrowed, finding, None))
             yield
-    unseen = ["An expiry or a delete ended more locks than the log names."] if omits_locks else []
-    if question is not None and not incidents:
-        unseen.append(question.unanswered)
+    unseen += ["An expiry or a delete ended more locks than the log names."] * omits_locks
+    if question is not None:
+        unseen.append(LATER_CHANGE if incidents else question.unanswered)
     return sorted(incidents, key=lambda one: one.began_s), unseen

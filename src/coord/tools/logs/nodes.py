@@ -23,7 +23,6 @@ from coord.observe.explain.incident import Incident
 from coord.observe.explain.present import Present, problem_of
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
-from coord.tools.logs.lines import LineReader
 from coord.tools.mixed_clusters import why_mixed
 
 _PAGES_MAX: Final = 64
@@ -42,13 +41,15 @@ class Asked:
     now: list[str] = field(factory=list)
     own: list[Incident] | None = None
     """For a user that may read no events."""
+    lines: list[str] = field(factory=list)
+    serving: list[str] = field(factory=list)
+    """The URLs of the nodes that have answered, and have a quorum."""
 
 
 @define
 class _Asking:
     connect: Connect
     timeout_s: float
-    reader: LineReader
     nursery: trio.Nursery
     is_tls: bool
     given: set[str]
@@ -60,6 +61,9 @@ class _Asking:
     overviews: list[OverviewResponse] = field(factory=list)
     clusters: dict[str, int] = field(factory=dict)
     """Of the given endpoints."""
+    lines: list[str] = field(factory=list)
+    serving: dict[str, int] = field(factory=dict)
+    """The URLs of the nodes that have a quorum, each with its cluster."""
     now_s: float = 0.0
     forgotten: list[str] = field(factory=list)
     failures: dict[tuple[str, ...], ApiError | ClientError] = field(factory=dict)
@@ -69,20 +73,21 @@ class _Asking:
             async with self.connect(urls) as client:
                 # A node that waits for its cluster has no members to list, but it has events.
                 if not cluster and (await client.status(timeout=self.timeout_s)).header.cluster_id:
-                    if await self._fetch_own(client):
+                    if await self._fetch_own(client, urls[0]):
                         return
                     await self._find_members(client, urls[0])
-                await self._fetch(client, cluster)
+                await self._fetch(client, urls[0], cluster)
         except (ApiError, ClientError) as error:
             self.failures[tuple(urls)] = error
 
-    async def _fetch_own(self, client: Client) -> bool:
+    async def _fetch_own(self, client: Client, url: str) -> bool:
         """Return False for root. The overview tells that: a refused request for events would be logged as a warning."""
         view = None
         with suppress(ApiError):
             view = await client.overview(timeout=self.timeout_s)
         if view is None or view.requests_per_s is not None:
             return False
+        self._note_quorum(url, view)
         self.own.append((await client.incidents(evidence=True, timeout=self.timeout_s, **self.asked), view))
         return True
 
@@ -105,7 +110,7 @@ class _Asking:
                 continue
         return urls
 
-    async def _fetch(self, client: Client, cluster: int) -> None:
+    async def _fetch(self, client: Client, url: str, cluster: int) -> None:
         page = await client.events(boot=1, timeout=self.timeout_s)
         node = (page.header.cluster_id, page.header.member_id)
         if cluster and node[0] not in (0, cluster):
@@ -120,20 +125,29 @@ class _Asking:
             since = show_second(parse_time(json.loads(page.lines[0])["ts"]) or 0) if page.lines else "its last start"
             self.forgotten.append(f"{page.name} has forgotten the events before {since}. Its log has them.")
         for _ in range(_PAGES_MAX):
-            for line in page.lines:
-                self.reader.take(line.decode("utf-8", "replace"))
+            self.lines += [line.decode("utf-8", "replace") for line in page.lines]
             if not page.more:
                 break
             page = await client.events(after_seq=page.last_seq, boot=page.boot, timeout=self.timeout_s)
         self.now_s = max(self.now_s, page.now_ms / 1000)
         try:
-            self.overviews.append(await client.overview(timeout=self.timeout_s))
+            self.overviews.append(view := await client.overview(timeout=self.timeout_s))
+            self._note_quorum(url, view)
         except (ApiError, ClientError) as error:
             self.forgotten.append(f"{page.name} did not say how it is now: {describe_error(error)[0]}.")
 
+    def _note_quorum(self, url: str, view: OverviewResponse) -> None:
+        if _has_quorum(view):
+            self.serving[url] = view.header.cluster_id
+
+    def serving_urls(self) -> list[str]:
+        """Return the nodes that can read the store, the given ones first. Of several clusters, none is chosen."""
+        is_one_cluster = len(set(self.serving.values())) == 1
+        return sorted(self.serving, key=lambda url: (url not in self.given, url)) if is_one_cluster else []
+
     def result(self) -> Asked:
         """Return what was learned. Of the views of a cluster, the best counts: a member that is cut off sees least."""
-        asked = Asked(self.notes())
+        asked = Asked(self.notes(), lines=self.lines)
         if mixed := why_mixed(self.clusters):
             asked.now.append(f"Now: {mixed}.")
         ranked = sorted(self.overviews, key=lambda one: (one.may_fail, one.node))
@@ -144,7 +158,7 @@ class _Asking:
                 asked.present[f"{cluster:x}" if cluster else ""] = Present(
                     self.now_s,
                     view.summary,
-                    view.may_fail >= 0 and any(one.role == "leader" for one in members),
+                    _has_quorum(view),
                     {one.name: problem_of(one.problem, one.detail) for one in members},
                     frozenset(view.alarms),
                     frozenset([*(one.node for one in ranked), *(one.name for one in members if one.is_reachable)]),
@@ -168,21 +182,32 @@ class _Asking:
         return notes + [f"{urls[0]} gave no events: {describe_error(failures[urls])[0]}." for urls in sorted(failures)]
 
 
+def _has_quorum(view: OverviewResponse) -> bool:
+    return view.may_fail >= 0 and any(one.role == "leader" for one in view.members)
+
+
 def _own(answer: IncidentsResponse, view: OverviewResponse) -> Asked:
     unseen = [*answer.unseen, *(f"{name} gave no events: {why}." for name, why in answer.silent.items())]
     unseen += [f"Only the newest {len(answer.incidents)} incidents were read."] * answer.more
+    return Asked(unseen, now=[f"Now: {view.summary}."], own=incidents_of(answer))
+
+
+def incidents_of(answer: IncidentsResponse) -> list[Incident]:
+    """Return the incidents that a node has found, in the form that the rules give them."""
     incidents = []
     for one in answer.incidents:
         times = one.began_ms / 1000, one.ended_ms and one.ended_ms / 1000
         evidence = tuple(
             {"node": line.node, "event": line.event, "at": show_time(line.time_ms / 1000), "says": line.text}
+            | ({"revision": line.revision} if line.revision else {})
+            | ({"lease": line.lease} if line.lease else {})
             for line in one.evidence
         )
         cluster = f"{answer.header.cluster_id:x}"
         incidents.append(
             Incident(one.kind, one.node or None, *times, one.summary, one.advice, evidence, cluster, (times,))
         )
-    return Asked(unseen, now=[f"Now: {view.summary}."], own=incidents)
+    return incidents
 
 
 def _url(text: str, is_tls: bool) -> str:
@@ -194,10 +219,9 @@ async def ask_nodes(
     endpoints: Sequence[str],
     connect: Connect,
     timeout_s: float,
-    reader: LineReader,
     asked: dict[str, str] | None = None,
 ) -> Asked:
-    """Give the events of all nodes to `reader`, and ask how they are now.
+    """Fetch the events of all nodes, and ask how they are now.
 
     `asked` has the argument of `Client.incidents` that narrows a user's own incidents.
 
@@ -208,14 +232,14 @@ async def ask_nodes(
     # Whoever chose TLS must not have the password sent in the clear to a member that advertises http.
     is_tls = any(endpoint.is_tls for endpoint in parsed)
     async with trio.open_nursery() as nursery:
-        asking = _Asking(connect, timeout_s, reader, nursery, is_tls, set(given), asked or {})
+        asking = _Asking(connect, timeout_s, nursery, is_tls, set(given), asked or {})
         for url in given:
             nursery.start_soon(asking.ask, [url])
-    if asking.own:
+    if asking.own or asking.heard:
         # A member that is cut off hears least.
-        return _own(*min(asking.own, key=lambda pair: len(pair[0].silent)))
-    if asking.heard:
-        return asking.result()
+        result = _own(*min(asking.own, key=lambda pair: len(pair[0].silent))) if asking.own else asking.result()
+        result.serving = asking.serving_urls()
+        return result
     errors = [asking.failures[urls] for urls in sorted(asking.failures)]
     # What a node has said helps more than the silence of another one.
     error = next((error for error in errors if isinstance(error, ApiError)), errors[0])

@@ -12,9 +12,9 @@ import time
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, cast
+from typing import Any, Final, cast
 
-from attrs import evolve
+from attrs import define, evolve, field
 
 from coord.cli.command import Command
 from coord.cli.flags import Flag, Parsed, text_value
@@ -26,7 +26,7 @@ from coord.helpers.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms
 from coord.helpers.printable import printable
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.questions import Question
+from coord.observe.explain.questions import InHistory, Question
 from coord.observe.explain.rules.actions import outside_namespace
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
@@ -42,34 +42,54 @@ _HOW_TO_LIST: Final = {
     "service": "'coord services' lists them",
     "key": "a prefix works too",
 }
-_Read = tuple[list[str], list[str], list[Incident] | None]
-"""What could not be read, how the cluster is now, and the incidents of a user that may read no events."""
+_Times = tuple[float | None, float | None]
+"""`--since` and `--until`."""
+
+
+@define
+class _Report:
+    """`now` says how the cluster is, and `holders` who holds the name that was asked for."""
+
+    explainer: Explainer
+    reader: LineReader
+    incidents: list[Incident]
+    unseen: list[str]
+    now: list[str] = field(factory=list)
+    holders: list[str] = field(factory=list)
+    history: dict[str, Any] | None = None
+    """What the store has answered, for JSON."""
+    is_own: bool = False
+    """True for a user that may read no events."""
 
 
 def _explain(line: Parsed, settings: Settings) -> None:
     if settings.format != "simple" and not settings.is_json:
         hint = "--write-out takes one of simple, json, jsonl here"
         raise CommandError(f"{settings.format} not supported as output format", status=EXIT_FEATURE, hint=hint)
-    explainer = _explainer(line, settings.namespace)
-    reader = LineReader(explainer.feed, time.time())
-    unseen, now, own = _read(line, settings, reader, explainer)
-    incidents = explainer.incidents() if own is None else [one for one in own if explainer.is_in_time(one)]
+    times = _times(line)
+    question = _question(line, settings.namespace)
+    if (logs := _logs_named(line)) is None:
+        result = _from_cluster(line, settings, times, question)
+    else:
+        explainer, reader = _explainer(times, question)
+        unseen = read_logs(logs, reader)
+        result = _Report(explainer, reader, explainer.incidents(), unseen)
+    explainer = result.explainer
+    incidents = result.incidents
     if settings.namespace:
         for found in (incidents, explainer.changes):
             found[:] = [evolve(one, advice=outside_namespace(one.advice)) for one in found]
-    counts = _counts(reader) if own is None else []
-    unseen = [*unseen, *explainer.unseen]
-    notes = [*now, *counts, *explainer.notes]
+    unseen = [*result.unseen, *explainer.unseen]
+    notes = [*result.now, *([] if result.is_own else _counts(result.reader)), *explainer.notes]
     if settings.is_json:
-        _show_json(settings.format, incidents, explainer, unseen, now)
-        for note in (*unseen, *notes):
+        _show_json(settings.format, result, unseen)
+        for note in (*unseen, *result.holders, *notes):
             show_message(note)
         return
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     paragraphs = partial(report, width=width, has_evidence=line.on("verbose"))
-    lines = [*map(printable, unseen), ""] if unseen else []
-    nothing = _nothing(line, reader, explainer, bool(unseen)) if own is None else "No incidents of yours were found."
-    lines += list(paragraphs(incidents)) or [nothing, ""]
+    lines = [*map(printable, (*unseen, *result.holders)), ""] if unseen or result.holders else []
+    lines += list(paragraphs(incidents)) or [_nothing(line, result, bool(unseen)), ""]
     if not line.on("verbose") and not _asked(line):
         lines += folded_changes(explainer.changes, width)
     elif explainer.changes:
@@ -81,11 +101,23 @@ def _explain(line: Parsed, settings: Settings) -> None:
     show(text_lines([*lines, *map(printable, notes)]))
 
 
-def _explainer(line: Parsed, namespace: str) -> Explainer:
+def _explainer(times: _Times, question: Question | None) -> tuple[Explainer, LineReader]:
+    explainer = Explainer(since_s=times[0], until_s=times[1], question=question)
+    return explainer, LineReader(explainer.feed, time.time())
+
+
+def _times(line: Parsed) -> _Times:
     since_s = line.given.get("since")
     until_s = line.given.get("until")
     if since_s is not None and until_s is not None and since_s > until_s:
         raise bad_arguments("--since is later than --until", "swap them")
+    for flag, at_s in (("since", since_s), ("until", until_s)):
+        if at_s is not None:
+            show_message(understood(flag, round(at_s * 1000), time.time_ns() // 1_000_000))
+    return since_s, None if until_s is None else end_of_second_ms(round(until_s * 1000)) / 1000
+
+
+def _question(line: Parsed, namespace: str) -> Question | None:
     asked = _asked(line)
     if len(asked) > 1:
         raise bad_arguments(
@@ -94,13 +126,7 @@ def _explainer(line: Parsed, namespace: str) -> Explainer:
     for about, name in asked.items():
         if not name:
             raise bad_arguments(f"--{about} needs the name of a {about}", _HOW_TO_LIST[about])
-    for flag, at_s in (("since", since_s), ("until", until_s)):
-        if at_s is not None:
-            show_message(understood(flag, round(at_s * 1000), time.time_ns() // 1_000_000))
-    if until_s is not None:
-        until_s = end_of_second_ms(round(until_s * 1000)) / 1000
-    question = next((Question(about, namespace + name) for about, name in asked.items()), None)
-    return Explainer(since_s=since_s, until_s=until_s, question=question)
+    return next((Question(about, namespace + name) for about, name in asked.items()), None)
 
 
 def _asked(line: Parsed) -> dict[str, str]:
@@ -131,14 +157,13 @@ def _time_value(text: str) -> float:
     return parse_time_ms(text, time.time_ns() // 1_000_000) / 1000
 
 
-def _read(line: Parsed, settings: Settings, reader: LineReader, explainer: Explainer) -> _Read:
+def _logs_named(line: Parsed) -> list[str] | None:
+    """Return the files to read, or None if the nodes are to be asked."""
     if line.words:
         if "endpoints" in line.given:
             show_message("Warning: --endpoints has no effect, because logs were named")
-        return read_logs(line.words, reader), [], None
-    if "endpoints" not in line.given and _has_input():
-        return read_logs([STANDARD_INPUT], reader), [], None
-    return _ask(settings, reader, explainer, _asked(line))
+        return list(line.words)
+    return [STANDARD_INPUT] if "endpoints" not in line.given and _has_input() else None
 
 
 def _has_input() -> bool:
@@ -155,17 +180,50 @@ def _has_input() -> bool:
     return bool(cast(io.BufferedReader, sys.stdin.buffer).peek(1))
 
 
-def _ask(settings: Settings, reader: LineReader, explainer: Explainer, question: dict[str, str]) -> _Read:
+def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Question | None) -> _Report:
     import trio  # only here: reading files needs no event loop
 
     import coord
+    from coord.tools.blame.answer import Logged, answer, leases_of
+    from coord.tools.blame.live import Live, ask_store
+    from coord.tools.blame.search import Subject
+    from coord.tools.blame.sentences import Wording
     from coord.tools.logs.nodes import ask_nodes
 
-    connect = partial(coord.connect, timeout=settings.dial_timeout_s, exactly_once=False, **settings.access)
+    access: dict[str, Any] = settings.access | {"exactly_once": False}
+    timeout_s = settings.command_timeout_s
     with cluster_errors():
-        asked = trio.run(ask_nodes, settings.endpoints, connect, settings.command_timeout_s, reader, question)
+        connect = partial(coord.connect, timeout=settings.dial_timeout_s, **access)
+        asked = trio.run(ask_nodes, settings.endpoints, connect, timeout_s, _asked(line))
+    live = Live()
+    words = None
+    if question is not None:
+        since_ms, until_ms = (0 if at_s is None else max(1, round(at_s * 1000)) for at_s in times)
+        subject = Subject(question.about, os.fsencode(_asked(line)[question.about]), since_ms, until_ms)
+        connect_sync = partial(coord.connect_sync, timeout=timeout_s, connect_timeout=settings.dial_timeout_s, **access)
+        live = ask_store(asked.serving, connect_sync, subject, is_root=asked.own is None)
+        if (found := live.found) is None:
+            asked.unseen.insert(0, f"Only the logs answer, because the history could not be read: {live.why_not}.")
+        else:
+            words = Wording(subject, os.fsencode(settings.namespace), found)
+            revisions = frozenset(end.revision for end in found.ends)
+            question = evolve(question, in_history=InHistory(revisions, leases_of(found), found.searched_after))
+    explainer, reader = _explainer(times, question)
     explainer.present = asked.present
-    return asked.unseen, asked.now, asked.own
+    for text in asked.lines:
+        reader.take(text)
+    incidents = explainer.incidents() if asked.own is None else list(filter(explainer.is_in_time, asked.own))
+    result = _Report(explainer, reader, incidents, asked.unseen, asked.now, is_own=asked.own is not None)
+    if words is not None and question is not None:
+        of_leases = live.of_leases if result.is_own else list(filter(question.is_only_about_lease, incidents))
+        of_name = [one for one in incidents if result.is_own or one not in of_leases]
+        answered = answer(words, Logged(of_name, of_leases, explainer.faults), live.cluster)
+        result.incidents = answered.incidents
+        explainer.changes += answered.changes
+        result.unseen = [*answered.unseen, *filter(question.outlasts_history, result.unseen)]
+        result.holders = list(words.present())
+        result.history = words.as_json()
+    return result
 
 
 def _counts(reader: LineReader) -> list[str]:
@@ -175,7 +233,13 @@ def _counts(reader: LineReader) -> list[str]:
     return [f"{read} Skipped {skipped}." if skipped else read]
 
 
-def _nothing(line: Parsed, reader: LineReader, explainer: Explainer, has_gaps: bool) -> str:
+def _nothing(line: Parsed, result: _Report, has_gaps: bool) -> str:
+    explainer = result.explainer
+    reader = result.reader
+    if result.is_own:
+        return "No incidents of yours were found."
+    if result.history is not None:
+        return "No loss was found."
     if not reader.events:
         return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
     if explainer.warnings:
@@ -187,7 +251,9 @@ def _nothing(line: Parsed, reader: LineReader, explainer: Explainer, has_gaps: b
     return "No incidents in the lines that are there." if has_gaps or reader.cut else "No incidents."
 
 
-def _show_json(form: str, incidents: list[Incident], explainer: Explainer, unseen: list[str], now: list[str]) -> None:
+def _show_json(form: str, result: _Report, unseen: list[str]) -> None:
+    explainer = result.explainer
+    incidents = result.incidents
     if form == "jsonl":
         show(b"".join(document(incident.as_json()) for incident in incidents))
         for one in (*explainer.changes, *explainer.warnings):
@@ -195,7 +261,8 @@ def _show_json(form: str, incidents: list[Incident], explainer: Explainer, unsee
         return
     lists = {"incidents": incidents, "changes": explainer.changes, "warnings": explainer.warnings}
     objects = {name: [one.as_json() for one in found] for name, found in lists.items()}
-    show(document({"unseen": unseen, **objects, "now": now}))
+    history = {} if result.history is None else {"history": result.history}
+    show(document({"unseen": unseen, **objects, "now": [*result.holders, *result.now], **history}))
 
 
 explain = Command(
@@ -211,6 +278,10 @@ explain = Command(
     Without a FILE, it asks all nodes for their recent events, and how they are now. That needs no quorum. Nodes
     keep their recent events through restarts. A user without the role root learns only how its locks, instances and
     keys were lost, and what quotas and limits did to it.
+
+    With --key, --lock or --service, it first asks the store who holds that name now, and how it was last given up or
+    lost. The logs then add the reason. Without a quorum, from files, and for the time before the last compaction,
+    only the logs answer.
 
     --key is another name for --prefix. But it still names the key of a TLS certificate if --cert is given too, or if
     it is a file with a private key.
@@ -232,9 +303,9 @@ explain = Command(
         Flag("verbose", "Show each change and warning, and the evidence with a lane for each node.", short="v"),
         Flag("since", f"Leave out incidents that ended before this time: {TIME_EXAMPLES}.", "", _time_value, "TIME"),
         Flag("until", "Leave out incidents that began after this time.", "", _time_value, "TIME"),
-        Flag("lock", "Show only how this lock, election, job or partition was lost.", "", text_value, "NAME"),
-        Flag("service", "Show only how this service lost its instances.", "", text_value, "NAME"),
-        Flag("prefix", "Show only who deleted this key, or keys that begin so.", "", text_value, "KEY"),
+        Flag("lock", "Show who holds or has lost this lock, election, job or partition.", "", text_value, "NAME"),
+        Flag("service", "Show the instances of this service, and how it has lost some.", "", text_value, "NAME"),
+        Flag("prefix", "Show who last changed or deleted this key, or keys that begin so.", "", text_value, "KEY"),
     ),
     reread=_with_key_as_question,
 )

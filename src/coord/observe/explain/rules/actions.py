@@ -30,7 +30,7 @@ _MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
 _URL: Final = re.compile(r"'([^']*)'")
 _EXPIRY_S_MAX: Final = 60.0
 """The line about a holder can follow the delete of its keys by so much."""
-_REVERT: Final = "coord revert"
+_ASK: Final = "coord explain"
 _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 
 
@@ -114,18 +114,21 @@ def sentence_about_expiry(expiry: Event, holders: list[Event]) -> str:
 
 
 def revert_advice(event: Event) -> str:
-    """Return how to undo a write. A revert brings no key back whose lease has ended."""
+    """Return how to find out whether a write can be undone.
+
+    The logs have only some of the writes, so a revert that they advise could undo later ones. Only the history tells.
+    """
     if event.text("lease") or event.text("operation").startswith("lease"):
         return "Check whether that client meant to end all keys of the lease."
     keys = event.texts("keys")
     prefix = keys[0] if len(keys) == 1 else _prefix_of(event)
-    command = f"{_REVERT} --to {int(event.number('revision')) - 1} {shell_word(prefix, 'PREFIX')}"
-    return f"If that was a mistake, try '{command}' before the next compaction."
+    command = f"{_ASK} --prefix {shell_word(prefix, 'PREFIX')}"
+    return f"If that was a mistake, ask the cluster with '{command}' how to undo it, before the next compaction."
 
 
 def outside_namespace(advice: str) -> str:
-    """Return advice for a reader who has a namespace. The logs name whole keys, so a revert of them must have none."""
-    return advice.replace(f"'{_REVERT} --to", f"'{_REVERT} --namespace= --to")
+    """Return advice for a reader who has a namespace. The logs name whole keys, so its command must have none."""
+    return advice.replace(f"'{_ASK} --prefix", f"'{_ASK} --namespace= --prefix")
 
 
 def other_actions(logs: Logs) -> Iterator[Finding]:

@@ -41,7 +41,7 @@ _REPEATS_S: Final = 120.0
 _EXAMPLES: Final = 3
 _REFUSALS_MAX: Final = 200
 """So many refusals before an expiry are examined."""
-_CHECK_CLIENT: Final = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
+CHECK_CLIENT: Final = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
 _MEND_OUTAGE: Final = "Mend the cause of that outage. A longer TTL outlasts short ones."
 _MEND_ACCESS: Final = "Give that program its access back, or stop it."
 _ADVICE_BY_CAUSE: Final = {
@@ -303,14 +303,14 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
         if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
     ]
     fault, outage_s = min(outages, key=lambda one: one[0].kind != "quorum_lost", default=(None, 0.0))
-    advice = _ADVICE_BY_CAUSE.get(said, _CHECK_CLIENT) if said != "ended" else _CHECK_CLIENT
+    advice = _ADVICE_BY_CAUSE.get(said, CHECK_CLIENT) if said != "ended" else CHECK_CLIENT
     if fault is not None:
         # A time of last life is earlier than the death.
         bound = "at most " if any(one.name == DOWNTIME for one in fault.events) else ""
         return f"The cluster was away: no leader answered for {bound}{span(outage_s)}.", _MEND_OUTAGE, fault
     if refusal is not None:
         why = f"{refusal.node} refused a client of that user and host in that time ({_reason_of(refusal)})."
-        advice = f"If that was this program, give it its access back. {_CHECK_CLIENT}"
+        advice = f"If that was this program, give it its access back. {CHECK_CLIENT}"
         return why, advice, _change_behind(logs, refusal)
     if _follows_gap(logs, faults, expiry):
         why = f"Cause unknown: {expiry.node} had just started, and no log shows for how long it was down."
@@ -406,7 +406,7 @@ def _reported(logs: Logs, run: list[Event]) -> Finding:
     holders = listed(name for event in run for name in clients_of(event))
     user = f" (the user {first.text('user')})" if first.text("user") else ""
     cause = f"{holders}{user} reports that it lost {_lost(run)}. {_word_of(first)}"
-    advice = _ADVICE_BY_CAUSE.get(first.text("cause"), _CHECK_CLIENT)
+    advice = _ADVICE_BY_CAUSE.get(first.text("cause"), CHECK_CLIENT)
     fault = None
     if first.text("cause") == "unanswered":
         faults = [one for one in _faults_in(logs, since_s, lost_s) if one.ended_s >= since_s]

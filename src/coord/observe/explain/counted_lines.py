@@ -1,0 +1,34 @@
+"""Says which lines are missing because clients caused too many of them, so that nodes only counted them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from math import inf
+from typing import Final
+
+from coord.observe.explain.event import Event, show_second
+from coord.observe.explain.logs import Logs, count_text
+
+COUNTED: Final = "log.rate.reached"
+_SAYS: Final = "clients caused too many lines of"
+
+
+def counted_lines(
+    logs: Logs, matters: Callable[[Event], bool], since_s: float = -inf, until_s: float = inf
+) -> Iterator[str]:
+    """Yield a sentence for each kind of line that `matters`. Teams read these too, so they name no user."""
+    by_kind: dict[str, list[Event]] = defaultdict(list)
+    for event in filter(matters, logs.named(COUNTED, until_s=until_s)):
+        if logs.end_of([event]) >= since_s and not event.text("kind").endswith("without locks"):
+            by_kind[event.text("kind")].append(event)
+    for kind, events in by_kind.items():
+        since = show_second((logs.start_of(events[0]) or events[0]).at_s)
+        count = count_text(events)
+        pending = "" if count.isdigit() else " A node logs the whole count when that has stopped for a minute."
+        yield f"Since {since}, {_SAYS} {kind}. Only counted: {count}.{pending}"
+
+
+def is_about_counted_lines(sentence: str) -> bool:
+    """Return whether `counted_lines` has made a sentence."""
+    return _SAYS in sentence

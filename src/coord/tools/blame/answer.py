@@ -1,0 +1,181 @@
+"""Joins the ends that the store's history has with the reasons that the logs have. Pure.
+
+A line belongs to an end only if it has the end's revision, or tells of the end of its lease. That a deleted range
+covers the name proves nothing, because the key may have been written and deleted again since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from math import inf
+from typing import Any, Final
+
+from attrs import define, evolve, field, frozen
+
+from coord.helpers.printable import printable
+from coord.observe.explain.event import parse_time, span
+from coord.observe.explain.incident import Incident
+from coord.observe.explain.questions import ABOUT_LEASES, ABOUT_NAMES, NAMESPACE_HINT, is_short_stall
+from coord.observe.explain.rules.holders import CHECK_CLIENT, KINDS
+from coord.tools.blame.ends import End, Verdict, recipe_of
+from coord.tools.blame.search import Found
+from coord.tools.blame.sentences import Wording
+
+_TTL_S_ASSUMED: Final = 10.0
+"""The history does not have the TTL of a lease that has ended. This stands for it if no line has it either."""
+_SAME_TIME_S: Final = 3.0
+_RANGE_KINDS: Final = ("keys_deleted", "keys_changed", "large_delete")
+
+
+@frozen
+class Logged:
+    """What the logs say of the name, of the leases that its keys had, and of the cluster."""
+
+    of_name: Sequence[Incident]
+    of_leases: Sequence[Incident] = ()
+    faults: Sequence[Incident] = ()
+
+
+@define
+class Answer:
+    """`incidents` has the losses and the faults near them, and `changes` the ends that were no fault."""
+
+    incidents: list[Incident] = field(factory=list)
+    changes: list[Incident] = field(factory=list)
+    unseen: list[str] = field(factory=list)
+
+
+def leases_of(found: Found) -> frozenset[str]:
+    """Return the leases whose lines may tell the reason of an end, as the log writes them."""
+    return frozenset(f"{end.main.pair.lease:x}" for end in found.ends if end.may_end_lease)
+
+
+def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
+    """Return the ends with their reasons, the faults near them, and what only the logs have."""
+    found = words.found
+    result = Answer(unseen=list(words.extent()))
+    logged = [*logs.of_name, *logs.of_leases]
+    told: list[Incident] = []
+    near: dict[int, Incident] = {}
+    for stored in found.ends:
+        reasons = [one for one in logged if any(_belongs_to(line, stored) for line in one.evidence)]
+        reason = min(reasons, key=lambda one: one.kind not in KINDS, default=None)
+        # A rule tells repeats as one incident. That is shown once, with the newest of its ends.
+        news = None if reason in told else reason
+        told += reasons
+        is_named = reason is not None and reason.kind in KINDS and reason in logs.of_name
+        end = _corrected(words, stored, reason, is_named=is_named)
+        is_missing = _is_plain(words, end) and any(one.is_deleted and one.is_last for one in end.holdings)
+        is_incident = end.main.is_loss or is_missing
+        (result.incidents if is_incident else result.changes).append(_incident(words, end, news, is_named, cluster))
+        if end.main.pair.lease and end.time_ms and not end.main.is_waiter:
+            for fault, said in _coincidences(found, end, reason, logs.faults):
+                near.setdefault(id(fault), evolve(fault, summary=f"{fault.summary} {said}"))
+    left = [one for one in logs.of_name if one not in told and _still_counts(one, found)]
+    if not (found.ends or found.holders or left):
+        hint = "" if words.namespace else f" {NAMESPACE_HINT}"
+        result.unseen.append(f"Neither the history nor the logs have such a {words.subject.about} in that time.{hint}")
+    causes = {(one.kind, one.node, one.began_s) for one in left}
+    result.incidents += [evolve(one, advice="") if one.kind in _RANGE_KINDS else one for one in left]
+    result.incidents += [one for one in near.values() if (one.kind, one.node, one.began_s) not in causes]
+    for incidents in (result.incidents, result.changes):
+        incidents.reverse()  # ends of the same second keep the order of their revisions
+        incidents.sort(key=lambda one: one.began_s)
+    return result
+
+
+def _belongs_to(line: Mapping[str, Any], end: End) -> bool:
+    if line.get("event") in ABOUT_NAMES and line.get("revision"):
+        return bool(line["revision"] == end.revision)
+    if line.get("event") not in ABOUT_LEASES or not end.may_end_lease:
+        return False
+    # Without an author, the key may have been released in order, long before its lease ended.
+    is_near = abs((parse_time(line.get("at")) or 0) - (end.time_ms or 0) / 1000) <= _SAME_TIME_S
+    return line.get("lease") == f"{end.main.pair.lease:x}" and (end.author is not None or is_near)
+
+
+def _still_counts(logged: Incident, found: Found) -> bool:
+    """Return whether to show what the logs say, although it belongs to none of the ends that are shown."""
+    if logged.kind not in _RANGE_KINDS:
+        return True
+    is_unsearched = all(line.get("revision", 0) <= found.searched_after for line in logged.evidence)
+    return is_unsearched and not (found.is_one_key and found.ends)
+
+
+def _corrected(words: Wording, end: End, reason: Incident | None, *, is_named: bool) -> End:
+    """Take the word of the node that has logged an end. It knew the ids of clients, and the permits of a semaphore."""
+    main = end.main
+    recipe = recipe_of(main.pair)
+    if reason is None or recipe is None:
+        return end
+    name = words.key(recipe.name)
+    lease = f"{main.pair.lease:x}"
+    if any(line.get("lease") == lease and name in (line.get("awaited") or ()) for line in reason.evidence):
+        better = evolve(main, is_waiter=True)
+    elif is_named:
+        better = evolve(main, is_waiter=False, is_logged_loss=True)
+    else:
+        return end
+    return evolve(end, holdings=[better if one is main else one for one in end.holdings])
+
+
+def _is_plain(words: Wording, end: End) -> bool:
+    return not end.main.pair.lease and words.subject.about == "key"
+
+
+def _kind_of(words: Wording, end: End) -> str:
+    main = end.main
+    about = words.subject.about
+    if _is_plain(words, end) or main.is_overwrite:
+        return "keys_deleted" if main.is_deleted else "keys_changed"
+    if not main.is_loss:
+        return "holding_ended"
+    if recipe := recipe_of(main.pair):
+        about = "service" if recipe.is_service else "lock"
+    return f"{about}_lost"
+
+
+def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool, cluster: str) -> Incident:
+    main = end.main
+    logged = reason.summary if reason else ""
+    tells_write = f"(revision {end.revision})" in logged
+    is_logged_loss = reason is not None and reason.kind in KINDS and main.is_loss
+    if is_named and is_logged_loss:
+        sentences = [logged, "" if tells_write else words.act(end)]
+    elif tells_write and reason is not None and reason.kind in _RANGE_KINDS:
+        sentences = [logged, words.included(end), words.whose(end)]
+    else:
+        sentences = [words.act(end), words.whose(end), logged * is_logged_loss]
+    advice = ""
+    if reason is not None and is_logged_loss:
+        advice = reason.advice
+    elif main.is_loss and main.pair.lease:
+        advice = CHECK_CLIENT if main.verdict is Verdict.EXPIRED else "Check whether the holder has noticed."
+    ended_s = (end.time_ms or 0) / 1000
+    times = (reason.began_s, reason.ended_s) if reason and (is_logged_loss or not ended_s) else (ended_s, ended_s)
+    return Incident(
+        _kind_of(words, end),
+        reason.node if reason else None,
+        *times,
+        printable(" ".join(filter(None, sentences))) + " The store has no time for that write." * (not times[0]),
+        f"{advice} {words.revert(end)}".strip(),
+        reason.evidence if reason else (),
+        cluster,
+        (times,),
+    )
+
+
+def _coincidences(
+    found: Found, end: End, reason: Incident | None, faults: Sequence[Incident]
+) -> Iterator[tuple[Incident, str]]:
+    """Yield the faults within one TTL before an end, each with a sentence that says so."""
+    logged = [line["ttl_s"] for line in (reason.evidence if reason else ()) if type(line.get("ttl_s")) is int]
+    ttl_s = max(logged or [one.ttl_s for one in found.holders if one.ttl_s] or [_TTL_S_ASSUMED])
+    ended_s = (end.time_ms or 0) / 1000
+    for fault in faults:
+        is_near = any(
+            began_s <= ended_s + 1 and (inf if until_s is None else until_s) >= ended_s - ttl_s
+            for began_s, until_s in fault.intervals
+        )
+        if is_near and not is_short_stall(fault.kind, fault.intervals):
+            yield fault, f"That was within {span(ttl_s)} before revision {end.revision}, which may be a coincidence."

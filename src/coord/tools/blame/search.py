@@ -1,0 +1,283 @@
+"""Asks the store who holds a name, and how its holdings have ended. These are steps, so they do no I/O themselves."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from attrs import define, evolve, field, frozen
+
+from coord.client import requests
+from coord.client.admin import history, locks
+from coord.client.admin.authors import Author
+from coord.client.admin.writes import AuthorSearch, Query, Write, newest_writes
+from coord.client.responses import RangeResponse
+from coord.client.steps import Steps, ask_once
+from coord.client.txn import interval
+from coord.errors import Compacted, PermissionDenied
+from coord.observe.lock_names import is_named
+from coord.protocol.locks import SIDES, lease_in_name, prefix_of
+from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, worth_telling, writes_of
+from coord.types import Holder, KeyValue
+
+WRITTEN_KEYS_MAX: Final = 100_000
+"""The search goes no further back when it has read so many changes of keys."""
+_KEYS_OF_WRITE_MAX: Final = 1_000
+_PRESENT_KEYS_MAX: Final = 10_000
+_QUEUES_READ_MAX: Final = 100
+_HOLDERS_SHOWN: Final = 3
+_REVERTS_TRIED: Final = 3
+
+
+@frozen
+class Subject:
+    """The name that is asked for, without the client's namespace. `about` is `key`, `lock` or `service`."""
+
+    about: str
+    name: bytes
+    since_ms: int = 0
+    until_ms: int = 0
+
+
+@frozen
+class Held:
+    """A key that exists. `writer` made its last put, and `holder` asked for its lease."""
+
+    pair: KeyValue
+    writer: Author | None = None
+    holder: Holder | None = None
+    ttl_s: int = 0
+
+
+@frozen
+class Revert:
+    """A revert that undoes one write, and no later one."""
+
+    key: bytes
+    is_prefix: bool
+
+
+@define
+class Found:
+    """What the store knows of a name. All writes above the revision `searched_after` were read."""
+
+    holders: list[Held] = field(factory=list)
+    holder_count: int = 0
+    waiter_count: int = 0
+    has_more_keys: bool = False
+    ends: list[End] = field(factory=list)
+    loss_count: int = 0
+    reverts: dict[int, Revert] = field(factory=dict)
+    """By the revision of the end."""
+    searched_after: int = 0
+    compact_revision: int = 0
+    oldest_ms: int | None = None
+    """The time of the oldest write that was read, if the search has stopped at its bound."""
+    is_cut: bool = False
+    is_one_key: bool = False
+    denied: list[bytes] = field(factory=list)
+    why_unknown: str = ""
+
+
+@define
+class _Range:
+    """A key, or all keys that begin with it, and what was read of them."""
+
+    key: bytes
+    is_prefix: bool
+    present: list[KeyValue] = field(factory=list)
+    then: list[KeyValue] = field(factory=list)
+    """The keys as the newest of the `writes` has left them."""
+    writes: list[Write] = field(factory=list)
+    has_more_keys: bool = False
+
+    @property
+    def end(self) -> bytes:
+        return interval(self.key, self.is_prefix, None)[1]
+
+
+@define
+class Search:
+    """One question. Once `is_late` returns True, the search reads no older writes."""
+
+    subject: Subject
+    is_late: Callable[[], bool]
+    _found: Found = field(factory=Found)
+    _ranges: list[_Range] = field(factory=list)
+    _until: int = 0
+    """The newest revision that the question is about."""
+    _keys_left: int = WRITTEN_KEYS_MAX
+
+    def steps(self) -> Steps[Found]:
+        """Raises `Unimplemented` on a node before 0.9, and `PermissionDenied` if none of the keys may be read."""
+        found = self._found
+        if self.subject.until_ms:
+            self._until = max(1, (yield from ask_once(history.revision_at(self.subject.until_ms))).high)
+        yield from self._read_ranges()
+        present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
+        then = {pair.key: pair for one in self._ranges for pair in one.then}.values()
+        permits = yield from self._permits()
+        ends = list(self._asked(find_ends(_merged(self._ranges), then, permits)))
+        queues = Queues(present, permits)
+        living = [pair for pair in present if self._concerns(pair)]
+        holders = sorted((pair for pair in living if not queues.is_waiter(pair)), key=lambda pair: -pair.mod_revision)
+        search = AuthorSearch()
+        shown = holders[:_HOLDERS_SHOWN]
+        authors = yield from search.find([*((pair.key, pair.mod_revision) for pair in shown), *writes_of(ends)])
+        ends = [judged(end, authors) for end in ends]
+        found.ends = worth_telling(ends)
+        found.loss_count = sum(end.main.is_loss for end in ends)
+        found.why_unknown = search.why_unknown
+        found.holder_count = len(holders)
+        found.waiter_count = len(living) - len(holders)
+        found.has_more_keys = any(one.has_more_keys for one in self._ranges)
+        for pair in shown:
+            found.holders.append((yield from _held(pair, authors.get(pair.mod_revision))))
+        for end in found.ends:
+            if revert := (yield from self._safe_revert(end)):
+                found.reverts[end.revision] = revert
+        return found
+
+    def _read_ranges(self) -> Steps[None]:
+        name = self.subject.name
+        if self.subject.about != "key":
+            name = name.rstrip(b"/") or name
+            if self.subject.about == "lock":
+                yield from self._read(_Range(name, False))
+                yield from self._read(_Range(b"/locks/" + name, False))
+            yield from self._read(_Range(name.removesuffix(b"/") + b"/", True))
+        elif name.endswith(b"/") or not (yield from self._read(_Range(name, False))):
+            yield from self._read(_Range(name, True))
+        else:
+            # The history of the key `db` must not be buried under that of `db_pool`.
+            self._found.is_one_key = True
+            if lease_in_name(name):
+                queue = prefix_of(name)
+                yield from self._read(_Range(prefix_of(queue[:-1]) if queue.endswith(SIDES) else queue, True))
+            elif (yield from self._read(_Range(name + b"/", True))):
+                self._found.is_one_key = False
+            self._found.denied.clear()
+        if not self._ranges:
+            raise PermissionDenied("you may not read these keys")
+
+    def _read(self, keys: _Range) -> Steps[bool]:
+        """Read the keys of a range and their newest writes. Return whether there are any."""
+        try:
+            page = yield from _list(keys, 0)
+            keys.present = page.kvs
+            keys.has_more_keys = page.more
+            self._until = self._until or page.header.revision
+            yield from self._read_writes(keys)
+        except PermissionDenied:
+            self._found.denied.append(keys.key)
+            return False
+        if self._until == page.header.revision and not page.more:
+            keys.then = keys.present
+        else:
+            yield from self._read_queues(keys)
+        self._ranges.append(keys)
+        return bool(keys.present or keys.writes)
+
+    def _read_queues(self, keys: _Range) -> Steps[None]:
+        """Read the queues in which a contender has ended, as they were after the newest write that was read."""
+        recipes = (recipe_of(one.before) for write in keys.writes for one in write.keys if one.before)
+        for prefix in islice({one: 0 for recipe in recipes if recipe for one in recipe.rivals}, _QUEUES_READ_MAX):
+            with suppress(PermissionDenied, Compacted):
+                keys.then += (yield from _list(_Range(prefix, True), self._until)).kvs
+
+    def _read_writes(self, keys: _Range) -> Steps[None]:
+        found = self._found
+        query = Query(keys.key, keys.end, until=self._until, keys_max=_KEYS_OF_WRITE_MAX)
+        while True:
+            page = yield from newest_writes(query)
+            keys.writes += page.writes
+            self._keys_left -= sum(len(write.keys) for write in page.writes)
+            found.compact_revision = max(found.compact_revision, page.compact_revision)
+            found.searched_after = max(found.searched_after, page.compact_revision)
+            oldest_ms = page.writes[-1].time_ms if page.writes else None
+            if page.older <= page.compact_revision or (oldest_ms and oldest_ms + 1000 < self.subject.since_ms):
+                return
+            if self._keys_left <= 0 or self.is_late():
+                if page.older > found.searched_after:
+                    found.searched_after = page.older
+                    found.oldest_ms = oldest_ms
+                found.is_cut = True
+                return
+            query = evolve(query, until=page.older)
+
+    def _permits(self) -> Steps[dict[bytes, int]]:
+        """The history does not have the permits of a semaphore. They are known while it has a contender."""
+        prefix = self.subject.name.rstrip(b"/")
+        listed = yield from ask_once(locks.locks(prefix_of(prefix)[:-1] if lease_in_name(prefix) else prefix))
+        return {lock.name: lock.permits for lock in listed.locks if lock.permits > 1}
+
+    def _asked(self, ends: list[End]) -> Iterator[End]:
+        for end in ends:
+            holdings = [one for one in end.holdings if self._concerns(one.pair)]
+            # The store dates all writes of a second by the first of them.
+            if holdings and (end.time_ms is None or end.time_ms + 1000 > self.subject.since_ms):
+                yield evolve(end, holdings=holdings)
+
+    def _concerns(self, pair: KeyValue) -> bool:
+        """Return whether a key belongs to the name, and not to another lock or service whose keys lie below it."""
+        name = self.subject.name
+        if self.subject.about == "key":
+            return pair.key.startswith(name)
+        name = name.rstrip(b"/")
+        if (recipe := recipe_of(pair)) is not None:
+            return is_named(os.fsdecode(recipe.name), os.fsdecode(name))
+        if not pair.key.startswith(name + b"/"):
+            return True
+        return bool(pair.lease) and (self.subject.about == "service" or prefix_of(pair.key) == name + b"/")
+
+    def _safe_revert(self, end: End) -> Steps[Revert | None]:
+        for revert in islice(self._reverts(end), _REVERTS_TRIED):
+            keys = _Range(revert.key, revert.is_prefix)
+            if not (yield from newest_writes(Query(keys.key, keys.end, after=end.revision, limit=1))).writes:
+                return revert
+        return None
+
+    def _reverts(self, end: End) -> Iterator[Revert]:
+        """Yield the reverts that would undo an end, the most complete one first."""
+        plain = [one for one in end.holdings if not one.pair.lease and not one.has_lease_after]
+        keys = [one.pair.key for one in plain]
+        name = self.subject.name
+        if name not in keys and len(keys) > 1:
+            folder = prefix_of(keys[0]) if end.is_whole else b""
+            while not all(key.startswith(folder) for key in keys):
+                folder = prefix_of(folder[:-1])
+            prefix = folder if folder.startswith(name) else name
+            if any(one.is_prefix and prefix.startswith(one.key) for one in self._ranges):
+                yield Revert(prefix, True)
+        yield from (Revert(one.pair.key, False) for one in plain if one.is_last)
+
+
+def _list(keys: _Range, revision: int) -> Steps[RangeResponse]:
+    options: requests.RangeOptions = {"prefix": keys.is_prefix, "keys_only": True, "limit": _PRESENT_KEYS_MAX}
+    options["revision"] = revision
+    return ask_once(requests.range_(keys.key, options, 0))
+
+
+def _merged(ranges: Sequence[_Range]) -> list[Write]:
+    """Return the writes to all ranges, the newest first."""
+    writes: dict[int, Write] = {}
+    for write in (write for one in ranges for write in one.writes):
+        if (known := writes.get(write.revision)) is not None:
+            unread = sum(one.puts + one.deletes - len(one.keys) for one in (known, write))
+            keys = list({one.key: one for one in (*known.keys, *write.keys)}.values())
+            puts = sum(one.after is not None for one in keys)
+            writes[write.revision] = evolve(known, keys=keys, puts=puts, deletes=len(keys) - puts + unread)
+        else:
+            writes[write.revision] = write
+    return [writes[revision] for revision in sorted(writes, reverse=True)]
+
+
+def _held(pair: KeyValue, writer: Author | None) -> Steps[Held]:
+    if pair.lease:
+        with suppress(PermissionDenied):
+            lease = yield from ask_once(requests.lease_time_to_live(pair.lease, False))
+            return Held(pair, writer, lease.holder, lease.granted_ttl_s)
+    return Held(pair, writer)

@@ -1,0 +1,189 @@
+"""Words what the store knows of a name. Keys are shown whole, with their namespace, as the logs have them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from attrs import asdict, frozen
+
+from coord.helpers.printable import printable
+from coord.observe.explain.event import counted, listed, show_second, show_time
+from coord.observe.explain.keys import shell_word
+from coord.observe.lock_names import title_of
+from coord.protocol.authors import EXPIRY, REVOKE
+from coord.tools.blame.ends import LOSSES_SHOWN, End, Holding, Verdict, recipe_of
+from coord.tools.blame.search import Found, Held, Subject
+from coord.types import KeyValue
+
+_KEY_BYTES_SHOWN: Final = 200
+_BY_WHOM: Final = {
+    Verdict.OWN: "That client was the {role} itself.",
+    Verdict.ALIKE: "That was the {role} itself, or another client of etcd with the same user agent, user and host.",
+    Verdict.SAME_PROGRAM: "The {role} was {holder}, another process of the same program.",
+}
+
+
+@frozen
+class Wording:
+    """The sentences for one question."""
+
+    subject: Subject
+    namespace: bytes
+    found: Found
+
+    def key(self, key: bytes) -> str:
+        """Return a key as text. One that is cut or is no UTF-8 gets characters that keep it out of commands."""
+        whole = self.namespace + key
+        cut = "…" * (len(whole) > _KEY_BYTES_SHOWN)
+        return printable(whole[:_KEY_BYTES_SHOWN].decode(errors="backslashreplace")) + cut
+
+    def _command(self, name: str, rest: str) -> str:
+        return f"'coord {name} {'--namespace= ' * bool(self.namespace)}{rest}'"
+
+    def thing(self, pair: KeyValue) -> str:
+        """Return what a key stands for."""
+        recipe = recipe_of(pair)
+        if recipe is None:
+            return f"the key {self.key(pair.key)}"
+        if recipe.is_service:
+            return f"an instance of the service {self.key(recipe.name)}"
+        title = title_of(self.key(recipe.name))
+        return f"{'an' if title.startswith('item') else 'the'} {title}"
+
+    def present(self) -> Iterator[str]:
+        """Yield who holds the name now."""
+        found = self.found
+        name = self.key(self.subject.name)
+        yield from (printable(self._holder(one)) for one in found.holders)
+        if not found.holders:
+            yield {
+                "key": f"Now: there is no key {name}." if found.is_one_key else f"Now: no key begins with {name}.",
+                "lock": f"Now: nobody holds {name}.",
+                "service": f"Now: the service {name} has no instance.",
+            }[self.subject.about]
+        if (more := found.holder_count - len(found.holders)) > 0:
+            noun = {"key": "key", "lock": "holder", "service": "instance"}[self.subject.about]
+            yield f"Now: {name} has {'at least ' * found.has_more_keys}{counted(more, f'more {noun}')}."
+        if found.waiter_count:
+            yield f"Now: {counted(found.waiter_count, 'waiter')} in line. 'coord locks' lists them."
+
+    def _holder(self, held: Held) -> str:
+        pair = held.pair
+        if not pair.lease:
+            writer = held.writer or "an unknown author"
+            return f"Now: {self.thing(pair)} has the value that {writer} wrote at revision {pair.mod_revision}."
+        holder = held.holder or held.writer or "an unknown client"
+        said = f"Now: {holder} holds {self.thing(pair)}, with the lease {pair.lease:x}."
+        if held.holder and held.writer and held.writer.name != held.holder.name:
+            said += f" The key was last written by {held.writer}, at revision {pair.mod_revision}."
+        return said
+
+    def _ended(self, end: End) -> str:
+        """Return the keys of an end, as the object of a sentence."""
+        main = end.main
+        first = f"the key {self.key(main.pair.key)}"
+        if recipe_of(main.pair) is not None:
+            first += f" of {self.thing(main.pair).removeprefix('an instance of ')}"
+        others = sum(one.is_deleted == main.is_deleted for one in end.holdings) - 1
+        return f"{first} and {'at least ' * (not end.is_whole)}{counted(others, 'other key')}" if others else first
+
+    def act(self, end: End) -> str:
+        """Return what a write did, and who made it."""
+        main = end.main
+        keys = f"{self._ended(end)} (revision {end.revision})"
+        if end.author is not None and end.author.kind == EXPIRY:
+            return f"The lease {main.pair.lease:x} expired, which deleted {keys}."
+        if end.author is not None and end.author.kind == REVOKE:
+            client = str(end.author).removesuffix(", which revoked a lease")
+            return f"{client} revoked the lease {main.pair.lease:x}, which deleted {keys}."
+        did = "deleted" if main.is_deleted else "overwrote"
+        said = f"{end.author or 'An unknown author'} {did} {keys}."
+        if main.pair.lease and not main.is_deleted:
+            said += f" That took the key from the lease {main.pair.lease:x}."
+        return said
+
+    def included(self, end: End) -> str:
+        """Return the keys of an end, to follow a sentence that tells the whole write."""
+        return f"That included {self._ended(end)}."
+
+    def whose(self, end: End) -> str:
+        """Return whose the keys were."""
+        main = end.main
+        role = "waiter" if main.is_waiter else "holder" if main.pair.lease else "previous writer"
+        holder = str(main.holder or "")
+        said = _BY_WHOM.get(main.verdict, "The {role} was {holder}." if holder else "The {role} is unknown.")
+        said = said.format(role=role, holder=holder)
+        if others := _other_losers(end, main):
+            said += f" Keys of {listed(others)} ended too."
+        if main.is_waiter:
+            said += " Others were ahead of it in line."
+        return said
+
+    def revert(self, end: End) -> str:
+        """Return how to undo an end, if that is safe."""
+        revert = self.found.reverts.get(end.revision)
+        if revert is None:
+            is_plain = not end.main.pair.lease and not end.main.has_lease_after
+            return "That was written again since, so do not undo it." * is_plain
+        word = shell_word(self.key(revert.key), "PREFIX" if revert.is_prefix else "KEY")
+        command = self._command("revert", f"--to {end.revision - 1} {'--one-key ' * (not revert.is_prefix)}{word}")
+        said = f"If that was a mistake, try {command} before the next compaction."
+        if not revert.is_prefix and len(end.holdings) > 1:
+            said += " That brings back only this key."
+        return said
+
+    def extent(self) -> Iterator[str]:
+        """Yield how far back the search has looked, and what it has left out."""
+        found = self.found
+        if found.is_cut:
+            at = f" ({show_second(found.oldest_ms / 1000)})" if found.oldest_ms else ""
+            yield f"The history was searched back to revision {found.searched_after + 1}{at}. --until looks further."
+        elif found.compact_revision:
+            yield f"The history was searched back to the last compaction, at revision {found.compact_revision}."
+        else:
+            yield f"The history was searched back to {'the time of --since' if self.subject.since_ms else 'its start'}."
+        if found.searched_after:
+            yield "For the time before that, only the logs answer, so a later change may be missing."
+        if found.loss_count > LOSSES_SHOWN:
+            yield f"The history has {found.loss_count:,} losses. These are the newest, and --until shows others."
+        if found.denied:
+            yield f"You may not read {listed(map(self.key, found.denied))}, so that was not searched."
+        if any(end.author is None or end.main.holder is None for end in found.ends):
+            yield printable(f"Where an author is unknown, {found.why_unknown}.")
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the facts behind the sentences."""
+        found = self.found
+        holders = [
+            {
+                "key": self.key(one.pair.key),
+                "lease": f"{one.pair.lease:x}",
+                "revision": one.pair.mod_revision,
+                "author": one.writer and asdict(one.writer),
+            }
+            for one in found.holders
+        ]
+        return {
+            "holders": holders,
+            "holder_count": found.holder_count,
+            "waiter_count": found.waiter_count,
+            "ends": list(map(self._end_as_json, found.ends)),
+            "searched_after": found.searched_after,
+            "compact_revision": found.compact_revision,
+        }
+
+    def _end_as_json(self, end: End) -> dict[str, Any]:
+        main = end.main
+        return {
+            "key": self.key(main.pair.key),
+            "lease": f"{main.pair.lease:x}",
+            "revision": end.revision,
+            "time": end.time_ms and show_time(end.time_ms / 1000),
+            "author": end.author and asdict(end.author),
+            "holder": main.holder and asdict(main.holder),
+        }
+
+
+def _other_losers(end: End, main: Holding) -> list[str]:
+    return [str(one.holder) for one in end.holdings if one.is_loss and one.holder and one.holder != main.holder]
