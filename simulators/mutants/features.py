@@ -201,6 +201,14 @@ MUTANTS: Final = (
         setting="past",
     ),
     Mutant(
+        "record the first client of an entry as the author of all its writes",
+        "authors",
+        (Patch("coord.node.authors.recorder", "len(writers) == 1 and not", "not"),),
+        SEEDS_MAX,
+        finds="has a wrong author",
+        setting="past",
+    ),
+    Mutant(
         "count a put of a run for a quota whose cursor has not reached it",
         "S53",
         (

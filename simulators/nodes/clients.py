@@ -21,9 +21,10 @@ from coord.mvcc.auth.store import ROOT, Login, is_auth_error
 from coord.protocol.ops import Method, Op
 from coord.testing.checks.history import History, Kind, Operation, WatchEnd, WatchRecord
 from coord.testing.cluster import Member
-from coord.testing.sim.connection import Connection, ConnectionLost
+from coord.testing.sim.connection import ConnectionLost
 from simulators.checks.auth import Access
 from simulators.checks.locks import Fenced, Holding
+from simulators.nodes.authors import Authorship, NamedConnection
 from simulators.nodes.etcd_connection import WRITES, EtcdConnection
 
 EVERYTHING: Final = (b"\0", b"\0")
@@ -34,7 +35,7 @@ CALLS_PER_S: Final = 15
 _TIMEOUT_S: Final = 1.5
 _RETRY_S: Final = 6.0
 
-AnyConnection = Connection | EtcdConnection
+AnyConnection = NamedConnection | EtcdConnection
 
 
 @define(eq=False)
@@ -57,6 +58,7 @@ class World:
     fences: list[Fenced] = field(factory=list)
     applying: list[tuple[float, float]] = field(factory=list)
     """The times in which the leader worked on entries, if slices take time."""
+    authorship: Authorship = field(factory=Authorship)
     happened: Counter[str] = field(factory=Counter)
     """See `simulators.nodes.coverage`."""
 
@@ -91,6 +93,7 @@ class Caller:
     _password: str | None = None
     """The one that the member has accepted."""
     _tags: int = 0
+    _connections: int = 0
 
     def connect(self, *, fresh: bool = False) -> AnyConnection:
         """Return a connection to some member."""
@@ -100,10 +103,13 @@ class Caller:
             self.member = self.randomness.choice(self.world.processes)
             self._is_logged_in = not self.user
             self._password = None
+            self._connections += 1
+            program = f"{self.name}#{self._connections}"
             if self.dial_etcd is not None:
                 self._connection = self.dial_etcd(self, self.member)
+                self._connection.program = program
             else:
-                self._connection = Connection(self.member, self.randomness)
+                self._connection = NamedConnection(self.member, self.randomness, program=program)
                 if self.user == ROOT:
                     # As with a certificate.
                     self._connection.login = Login(ROOT)
@@ -162,8 +168,13 @@ class Caller:
             self.number += 1
             number = self.number
         operation = self._call(Kind.WRITE, [number, int(op), None, arguments], session)
-        # S18: earlier writes are closed, because a client has one open call.
-        await self._send(operation, lambda to: to.write(session, number, operation.request, _TIMEOUT_S))
+
+        async def send(connection: AnyConnection) -> tuple[int, Any]:
+            self.world.authorship.note_sent(connection.program, self.member, session, operation.request)
+            # S18: earlier writes are closed, because a client has one open call.
+            return await connection.write(session, number, operation.request, _TIMEOUT_S)
+
+        await self._send(operation, send)
         return operation
 
     async def read(self, *arguments: Any, is_local: bool = False) -> Operation:

@@ -12,6 +12,7 @@ from coord.protocol.ops import Op
 from coord.testing.checks.history import History, Kind, WatchEnd
 from coord.testing.cluster import Cluster
 from simulators.model.replay import Replay
+from simulators.nodes.authors import CHECKED
 from simulators.nodes.copies import RECREATED, REFUSED
 from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.old_release import COMMITS, COMPARED, old_source
@@ -64,6 +65,7 @@ SEEN: Final = (
 ALL_FEATURES: Final = "runs with all features"
 OF_FEATURES: Final = (
     ALL_FEATURES,
+    CHECKED,
     "logins",
     "wrong passwords refused",
     "logins that a change ended",

@@ -67,6 +67,8 @@ class EtcdConnection:
 
     process: Process
     channel: Channel
+    program: str = ""
+    """Its user agent."""
     _token: str = ""
     _watching: Stream | None = None
     _updated: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
@@ -156,7 +158,8 @@ class EtcdConnection:
             await self._updated.park()
 
     def _open(self, method: str) -> Stream:
-        return self.channel.open(f"/{method}", {"token": self._token} if self._token else {})
+        metadata = {"token": self._token, "user-agent": self.program}
+        return self.channel.open(f"/{method}", {name: value for name, value in metadata.items() if value})
 
 
 def request_of(op: int, arguments: list[Any]) -> Message:

@@ -41,7 +41,12 @@ async def revert_often(caller: Caller, reads: list[PastRead]) -> None:
         for one in randomness.sample(_KEYS, randomness.randint(1, 2)):
             op, arguments = (Op.PUT, [one, caller.tag()]) if randomness.random() < 0.5 else (Op.DELETE_RANGE, [one])
             await caller.write(op, arguments, exactly_once=True)
-        await _read(caller, Method.HISTORY, [key], reads)
+        history = await _read(caller, Method.HISTORY, [key], reads)
+        if revisions := history and [pair[2] for pair, _ in history[0]]:
+            authors = await _read(caller, Method.AUTHORS, [[[key, revisions]]], [])
+            caller.world.authorship.reported += (
+                [one for one in zip(revisions, authors[0], strict=True) if one[1]] if authors else []
+            )
         if plan := await _read(caller, Method.DIFF, [*_INTERVAL, target], reads):
             changes = [[then[0], then[5]] if then else [now[0]] for then, now in plan[0]]
             await trio.sleep(randomness.choice((0.0, 0.3)))

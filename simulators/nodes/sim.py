@@ -183,6 +183,7 @@ async def _play(report: Report, trace: Trace) -> None:
             world.happened += await hosts.finish()
         report.found += await converge(cluster, world)
         if not report.found:
+            await world.authorship.collect(cluster)
             _check_run(report, workload, disaster, old)
 
 
@@ -273,6 +274,7 @@ def _check_run(report: Report, workload: Workload, disaster: Disaster | None, ol
     report.found += check_end(cluster, last.played)
     report.found += check_times(cluster.node(cluster.names[0]).machine, last.ledger, last.played)
     report.found += check_past_reads(workload.past_reads, [lifetime.played.model for lifetime in lifetimes])
+    report.found += world.authorship.check([(one.ledger, one.played) for one in lifetimes], world.happened)
     for lifetime in lifetimes:
         report.found += check_lifetime(lifetime, world)
     report.found += check_monotonic(world, has_restore=disaster is not None)

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import coord
+from bench.launcher import until
 
 from .processes import ProcessCluster
 
@@ -101,4 +102,7 @@ def test_reads_and_renewals_go_on_while_a_file_system_is_frozen(cluster: Process
                     assert client.get("second").value == bytes(10_000)
         for client, lock in zip(clients, locks, strict=True):
             client.put("afterwards", b"", fence=lock, timeout=30)
+        # The record of authors is on by default. Its thread has waited for the disk too, and has lost nothing.
+        until(lambda: all(one.author for one in clients[0].history("afterwards", authors=True).versions), 30)
+        assert all(one.author for one in clients[0].history("first", authors=True).versions)
     cluster.check_agreement()

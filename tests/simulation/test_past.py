@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from simulators.nodes.authors import CHECKED
 from simulators.nodes.past import REVERTED
 from simulators.nodes.plan import Plan
 from simulators.nodes.sim import run
@@ -21,3 +22,4 @@ def test_the_past_is_that_of_the_model(seed: int, other: str) -> None:
     report = run(seed, plan=plan)
     assert report.found == []
     assert report.happened[REVERTED]
+    assert report.happened[CHECKED]

@@ -51,10 +51,10 @@ class _Search:
     def add_keys(self, keys: list[bytes]) -> Steps[None]:
         latest = self.machine.index.latest
         # With the newest keys first, `after` rises at once, and the other keys of the batch are not looked at.
-        changed = [(state[MOD], key) for key in keys if (state := latest(key)) and state[MOD] > self.after]
+        changed = [(-state[MOD], key) for key in keys if (state := latest(key)) and state[MOD] > self.after]
         self.budget.work += 1 + (len(keys) >> 2)
-        for mod, key in sorted(changed, reverse=True):
-            if mod <= self.after:
+        for negated, key in sorted(changed):
+            if -negated <= self.after:
                 break
             self._add_key(key)
             if self.budget.should_yield(1):

@@ -188,7 +188,8 @@ class Applier(Part):
         if self.locks.queues:
             yield from self.locks.follow(applied)
         before = machine.finish(index, term)
-        if applied.changes and self.recorder is not None:
+        # An entry without clients, such as an expiry, has no origin. The writes that others took are theirs to record.
+        if applied.changes and applied.origin in (0, self.member_id) and self.recorder is not None:
             self.recorder.record(applied, before, entry[2], waiters.writers_of(applied, data))
         self.queue.popleft()
         waiters.applying = None

@@ -276,7 +276,7 @@ class Consensus(Part):
                 waiting = [(request_id, deadline(timeout_ms)) for request_id, timeout_ms in ids]
             frame = Frame(client, low, sink.login.name, resolved, body, decoded, is_checked=True)
             whole = Waiter(0, sink, waiting, frame, sink.login.address)
-            writer = sink.program if isinstance(sink, ClientSink) else "", frame.principal, whole.address
+            writer = getattr(sink, "program", ""), frame.principal, whole.address
             for waiter in split_frame(whole, copied) if copied else (whole,):
                 waiter.writer = writer, len(waiter.ids)
                 waiter.number = self._last_number = self._last_number + 1

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
 import shlex
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
@@ -12,6 +16,8 @@ from typing import Any
 import pytest
 
 import coord
+from coord import op
+from coord.client.admin.authors import Author
 from tests.cli.runners import clean_environ, node, run_here
 
 pytestmark = pytest.mark.slow
@@ -225,3 +231,54 @@ def test_a_version_that_a_compaction_has_kept_is_put_back(tmp_path: Path) -> Non
             said = say(client, f"revert --yes --to {line}")
             assert (said[0], words in said[1]) == (status, True), said
             assert client.get("c/a").value + client.get("c/ab").value == values
+
+
+def test_history_shows_authors_but_leaves_piped_text_as_it_was(client, monkeypatch) -> None:
+    with coord.connect_sync(client.endpoints, name="deploy\x1b[2J\n") as other:
+        other.put("who", b"1")
+    piped = say(client, "history who")[1]
+    assert piped.endswith('added    "1"\n')
+    shown = piped.rstrip() + "  by deploy\\x1b[2J\\n from 127.0.0.1\n"
+    assert say(client, "history who --authors")[1] == shown
+    author = {"kind": "write", "name": "deploy\x1b[2J\n", "user": "", "address": "127.0.0.1"}
+    document = json.loads(say(client, "history who -w json")[1])
+    assert (document["versions"][0]["author"], document["silent"]) == (author, {})
+    assert "author" not in say(client, "history who -w json --authors=false")[1]
+    assert client.history("who", authors=True).versions[0].author == Author(**author)
+    controller, terminal = pty.openpty()
+    try:
+        command = [sys.executable, "-m", "coord", "history", "who"]
+        subprocess.run(command, env=clean_environ(COORD_ENDPOINTS=client.endpoints[0]), stdout=terminal, check=True)
+        assert os.read(controller, 1000).decode().endswith("from 127.0.0.1\r\n")
+    finally:
+        os.close(controller)
+        os.close(terminal)
+
+
+def test_history_of_a_prefix_has_deleted_keys_and_one_line_for_each_write(client) -> None:
+    first = min(client.put_many({f"ns/p/{number:04}": b"x" for number in range(1050)}, timeout=60))
+    client.txn(then=[op.put("ns/p/0000", b"y"), op.delete("ns/p/0001"), op.put("ns/outside", b"")])
+    client.delete("ns/p/", prefix=True)
+    *rows, last = say(client, "history p/ --prefix --namespace ns/")[1].splitlines()
+    assert len(rows) == 100
+    assert 'removed  1049 keys: "p/0000", "p/0002", "p/0003", …  by ' in rows[0]
+    assert 'changed  2 keys, 1 of them removed: "p/0000", "p/0001"  by ' in rows[1]
+    assert 'added    "p/1049"  "x"  by ' in rows[2]
+    assert last == f"There are older changes: go on with --rev={first + 951}."
+    assert len(say(client, f"history ns/p/ --prefix --rev={first + 951} --limit=0")[1].splitlines()) == 952
+    document = json.loads(say(client, f"history ns/p/ --prefix --since {first + 1} -w json")[1])
+    assert (len(document["changes"]), document["more"]) == (1051, False)
+    assert all(change["author"] for change in document["changes"])
+    assert (document["changes"][0]["deletes"], len(document["changes"][0]["keys"])) == (1049, 100)
+    line = json.loads(say(client, "history ns/p/ --prefix --limit=1 -w jsonl")[1].splitlines()[0])
+    assert line["keys"][0] == {"key": "ns/p/0000", "change": "removed", "lease": 0}
+    assert say(client, "history never/ --prefix") == (0, 'No key that begins with "never/" has changed.\n')
+
+
+def test_since_takes_a_revision_or_a_time_that_history_has_shown(client) -> None:
+    client.put("since", b"1")
+    second = client.put("since", b"2")
+    (row,) = say(client, f"history since --since {second}")[1].splitlines()
+    assert row in say(client, f"history since --since {row.split()[1]}")[1]
+    assert f"has no versions since {second + 1}." in say(client, f"history since --since {second + 1}")[1]
+    assert "has changed since 2099-01-01." in say(client, "history since --prefix --since 2099-01-01")[1]

@@ -1,0 +1,121 @@
+"""The newest writes to an interval, as the client merges them from the pages of a state machine."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from attrs import evolve
+
+from coord.client.admin.writes import Query, newest_writes
+from coord.client.steps import Reply
+from coord.codec import decode
+from coord.errors import InvalidArgument, OutOfRange
+from coord.mvcc import slicing
+from coord.mvcc.records import decode_record
+from coord.mvcc.revisions import newest_writes as search
+from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, Rig, run
+
+
+def read(rig, query):
+    steps = newest_writes(query)
+    reply = None
+    while True:
+        try:
+            request = steps.send(reply).request
+        except StopIteration as stop:
+            return stop.value
+        wire = decode(run(search.newest_writes(rig.machine, *request.arguments)))
+        reply = Reply(request.parse(None, wire), True)
+
+
+def all_pages(rig, query):
+    pages = [read(rig, query)]
+    while pages[-1].older:
+        pages.append(read(rig, evolve(query, until=pages[-1].older)))
+    assert all(0 < len(page.writes) <= query.limit for page in pages[:-1])
+    return [write for page in pages for write in page.writes]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_the_pages_have_every_write_to_the_interval_and_no_other(seed, monkeypatch):
+    randomness = random.Random(seed)
+    monkeypatch.setattr(slicing, "SLICE_WORK", randomness.choice((2, 5, 1000)))
+    monkeypatch.setattr(search, "WRITES_PAGE_SLICES", randomness.choice((1, 16)))
+    monkeypatch.setattr(search, "PAST_PAGE_BYTES", randomness.choice((200, 1 << 20)))
+    rig = Rig()
+    keys = [b"%c/%d" % (folder, number) for folder in b"abc" for number in range(8)]
+    for _ in range(60):
+        if randomness.random() < 0.1:
+            rig.write(DELETE, *sorted(randomness.sample(keys, 2)))
+        else:
+            some = randomness.sample(keys, randomness.choice((1, 1, 6)))
+            rig.txn([], [[PUT, [key, b"v"]] if randomness.random() < 0.7 else [DELETE, [key]] for key in some])
+    after = randomness.choice((0, 20))
+    expected = []
+    for revision, events in rig.machine.history(after + 1, rig.machine.revision):
+        inside = sorted((key, bool(decode_record(record)[3])) for key, _, record, _ in events if key[:2] == b"b/")
+        puts = sum(is_put for _, is_put in inside)
+        expected[:0] = [(revision, puts, len(inside) - puts, inside)] if inside else []
+    writes = all_pages(rig, Query(b"b/", b"b0", after, limit=randomness.choice((1, 7, 1000)), keys_max=10))
+    found = [
+        (write.revision, write.puts, write.deletes, [(one.key, one.after is not None) for one in write.keys])
+        for write in writes
+    ]
+    assert found == expected
+
+
+def test_a_write_has_the_version_before_it_and_a_value_only_if_it_is_alone():
+    rig = Rig()
+    rig.write(GRANT, 60, 7)
+    rig.txn([], [[PUT, [key, b"old", 7]] for key in (b"a", b"b", b"c")])
+    rig.put(b"a", b"new")
+    rig.write(DELETE, b"b")
+    deleted, changed, added = read(rig, Query(b"a", b"z", keys_max=2, with_values=True)).writes
+    assert (added.puts, [(one.before, one.after.value) for one in added.keys]) == (3, [(None, b"")] * 2)
+    assert (changed.keys[0].before.value, changed.keys[0].after.value) == (b"", b"new")
+    assert (deleted.keys[0].before.lease, deleted.keys[0].before.create_revision, deleted.keys[0].after) == (7, 2, None)
+    assert [write.keys[0].after.value for write in read(rig, Query(b"a")).writes] == [b"", b""]
+
+
+def test_a_compaction_leaves_the_writes_of_the_values_that_it_keeps(monkeypatch):
+    monkeypatch.setattr(slicing, "SLICE_WORK", 2)
+    rig = Rig()
+    for key in (b"kept", b"gone", b"again", b"again"):
+        rig.put(key)
+    rig.write(DELETE, b"gone")
+    rig.put(b"last")
+    # One search begins before the compaction, and goes on after its records are removed.
+    steps = search.newest_writes(rig.machine, b"a", b"z")
+    for _ in range(3):
+        next(steps)
+    rig.write(COMPACT, 7)
+    before_removal = read(rig, Query(b"a", b"z"))
+    for positions in rig.machine.compaction_steps():
+        rig.backend.remove(positions)
+    assert [write[0] for write in decode(run(steps))[0]] == [7, 5, 2]
+    assert read(rig, Query(b"a", b"z")) == before_removal
+    assert [(write.revision, write.keys[0].before) for write in before_removal.writes] == [
+        (7, None),
+        (5, None),
+        (2, None),
+    ]
+    assert before_removal.compact_revision == 7
+
+
+def test_a_search_works_in_slices_and_a_page_ends_after_some(monkeypatch):
+    monkeypatch.setattr(slicing, "SLICE_WORK", 10)
+    rig = Rig()
+    rig.entry(*([0, PUT, None, [b"k%04d" % number, b""]] for number in range(1000)))
+    rig.write(DELETE, b"k", b"l")
+    assert search.WRITES_PAGE_SLICES <= len(list(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1))) < 40
+    assert decode(run(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1)))[3]
+    ((write,),) = [read(rig, Query(b"k", b"l", limit=1, keys_max=3)).writes]
+    assert (write.deletes, len(write.keys)) == (1000, 3)
+
+
+def test_an_empty_key_and_a_future_revision_are_refused():
+    with pytest.raises(InvalidArgument):
+        read(Rig(), Query(b""))
+    with pytest.raises(OutOfRange):
+        read(Rig(), Query(b"k", until=2))
