@@ -119,6 +119,11 @@ RUNNING_NODES = {
     "tools.logs.console",
     "tools.logs.journal",
     "tools.logs.nodes",
+    "tools.blame.answer",
+    "tools.blame.ends",
+    "tools.blame.live",
+    "tools.blame.search",
+    "tools.blame.sentences",
     "tools.logs.text",
 }
 """Commands that run nodes or work on their files, and so may load more than a client."""

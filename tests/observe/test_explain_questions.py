@@ -8,7 +8,9 @@ from coord.cli.global_flags import GLOBAL_FLAGS
 from coord.observe.event_spec import show_key
 from coord.observe.explain.event import show_time
 from coord.observe.explain.explainer import Explainer
-from coord.observe.explain.questions import Question
+from coord.observe.explain.questions import InHistory, Question
+from coord.observe.explain.rules.actions import without_revert
+from coord.observe.explain.user_incidents import Viewer
 from coord.observe.lock_names import is_named
 from coord.observe.recent import RecentEvents, source_of
 
@@ -260,3 +262,50 @@ def test_an_action_is_told_without_its_empty_and_false_fields():
     _, explainer = explained(("client.access.changed", fields))
     (change,) = explainer.changes
     assert change.summary == "The user root changed the access (operation: role_add, of_role: r)."
+
+
+def test_the_history_chooses_the_ranges_and_the_leases_that_count():
+    question = Question("key", "a/x", InHistory(frozenset({9}), frozenset({"ff"}), searched_after=5))
+    deletes = [delete_of("a/", 2, revision) for revision in (5, 8, 9)]
+    _, explainer = explained(*deletes, changed(EXPIRY, locks=[]), changed(EXPIRY, lease="ee"), question=question)
+    found = [(one.evidence[0].get("revision"), question.is_only_about_lease(one)) for one in explainer.incidents()]
+    assert set(found) == {(5, False), (9, False), (None, True)}
+
+
+@pytest.mark.parametrize(
+    ("about", "kind", "is_told"),
+    [
+        ("key", "client.keys.deleted", True),
+        ("lock", "client.keys.deleted", False),
+        ("lock", "client.lease.revoked", True),
+        ("key", "client.access.changed", False),
+    ],
+)
+def test_counted_lines_are_mentioned_only_if_they_could_answer_the_question(about, kind, is_told):
+    counted = "log.rate.reached", {"kind": kind, "user": "bob", "began": True}
+    _, explainer = explained(counted, question=Question(about, "a"))
+    assert any("too many lines" in one for one in explainer.unseen) == is_told
+    (event,) = explainer.read[0].named(counted[0])
+    for may_write in (False, True):
+        viewer = Viewer("ann", lambda prefix: True, Question(about, "a"), lambda user, prefix, may=may_write: may)
+        assert viewer.may_miss(event) == (is_told and may_write)
+
+
+@pytest.mark.parametrize(("ms", "ago_s", "is_shown"), [(5_000, 60, True), (900, 60, False), (5_000, 3_600, False)])
+def test_an_unanswered_question_gets_no_old_or_short_faults(ms, ago_s, is_shown):
+    stall = "loop.turn.stalled", {"level": "warn", "ms": ms}
+    later = "client.history.compacted", {"ts": show_time(1e9 + ago_s)}
+    assert explained(stall, later)[0]
+    assert bool(explained(stall, later, question=Question("lock", "a"))[0]) == is_shown
+
+
+def test_a_waiter_whose_lease_is_asked_for_is_not_named_among_the_losers():
+    waiter = changed(EXPIRY, lease="ee", client="waiter", locks=[], awaited=["a"])
+    question = Question("lock", "a", InHistory(frozenset(), frozenset({"ee", "ff"}), 0))
+    assert explained(EXPIRY, waiter, question=question)[0][0].startswith("app at 10.0.0.1:5 lost the lock a")
+
+
+def test_the_revert_that_an_older_node_advises_becomes_a_question():
+    (change,) = explained(delete_of("a/", 2, 9))[1].changes
+    old = "If that was a mistake, try 'coord revert --to 8 a/' before the next compaction."
+    assert without_revert(old) == change.advice

@@ -170,3 +170,18 @@ def test_the_revert_that_explain_advises_works_in_a_namespace(shop):
     advice = until(lambda: re.search(r"try 'coord (.*?)'", shop("explain", "--key=settings/")), 60, each_s=0.3)
     shop(*advice[1].split(), "--yes")
     assert shop("get", "settings/a", "--print-value-only").strip() == "1"
+
+
+@pytest.mark.slow
+def test_explain_tells_a_team_who_holds_its_key_and_who_took_it(host, shop):
+    with host.client() as root:
+        lease = root.lease_grant(60).id
+        shop("put", "leader", "1", f"--lease={lease:x}")
+        assert re.search(r"Now: .* holds the key shop/leader, with the lease", shop("explain", "--key=leader"))
+        root.lease_revoke(lease)
+    told = json.loads(shop("explain", "--key=leader", "-w", "json"))
+    (incident,) = told["incidents"]
+    (end,) = told["history"]["ends"]
+    assert (incident["kind"], end["author"]["user"], end["holder"]["user"]) == ("key_lost", "root", "shop")
+    assert "revert" not in incident["advice"]
+    assert not any("No line tells" in one for one in told["unseen"])

@@ -43,6 +43,11 @@ def active_endpoint(client: BlockingClient) -> Endpoint | None:
     return active.endpoint if active else None
 
 
+def user_of(client: BlockingClient) -> str:
+    """Return the name with which the client logs in, or an empty text."""
+    return client._driver.credentials.user
+
+
 def send(client: BlockingClient, request: Request[Result]) -> Result:
     """Make a request that has no method, with the client's timeout and retries."""
     return client._driver.send(request, None)

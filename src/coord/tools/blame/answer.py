@@ -146,6 +146,8 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
         sentences = [logged, words.included(end), words.whose(end)]
     else:
         sentences = [words.act(end), words.whose(end), logged * is_logged_loss]
+    if reason and not recipe_of(main.pair) and any(line.get("was_renewed") is False for line in reason.evidence):
+        sentences.append("The leader had never renewed that lease, so the expiry may have been planned.")
     advice = ""
     if reason is not None and is_logged_loss:
         advice = reason.advice
@@ -178,4 +180,4 @@ def _coincidences(
             for began_s, until_s in fault.intervals
         )
         if is_near and not is_short_stall(fault.kind, fault.intervals):
-            yield fault, f"That was within {span(ttl_s)} before revision {end.revision}, which may be a coincidence."
+            yield fault, f"This fault lies within {span(ttl_s)} before revision {end.revision}, maybe by coincidence."

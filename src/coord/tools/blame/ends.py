@@ -220,6 +220,8 @@ def worth_telling(ends: Sequence[End]) -> list[End]:
         (removals, 1),
         (held, 1),
         ((end for end in held if end.main.is_loss), LOSSES_SHOWN),
+        # If these were losses, nothing would show it. etcd's clients release a lock by a delete, and not by a revoke.
+        ((end for end in held if end.main.verdict is Verdict.ALIKE and end.may_end_lease), 1),
         ((end for end in held if end.main.verdict in (Verdict.SAME_PROGRAM, Verdict.UNKNOWN)), 1),
         # Keys without a lease that are still missing may have been deleted by mistake, even by their own writer.
         ((end for end in held if any(one.is_last and not one.pair.lease for one in end.holdings)), _OTHERS_SHOWN),

@@ -18,7 +18,7 @@ from coord.tools.blame.search import Found, Search, Subject
 from coord.tools.errors import describe_error
 from coord.tools.logs.nodes import incidents_of
 
-_SEARCH_S: Final = 10.0
+_SEARCH_S: Final = 15.0
 """After this time, no older writes are read."""
 
 
@@ -50,9 +50,11 @@ def ask_store(
 
 
 def _ask(client: BlockingClient, subject: Subject, *, is_root: bool) -> Live:
+    header = client.status().header
     deadline = time.monotonic() + _SEARCH_S
-    found = for_commands.run_steps(client, Search(subject, lambda: time.monotonic() > deadline).steps())
-    live = Live(found, cluster=f"{client.status().header.cluster_id:x}")
+    search = Search(subject, lambda: time.monotonic() > deadline, "" if is_root else for_commands.user_of(client))
+    found = for_commands.run_steps(client, search.steps())
+    live = Live(found, cluster=f"{header.cluster_id:x}")
     for lease in () if is_root else sorted(leases_of(found)):
         with suppress(ApiError):
             live.of_leases += incidents_of(client.incidents(lock=lease, evidence=True))

@@ -17,11 +17,14 @@ from coord.client.admin.writes import AuthorSearch, Query, Write, newest_writes
 from coord.client.responses import RangeResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import interval
-from coord.errors import Compacted, PermissionDenied
+from coord.errors import Compacted, FailedPrecondition, PermissionDenied
 from coord.observe.lock_names import is_named
+from coord.protocol import intervals
+from coord.protocol.intervals import IntervalSet
 from coord.protocol.locks import SIDES, lease_in_name, prefix_of
+from coord.protocol.ops import Method
 from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, worth_telling, writes_of
-from coord.types import Holder, KeyValue
+from coord.types import Holder, KeyValue, PermissionType
 
 WRITTEN_KEYS_MAX: Final = 100_000
 """The search goes no further back when it has read so many changes of keys."""
@@ -95,18 +98,28 @@ class _Range:
     has_more_keys: bool = False
 
     @property
+    def versions(self) -> list[KeyValue]:
+        return [*self.present, *(one.before for write in self.writes for one in write.keys if one.before)]
+
+    @property
     def end(self) -> bytes:
         return interval(self.key, self.is_prefix, None)[1]
 
 
 @define
 class Search:
-    """One question. Once `is_late` returns True, the search reads no older writes."""
+    """One question. Once `is_late` returns True, the search reads no older writes.
+
+    `user` is the name of a user without the role root, and otherwise empty.
+    """
 
     subject: Subject
     is_late: Callable[[], bool]
+    user: str = ""
+    _readable: IntervalSet | None = None
     _found: Found = field(factory=Found)
     _ranges: list[_Range] = field(factory=list)
+    _has_exact_key: bool = False
     _until: int = 0
     """The newest revision that the question is about."""
     _keys_left: int = WRITTEN_KEYS_MAX
@@ -116,6 +129,9 @@ class Search:
         found = self._found
         if self.subject.until_ms:
             self._until = max(1, (yield from ask_once(history.revision_at(self.subject.until_ms))).high)
+        if self.user:
+            with suppress(PermissionDenied, FailedPrecondition):  # its roles may change meanwhile
+                self._readable = yield from _readable_by(self.user)
         yield from self._read_ranges()
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
         then = {pair.key: pair for one in self._ranges for pair in one.then}.values()
@@ -150,11 +166,13 @@ class Search:
                 yield from self._read(_Range(b"/locks/" + name, False))
             yield from self._read(_Range(name.removesuffix(b"/") + b"/", True))
         elif name.endswith(b"/") or not (yield from self._read(_Range(name, False))):
-            yield from self._read(_Range(name, True))
+            if not (yield from self._read(_Range(name, True))) and not self._ranges and not name.endswith(b"/"):
+                yield from self._read(_Range(name + b"/", True))
         else:
             # The history of the key `db` must not be buried under that of `db_pool`.
+            self._has_exact_key = True
             self._found.is_one_key = True
-            if lease_in_name(name):
+            if any(map(recipe_of, self._ranges[0].versions)):
                 queue = prefix_of(name)
                 yield from self._read(_Range(prefix_of(queue[:-1]) if queue.endswith(SIDES) else queue, True))
             elif (yield from self._read(_Range(name + b"/", True))):
@@ -166,6 +184,9 @@ class Search:
     def _read(self, keys: _Range) -> Steps[bool]:
         """Read the keys of a range and their newest writes. Return whether there are any."""
         try:
+            # A node logs each refusal as a warning, which would turn this question into an incident of its own.
+            if self._readable is not None and not self._readable.covers(*intervals.interval(keys.key, keys.end)):
+                raise PermissionDenied("")
             page = yield from _list(keys, 0)
             keys.present = page.kvs
             keys.has_more_keys = page.more
@@ -225,7 +246,7 @@ class Search:
         """Return whether a key belongs to the name, and not to another lock or service whose keys lie below it."""
         name = self.subject.name
         if self.subject.about == "key":
-            return pair.key.startswith(name)
+            return pair.key == name or pair.key.startswith(name + b"/" * self._has_exact_key)
         name = name.rstrip(b"/")
         if (recipe := recipe_of(pair)) is not None:
             return is_named(os.fsdecode(recipe.name), os.fsdecode(name))
@@ -253,6 +274,15 @@ class Search:
             if any(one.is_prefix and prefix.startswith(one.key) for one in self._ranges):
                 yield Revert(prefix, True)
         yield from (Revert(one.pair.key, False) for one in plain if one.is_last)
+
+
+def _readable_by(user: str) -> Steps[IntervalSet]:
+    readable = IntervalSet()
+    for role in (yield from ask_once(requests.names(Method.USER_GET, user))).names:
+        for one in (yield from ask_once(requests.role_get(role))).permissions:
+            if one.type != PermissionType.WRITE:
+                readable.add(*intervals.interval(one.key, one.range_end))
+    return readable
 
 
 def _list(keys: _Range, revision: int) -> Steps[RangeResponse]:

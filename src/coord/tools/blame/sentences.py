@@ -33,13 +33,8 @@ class Wording:
     found: Found
 
     def key(self, key: bytes) -> str:
-        """Return a key as text. One that is cut or is no UTF-8 gets characters that keep it out of commands."""
-        whole = self.namespace + key
-        cut = "…" * (len(whole) > _KEY_BYTES_SHOWN)
-        return printable(whole[:_KEY_BYTES_SHOWN].decode(errors="backslashreplace")) + cut
-
-    def _command(self, name: str, rest: str) -> str:
-        return f"'coord {name} {'--namespace= ' * bool(self.namespace)}{rest}'"
+        """Return a key as text, with its namespace."""
+        return _text_of(self.namespace + key)
 
     def thing(self, pair: KeyValue) -> str:
         """Return what a key stands for."""
@@ -126,8 +121,10 @@ class Wording:
         if revert is None:
             is_plain = not end.main.pair.lease and not end.main.has_lease_after
             return "That was written again since, so do not undo it." * is_plain
-        word = shell_word(self.key(revert.key), "PREFIX" if revert.is_prefix else "KEY")
-        command = self._command("revert", f"--to {end.revision - 1} {'--one-key ' * (not revert.is_prefix)}{word}")
+        # With the namespace spelled out, the command is right wherever the reader's own namespace came from.
+        flags = f"--namespace={shell_word(_text_of(self.namespace), 'NAMESPACE')} " if self.namespace else ""
+        flags += f"--to {end.revision - 1}" + ("" if revert.is_prefix else " --one-key")
+        command = f"'coord revert {flags} {shell_word(_text_of(revert.key), 'PREFIX' if revert.is_prefix else 'KEY')}'"
         said = f"If that was a mistake, try {command} before the next compaction."
         if not revert.is_prefix and len(end.holdings) > 1:
             said += " That brings back only this key."
@@ -183,6 +180,12 @@ class Wording:
             "author": end.author and asdict(end.author),
             "holder": main.holder and asdict(main.holder),
         }
+
+
+def _text_of(key: bytes) -> str:
+    """A key that is cut, or is no UTF-8, gets characters for which `shell_word` keeps it out of commands."""
+    cut = "…" * (len(key) > _KEY_BYTES_SHOWN)
+    return printable(key[:_KEY_BYTES_SHOWN].decode(errors="backslashreplace")) + cut
 
 
 def _other_losers(end: End, main: Holding) -> list[str]:

@@ -21,6 +21,7 @@ from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemente
 from coord.observe.explain.event import parse_time, show_second, show_time
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.present import Present, problem_of
+from coord.observe.explain.rules.actions import without_revert
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
 from coord.tools.mixed_clusters import why_mixed
@@ -204,9 +205,8 @@ def incidents_of(answer: IncidentsResponse) -> list[Incident]:
             for line in one.evidence
         )
         cluster = f"{answer.header.cluster_id:x}"
-        incidents.append(
-            Incident(one.kind, one.node or None, *times, one.summary, one.advice, evidence, cluster, (times,))
-        )
+        advice = without_revert(one.advice)
+        incidents.append(Incident(one.kind, one.node or None, *times, one.summary, advice, evidence, cluster, (times,)))
     return incidents
 
 

@@ -26,7 +26,7 @@ from coord.helpers.moments import TIME_EXAMPLES, end_of_second_ms, parse_time_ms
 from coord.helpers.printable import printable
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.questions import InHistory, Question
+from coord.observe.explain.questions import LATER_CHANGE, InHistory, Question
 from coord.observe.explain.rules.actions import outside_namespace
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
@@ -204,6 +204,8 @@ def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Que
         live = ask_store(asked.serving, connect_sync, subject, is_root=asked.own is None)
         if (found := live.found) is None:
             asked.unseen.insert(0, f"Only the logs answer, because the history could not be read: {live.why_not}.")
+            if asked.own and LATER_CHANGE not in asked.unseen:  # a node before 0.9 does not say that itself
+                asked.unseen.append(LATER_CHANGE)
         else:
             words = Wording(subject, os.fsencode(settings.namespace), found)
             revisions = frozenset(end.revision for end in found.ends)

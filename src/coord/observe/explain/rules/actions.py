@@ -31,6 +31,7 @@ _URL: Final = re.compile(r"'([^']*)'")
 _EXPIRY_S_MAX: Final = 60.0
 """The line about a holder can follow the delete of its keys by so much."""
 _ASK: Final = "coord explain"
+_OLD_REVERT: Final = re.compile(r"If that was a mistake, try 'coord revert --to \d+ (.*)'")
 _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 
 
@@ -124,6 +125,11 @@ def revert_advice(event: Event) -> str:
     prefix = keys[0] if len(keys) == 1 else _prefix_of(event)
     command = f"{_ASK} --prefix {shell_word(prefix, 'PREFIX')}"
     return f"If that was a mistake, ask the cluster with '{command}' how to undo it, before the next compaction."
+
+
+def without_revert(advice: str) -> str:
+    """Return the advice of a node before 0.9 without its revert, which could undo writes that the logs lack."""
+    return _OLD_REVERT.sub(f"If that was a mistake, ask the cluster with '{_ASK} --prefix \\1' how to undo it,", advice)
 
 
 def outside_namespace(advice: str) -> str:

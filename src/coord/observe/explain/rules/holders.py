@@ -253,7 +253,7 @@ def expired_leases(logs: Logs, *, is_any_wanted: bool = False) -> Iterator[Findi
             if not is_certain and said not in ("", "refused", "unanswered"):
                 refusal = None
             signs[expiry] = refusal, is_certain, report
-            alike[refusal and refusal.text("user"), is_certain, said].append(expiry)
+            alike[refusal and refusal.text("user"), is_certain, said, _is_loss(expiry)].append(expiry)
     for expiries in alike.values():
         for run in runs(expiries, _TOGETHER_S, by_node=False):
             reported = [report for expiry in run if (report := signs[expiry][2])]
