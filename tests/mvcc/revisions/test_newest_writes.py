@@ -14,7 +14,8 @@ from coord.errors import InvalidArgument, OutOfRange
 from coord.mvcc import slicing
 from coord.mvcc.records import decode_record
 from coord.mvcc.revisions import newest_writes as search
-from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, Rig, run
+from coord.protocol.entries import WritesHeader, encode_version, encode_writes
+from tests.mvcc.rig import COMPACT, DELETE, GRANT, PUT, Rig, frame, run
 
 
 def read(rig, query):
@@ -110,8 +111,23 @@ def test_a_search_works_in_slices_and_a_page_ends_after_some(monkeypatch):
     rig.write(DELETE, b"k", b"l")
     assert search.WRITES_PAGE_SLICES <= len(list(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1))) < 40
     assert decode(run(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1)))[3]
-    ((write,),) = [read(rig, Query(b"k", b"l", limit=1, keys_max=3)).writes]
+    # Keys that have not changed since `after` are work too.
+    assert len(list(search.newest_writes(rig.machine, b"k", b"l", rig.machine.revision))) >= search.WRITES_PAGE_SLICES
+    (write,) = read(rig, Query(b"k", b"l", limit=1, keys_max=3)).writes
     assert (write.deletes, len(write.keys)) == (1000, 3)
+
+
+def test_a_node_bounds_its_page_by_the_limit_and_by_the_size_of_keys(monkeypatch):
+    rig = Rig()
+    rig.apply(encode_version(3))
+    rig.txn([], [[PUT, [b"k%d" % number + bytes(100), b""]] for number in range(9)])
+    rig.apply(encode_writes(WritesHeader(7, 1, 128, 5000), [frame([0, PUT, None, [b"k", b"v"]])]))
+    rows, _, older, _, _ = decode(run(search.newest_writes(rig.machine, b"k", b"l", 0, 0, 1)))
+    assert (len(rows), older) == (1, 2)
+    monkeypatch.setattr(search, "PAST_PAGE_BYTES", 150)
+    newer, large = read(rig, Query(b"k", b"l", keys_max=9)).writes
+    assert (newer.time_ms, large.time_ms, large.puts, len(large.keys)) == (5000, None, 9, 3)
+    assert [rig.machine.times.newest_second(revision) for revision in (3, 4)] == [5, 0]
 
 
 def test_an_empty_key_and_a_future_revision_are_refused():

@@ -10,10 +10,14 @@ import trio
 from attrs import define
 
 from coord.client.admin.authors import Author
+from coord.client.admin.writes import AuthorSearch
+from coord.client.steps import Reply
 from coord.codec import decode
-from coord.errors import ApiError, InvalidArgument, PermissionDenied
+from coord.errors import ApiError, InvalidArgument, PermissionDenied, Unavailable
+from coord.limits import AUTHOR_SEARCHES_MAX
 from coord.mvcc.auth.store import SYSTEM, Login
-from coord.node.authors import page
+from coord.node.authors import lookup, page
+from coord.node.peers.fan_out import Answer
 from coord.node.writes import waiters
 from coord.protocol.ops import Method, Op
 from coord.protocol.write_batches import encode_body
@@ -79,6 +83,12 @@ def test_each_write_of_a_shared_entry_has_its_own_author():
         await cluster.advance(1)
         assert await names(cluster, leader, b"k") == ["write:eve", "write:ann", "write:bob"]
 
+        ann.send(put(b"after a run"))
+        bob.send(nothing, put(b"after a run"))
+        eve.send(put(b"after a run", 2))
+        await cluster.advance(1)
+        assert await names(cluster, leader, b"after a run") == ["write:ann", "write:bob", "write:eve"]
+
         await ann.write(Op.LEASE_GRANT, [60, 7])
         await ann.put(b"l", b"", 7)
         bob.send([0, int(Op.LEASE_REVOKE), None, [7]], put(b"l"))
@@ -101,7 +111,7 @@ def test_a_retried_write_belongs_to_the_attempt_that_was_applied():
     play(scenario, **NEW)
 
 
-@pytest.mark.parametrize("how", ["leaves", "loses the link"])
+@pytest.mark.parametrize("how", ["leaves", "loses the link", "seems overwritten"])
 def test_a_write_that_nobody_waits_for_has_its_author(how):
     async def scenario(cluster):
         leader, follower, _ = await others(cluster)
@@ -110,12 +120,16 @@ def test_a_write_that_nobody_waits_for_has_its_author(how):
         cluster.cut(leader, follower)
         client.send(put(b"k"))
         await cluster.advance(0.05)
+        open_writes = client.node.waiters
         if how == "leaves":
             client.node.service.forget(client)
+            await cluster.advance(0.15)
+        elif how == "loses the link":
+            client.node.forwarder.link_lost(cluster.members[leader].member_id)
         else:
-            cluster.reset(leader, follower)
-        await cluster.advance(0.15)
-        assert not client.node.waiters.frames
+            open_writes.place(open_writes.take_sent(*open_writes.sent), 1, 10**6)
+            open_writes.overwritten([(10**6, 2, b"")])
+        assert not open_writes.frames
         cluster.heal()
         await cluster.advance(2)
         assert await names(cluster, leader, b"k") == ["write:gone"]
@@ -126,11 +140,17 @@ def test_a_write_that_nobody_waits_for_has_its_author(how):
 def test_only_the_newest_abandoned_entries_are_remembered_and_only_by_their_bytes(monkeypatch):
     monkeypatch.setattr(waiters, "ABANDONED_FRAMES_MAX", 2)
     abandoned = waiters.Abandoned()
-    for number in (1, 2, 3):
+
+    def add(number):
         waiter = waiters.Waiter(number, None, [], None, writer=((f"c{number}", "", ""), 1))
         abandoned.add(waiters.Proposal([waiter], waiters.WritesHeader(7, number, 128), b"entry"))
+
+    for number in (1, 2, 3):
+        add(number)
     assert abandoned.take(1, b"entry") == abandoned.take(2, b"of another member") == []
     assert abandoned.take(2, b"entry") == [(("c2", "", ""), 1)]
+    add(4)
+    assert abandoned.take(3, b"entry"), "an entry that was taken still counts against the bound"
 
 
 def test_expiries_imports_and_own_writes_are_recorded_as_such_by_each_member():
@@ -174,7 +194,7 @@ def test_only_who_may_read_a_key_learns_its_authors():
         ):
             with pytest.raises(PermissionDenied):
                 await client.request(method, arguments)
-        for wrong in ([own], [b"app/1"], [b"", [own]], ["app/1", [own]], [b"app/1", own], [b"app/1", []]):
+        for wrong in (own, [own], [b"app/1"], [b"", [own]], ["app/1", [own]], [b"app/1", own], [b"app/1", []]):
             with pytest.raises(InvalidArgument, match="a list of keys"):
                 await ann.request(Method.AUTHORS, [[wrong]])
         for revisions, text in (([0], "a list of keys"), (["2"], "a list of keys"), ([own] * 1001, "at most 1000")):
@@ -266,7 +286,49 @@ def test_a_record_of_another_second_is_not_that_of_the_revision():
         await cluster.advance(1)
         assert found == [1, 0, 0, 1]
 
+        # A clock that is behind gives the revision no time, and its record has none to compare.
+        cluster.members["n1"].host.settings.epoch_s = -4
+        await named(cluster, "n1", "bob").put(b"k", b"")
+        node.recorder.search({3: second + 7}, lambda authors, _: found.append(authors[3][1]))
+        for _ in range(AUTHOR_SEARCHES_MAX - 1):
+            node.recorder.search({}, lambda *_: None)
+        with pytest.raises(Unavailable, match="busy"):
+            node.recorder.search({}, lambda *_: None)
+        await cluster.advance(1)
+        assert found[4:] == ["bob"]
+        assert await names(cluster, "n1", b"k") == ["write:ann", "write:bob"]
+
     play(scenario, size=1, **NEW)
+
+
+def test_an_author_about_whom_members_disagree_is_unknown():
+    ann, bob = ["write", "ann", "", ""], ["write", "bob", "", ""]
+    answers = [
+        Answer(1, "n1", [[2, ann], [3, ann]]),
+        Answer(2, "n2", [[2, bob], [3, ann]]),
+        Answer(3, "n3", [[2, bob]]),
+    ]
+    assert lookup._merge([2, 3], answers) == [[None, ann], []]
+
+
+def test_a_search_asks_in_batches_and_waits_only_once_for_a_silent_member():
+    search = AuthorSearch()
+    writes = [(b"k", revision) for revision in range(1, 1501)] + [
+        (bytes([key]) * 300_000, 1501 + key) for key in range(3)
+    ]
+    steps = search.find(writes)
+    asked = []
+    reply = None
+    with pytest.raises(StopIteration) as stop:  # noqa: PT012
+        while True:
+            request = steps.send(reply).request
+            count = sum(len(revisions) for _, revisions in request.arguments[0])
+            silent = [] if asked else [[7, "n2", "it hangs"]]
+            asked.append((count, request.arguments[1]))
+            reply = Reply(request.parse(None, [[["expiry", "", "", ""]] * count, silent]), True)
+    assert asked == [(1000, []), (502, [7]), (1, [7])]
+    assert list(stop.value.value) == list(range(1, 1504))
+    assert search.why_unknown == "n2 gave no answer, because it hangs"
 
 
 def test_a_bad_disk_costs_no_write_and_is_logged(monkeypatch):
