@@ -241,7 +241,7 @@ def _nothing(line: Parsed, result: _Report, has_gaps: bool) -> str:
     if result.is_own:
         return "No incidents of yours were found."
     if result.history is not None:
-        return "No loss was found."
+        return "No loss is known."
     if not reader.events:
         return "There is nothing to explain: the input has no log event of coord. A node logs to standard error."
     if explainer.warnings:
