@@ -84,6 +84,7 @@ def test_members_that_hang_or_run_0_8_are_named_and_keep_their_records(make_clus
     put(other, "k", "through 0.8")
     assert f"{other.name} gave no answer, because it runs an older release" in history(asked, "k", "--authors")
     assert history(other, "k", "--authors").count("author unknown") == 4
+    assert history(other, "k", "--prefix", f"--endpoints={other.endpoint},{asked.endpoint}").count("  by ") == 2
     with coord.connect_sync(other.endpoint, timeout=WAIT_S) as client:
         assert list(client.history("k", authors=True).silent) == [other.name]
 

@@ -220,7 +220,9 @@ class Settings:
         return self.format in ("json", "jsonl")
 
     @contextmanager
-    def client(self, *, exactly_once: bool = False, is_lasting: bool = False) -> Iterator[BlockingClient]:
+    def client(
+        self, *, exactly_once: bool = False, is_lasting: bool = False, name: str = ""
+    ) -> Iterator[BlockingClient]:
         """Open a client and close it afterwards. It connects with its first request.
 
         Most commands make one write. A client record for each would evict those of programs, so none is kept unless
@@ -237,6 +239,7 @@ class Settings:
                 timeout=self.command_timeout_s,
                 connect_timeout=self.dial_timeout_s,
                 exactly_once=exactly_once,
+                name=name,
                 **(self.lasting_access if is_lasting else self.access),
             )
             for_commands.prepare(client, self.refused_timeout_s)

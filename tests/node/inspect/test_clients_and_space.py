@@ -56,7 +56,9 @@ def test_connections_of_all_members_have_rates_watches_and_leases() -> None:
         ):
             await calm.lease_grant(600)
             await calm.lease_revoke((await calm.lease_grant(600)).id)
-            await busy.lease_keep_alive_once((await calm.lease_grant(600)).id)
+            renewed = (await calm.lease_grant(600)).id
+            await busy.get("key")  # a member counts only the renewals of leases that it has applied
+            await busy.lease_keep_alive_once(renewed)
             for _ in range(80):
                 await busy.put("other", bytes(1000))
                 await trio.sleep(0.1)

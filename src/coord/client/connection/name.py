@@ -14,12 +14,13 @@ _PROGRAM_CHARACTERS_MAX: Final = 48
 """This leaves room for the process id and the host."""
 
 
-def client_name(given: str = "") -> str:
+def client_name(given: str = "", *, program: str = "") -> str:
     """Return `given`, or else the name in the environment, or else `program[pid]@host`.
 
     Call it for each connection, because a forked child has another process id.
     """
-    name = given or os.environ.get(VARIABLE, "").strip() or f"{_program()}[{os.getpid()}]@{socket.gethostname()}"
+    name = given or os.environ.get(VARIABLE, "").strip()
+    name = name or f"{program or _program()}[{os.getpid()}]@{socket.gethostname()}"
     # File names and variables can have bytes that are no UTF-8, and a node would refuse the hello.
     return name.encode(errors="backslashreplace").decode()[:PROGRAM_NAME_CHARACTERS_MAX]
 

@@ -282,3 +282,9 @@ def test_since_takes_a_revision_or_a_time_that_history_has_shown(client) -> None
     assert row in say(client, f"history since --since {row.split()[1]}")[1]
     assert f"has no versions since {second + 1}." in say(client, f"history since --since {second + 1}")[1]
     assert "has changed since 2099-01-01." in say(client, "history since --prefix --since 2099-01-01")[1]
+
+
+def test_a_small_import_is_recognisable_by_its_author(client) -> None:
+    environ = clean_environ(COORD_ENDPOINTS=client.endpoints[0])
+    assert run_here(["import", "-"], environ, b'{"key":"imported","value":"x"}\n')[0] == 0
+    assert "  by coord import[" in say(client, "history imported --authors")[1]

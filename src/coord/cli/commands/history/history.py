@@ -17,9 +17,11 @@ from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message
 from coord.client.admin.history import KeyVersion
 from coord.client.admin.writes import Query, Write, WrittenKey, newest_writes
+from coord.client.connection.endpoints import parse_endpoints
 from coord.client.sync.client import BlockingClient
-from coord.client.sync.for_commands import run_steps
+from coord.client.sync.for_commands import active_endpoint, run_steps
 from coord.client.txn import interval
+from coord.errors import Unimplemented
 from coord.helpers.moments import TIME_EXAMPLES, local_time, rfc3339, understood
 from coord.limits import PAST_PAGE_ITEMS
 from coord.tools.errors import bad_arguments
@@ -39,12 +41,28 @@ def _history(line: Parsed, settings: Settings) -> None:
     if line.number("limit") < 0 or line.number("rev") < 0:
         raise bad_arguments("--limit and --rev cannot be negative")
     output = Output(settings, "changes" if is_prefix else "versions")
-    with settings.client() as client:
-        # Scripts cut the columns of a key's history, so piped text has authors only on request.
-        by_default = is_prefix or output.is_on_screen or not output.is_text
-        authors = Authors(client, is_wanted=line.on("authors") if "authors" in line.given else by_default)
-        after = _revision_before(client, line)
-        (_of_prefix if is_prefix else _of_key)(client, line, after, authors, output)
+    # Scripts cut the columns of a key's history, so piped text has authors only on request.
+    by_default = is_prefix or output.is_on_screen or not output.is_text
+    while True:
+        with settings.client() as client:
+            authors = Authors(client, is_wanted=line.on("authors") if "authors" in line.given else by_default)
+            after = _revision_before(client, line)
+            try:
+                (_of_prefix if is_prefix else _of_key)(client, line, after, authors, output)
+                return
+            except Unimplemented:
+                # During an upgrade, another endpoint may already know how to search a prefix.
+                others = _other_endpoints(client, settings)
+                if not others or output.has_rows:
+                    raise
+        settings = evolve(settings, endpoints=others)
+
+
+def _other_endpoints(client: BlockingClient, settings: Settings) -> tuple[str, ...]:
+    """Return the endpoints but the one that the client uses, or none if that one is not known."""
+    active = active_endpoint(client)
+    others = tuple(one for one in settings.endpoints if active and active.given not in parse_endpoints(one))
+    return others if len(others) < len(settings.endpoints) else ()
 
 
 def _revision_before(client: BlockingClient, line: Parsed) -> int:

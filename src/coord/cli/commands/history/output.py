@@ -29,6 +29,7 @@ class Output:
         self.is_text = settings.format in ("simple", "table")
         self.is_on_screen = self.is_text and sys.stdout.isatty()
         """True if the user has seen the rows."""
+        self.has_rows = False
         self._name = name
         self._objects: list[dict[str, Any]] = []
         if settings.hex:
@@ -36,6 +37,7 @@ class Output:
 
     def row(self, line: str, fields: dict[str, Any]) -> None:
         """Add a row. Keys and values in `fields` are bytes."""
+        self.has_rows = True
         if self.is_text:
             show(text_lines([line]))
         elif self._is_json:

@@ -13,6 +13,7 @@ from coord.cli.flags import Parsed
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message
+from coord.client.connection.name import client_name
 from coord.limits import MAX_TXN_OPS_DEFAULT, MIB
 from coord.mvcc.auth.rows import StoredAuth
 from coord.tools.errors import bad_arguments
@@ -38,7 +39,7 @@ def import_running(line: Parsed, settings: Settings) -> None:
         # Also long before the switch, so that what would fail then fails while the programs still run.
         auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
         call_as_root(target, "auth/user/list")  # the switch needs that role
-        with settings.client(exactly_once=True) as client:
+        with settings.client(exactly_once=True, name=client_name(program="coord import")) as client:
             limits = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB)
             resolve = partial(resolve_batch_in, settings)
             make = partial(AtomicMirror, source, target, KeyMapping(b"", b""), limits, resolve, client=client)

@@ -18,6 +18,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.stdio import report_ignored, show, show_message
 from coord.cli.waiting import showing_warnings
+from coord.client.connection.name import client_name
 from coord.client.recipes.outages import WAIT_LOG
 from coord.errors import NodeError
 from coord.tools.bucket.url import is_bucket_url
@@ -107,7 +108,9 @@ def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) ->
         connect = partial(settings.client, exactly_once=True)
         return import_etcd(file, name, connect, is_dry_run, partial(spared, line=line))
     found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
-    with settings.client(exactly_once=True) as client, batch(client) as changes:
+    # A small import is one ordinary transaction, so only the client's name tells the record of authors what it is.
+    name = client_name(program="coord import")
+    with settings.client(exactly_once=True, name=name) as client, batch(client) as changes:
         items = ((key, value, 0) for key, value in found.items())
         result = import_keys(client, changes, items, is_dry_run, spared(client, line))
     result.settle(changes)
