@@ -57,7 +57,7 @@ class _Search:
             if -negated <= self.after:
                 break
             self._add_key(key)
-            if self.budget.should_yield(1):
+            if self.budget.should_yield(3):
                 yield
 
     def _add_key(self, key: bytes) -> None:
