@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import sys
 import time
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -59,19 +60,38 @@ class Entered(Generic[Value]):
         """Tells any thread whether the block's task can never leave it, also before the client's thread has noticed."""
         self._check_task: Callable[[], object] | None = None
         self._entering: Scope | None = None
+        self._kept: tuple[weakref.ref[Any], object] | None = None
+        """The task of `keep_alive`, and its coroutine."""
 
-    def end_with_event_loop(self, report: Callable[[Value | None], object], *, is_in_generator: bool) -> None:
+    def keep_alive(self, task: weakref.ref[Any]) -> None:
+        """Keep the caller's task from the garbage collector while the block lasts. Call this before entering.
+
+        asyncio refers to a waiting task only weakly. The collector would close its coroutine, which leaves the block
+        while the program goes on. The coroutine is what this keeps, because that refers to the task only while the task
+        waits. To keep a task that has failed would also keep its traceback, and the locks of generators in it.
+        """
+        if (get_coroutine := getattr(task(), "get_coro", None)) is not None:  # Trio keeps its tasks itself
+            self._kept = task, get_coroutine()
+
+    def _check_kept_task(self) -> None:
+        """Let go of the task once it cannot run any more. While this is polled, the client refers to the block."""
+        task = None if self._kept is None else self._kept[0]()
+        if task is None or task.done() or task.get_loop().is_closed():
+            self._kept = None
+            self.portal.stop_polling(self._check_kept_task)
+
+    def end_with_event_loop(self, report: Callable[[Value | None], object]) -> None:
         """Give the block or its entry up if the caller's event loop is closed under it. Call this before entering.
 
         The client's thread then calls `report` first, with the block's value if it is entered. A task that ends inside
-        the block has left it to a later one on purpose, as with an `AsyncExitStack`, unless a generator has the block.
+        the block has left it to a later one on purpose, as with an `AsyncExitStack` or an `asynccontextmanager`.
         """
         loop = current_loop()
         is_closed = loop.closed_check()
         task = weak_task(loop.task())
 
         def is_abandoned() -> bool:
-            return is_closed() and (is_in_generator or ((caller := task()) is not None and not loop.has_ended(caller)))
+            return is_closed() and (caller := task()) is not None and not loop.has_ended(caller)
 
         def check() -> None:
             if self._entering is None or not is_closed():
@@ -145,6 +165,8 @@ class Entered(Generic[Value]):
 
     async def _enter(self) -> Value:
         async with self._turn:
+            if self._kept is not None:
+                self.portal.poll(self._check_kept_task)
             if self._check_task is None:
                 return await self._open_block()
             self.portal.poll(self._check_event_loop)
@@ -163,6 +185,9 @@ class Entered(Generic[Value]):
             self._check_event_loop()  # the garbage collector may end an abandoned block before the next poll
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None
+            if self._kept is not None:
+                self._kept = None
+                self.portal.stop_polling(self._check_kept_task)
             if self._open is not None:
                 manager, _ = self._open
                 self._open = None

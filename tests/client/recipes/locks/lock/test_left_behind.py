@@ -5,7 +5,7 @@ import gc
 import subprocess
 import sys
 import weakref
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
 import trio
@@ -147,37 +147,72 @@ def test_a_task_that_has_ended_leaves_its_block_to_a_later_run(listener, client,
     assert not listener.node.keys_below(b"a/")
 
 
-def test_the_block_of_an_async_generator_ends_with_its_event_loop(listener, client, caplog):
-    async def rows():
-        async with AsyncExitStack() as stack:
-            yield await stack.enter_async_context(client.lock("a"))
+def test_a_lock_in_the_programs_own_context_manager_outlasts_its_event_loop(listener, client, caplog):
+    @asynccontextmanager
+    async def exclusive():
+        async with client.lock("a") as held:
+            yield held
 
-    async def first():
-        return await anext(generator)
+    def call(coroutine):
+        with closing(asyncio.new_event_loop()) as loop:
+            return loop.run_until_complete(coroutine)
 
-    generator = rows()
-    loop = asyncio.new_event_loop()
-    loop.run_until_complete(first())
-    loop.close()
-    wait_until(lambda: reports(caplog) and not listener.node.keys_below(b"a/"))
-    with pytest.raises(coord.LockLost, match="its event loop was closed"):
-        asyncio.run(first())
-
-
-def test_a_generator_may_be_destroyed_before_the_client_has_seen_its_loop_closed(listener, client, caplog, monkeypatch):
-    async def start():
-        generator = async_rows(client.lock("a"))
-        await anext(generator)
-        return generator
-
-    monkeypatch.setattr("coord.client.sync.portal.POLL_S", 600)
-    loop = asyncio.new_event_loop()
-    generator = loop.run_until_complete(start())
-    loop.close()
-    with pytest.raises(StopIteration):
-        generator.aclose().send(None)
+    stack = AsyncExitStack()
+    held = call(stack.enter_async_context(exclusive()))
+    wait_until(lambda: not client._driver.portal._polled)
+    client.put("k", b"", fence=held)
+    call(stack.aclose())
+    assert not reports(caplog)
     assert not listener.node.keys_below(b"a/")
-    wait_until(lambda: reports(caplog))
+
+
+@contextmanager
+def wrapped(lock):
+    with lock as held:
+        yield held
+
+
+@contextmanager
+def acquired(lock):
+    held = lock.acquire()
+    try:
+        yield held
+    finally:
+        held.release()
+
+
+@pytest.mark.parametrize("wrap", [lambda lock: lock, wrapped, acquired])
+def test_a_task_that_nothing_refers_to_keeps_its_plain_block_until_its_loop_is_closed(listener, client, wrap):
+    async def hold():
+        with wrap(client.lock("a")) as held:
+            entered.append(held)
+            await asyncio.Event().wait()
+
+    entered = []
+    loop, task = start_in_new_loop(hold(), lambda: entered)
+    gc.collect()
+    assert task() is not None
+    client.put("k", b"", fence=entered[0])
+    loop.close()
+    wait_until(lambda: not client._driver.portal._polled)
+    gc.collect()
+    assert task() is None
+    wait_until(lambda: not listener.node.keys_below(b"a/"))
+
+
+def test_a_task_is_not_kept_after_its_plain_block(client):
+    async def hold():
+        with client.lock("a"):
+            pass
+        entered.append(True)
+        await asyncio.Event().wait()
+
+    entered = []
+    loop, task = start_in_new_loop(hold(), lambda: entered)
+    with closing(loop):
+        gc.collect()
+        assert task() is None
+        assert not client._driver.portal._polled
 
 
 def test_trio_says_when_its_run_has_ended():
@@ -199,7 +234,7 @@ def test_a_generator_keeps_its_plain_block_beyond_an_event_loop(client, caplog):
 
     generator = rows()
     held = asyncio.run(first_of(generator))
-    assert not client._driver.portal._polled
+    wait_until(lambda: not client._driver.portal._polled)
     client.put("k", b"", fence=held)
     generator.close()
 
