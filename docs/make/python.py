@@ -30,6 +30,7 @@ SECTIONS: Final = {
     "Barriers and queues": ("Barrier", "DoubleBarrier", "Queue", "Item", "QueueCounts", "SetAsideItem"),
     "Jobs and partitions": ("Run", "RunRecord", "Partition"),
     "Workers": ("Supervisor",),
+    "Local copies": ("View", "ViewChange"),
     "Settings and JSON": ("Settings", "to_json"),
     "Service discovery": ("Registration", "Discovery", "Instance"),
 }

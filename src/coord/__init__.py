@@ -38,6 +38,9 @@ if TYPE_CHECKING:
     from coord.client.recipes.views.observer.aio import Observation as Observation
     from coord.client.recipes.views.observer.state import Owner as Owner
     from coord.client.recipes.views.observer.sync import BlockingObservation as BlockingObservation
+    from coord.client.recipes.views.prefix.aio import View as View
+    from coord.client.recipes.views.prefix.changes import ViewChange as ViewChange
+    from coord.client.recipes.views.prefix.sync import BlockingView as BlockingView
     from coord.client.recipes.views.registration.aio import Registration as Registration
     from coord.client.recipes.views.registration.sync import BlockingRegistration as BlockingRegistration
     from coord.client.recipes.views.settings.aio import Settings as Settings
@@ -120,6 +123,9 @@ _NAMES = {
     "coord.client.recipes.views.registration.sync": "BlockingRegistration",
     "coord.client.recipes.session.aio": "Session",
     "coord.client.recipes.session.sync": "BlockingSession",
+    "coord.client.recipes.views.prefix.aio": "View",
+    "coord.client.recipes.views.prefix.changes": "ViewChange",
+    "coord.client.recipes.views.prefix.sync": "BlockingView",
     "coord.client.recipes.views.settings.aio": "Settings",
     "coord.client.recipes.views.settings.sync": "BlockingSettings",
     "coord.client.recipes.workers.supervisor.aio": "Supervisor",

@@ -38,6 +38,7 @@ from coord.client.recipes.runner.aio import run
 from coord.client.recipes.session.aio import Session
 from coord.client.recipes.views.discovery.aio import Discovery
 from coord.client.recipes.views.observer.aio import Observation
+from coord.client.recipes.views.prefix.aio import View
 from coord.client.recipes.views.settings.aio import Settings
 from coord.client.recipes.views.settings.state import Model
 from coord.client.recipes.workers.queue.aio import Queue
@@ -318,6 +319,14 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
         return Discovery(
             self._driver, self._nursery, service, random or self._core.rotation.random, self.clock, timeout
         )
+
+    @checked
+    def view(self, prefix: Key, *, timeout: float | None = None) -> View:
+        """Keep a local copy of all keys below `prefix`, as a read-only mapping. Use it with `async with`.
+
+        `timeout` is for reading the prefix.
+        """
+        return View(self._driver, self._nursery, prefix, timeout)
 
     @checked
     def settings(

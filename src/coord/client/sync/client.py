@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from coord.client.recipes.session.sync import BlockingSession
     from coord.client.recipes.views.discovery.sync import BlockingDiscovery
     from coord.client.recipes.views.observer.sync import BlockingObservation
+    from coord.client.recipes.views.prefix.sync import BlockingView
     from coord.client.recipes.views.settings.state import Model
     from coord.client.recipes.views.settings.sync import BlockingSettings
     from coord.client.recipes.workers.queue.sync import BlockingQueue
@@ -302,6 +303,16 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         from coord.client.recipes.views.discovery.sync import BlockingDiscovery
 
         return BlockingDiscovery(self._driver, service, random or Random(), timeout)
+
+    @checked
+    def view(self, prefix: Key, *, timeout: float | None = None) -> BlockingView:
+        """Keep a local copy of all keys below `prefix`, as a read-only mapping. Use it with `with`.
+
+        `timeout` is for reading the prefix.
+        """
+        from coord.client.recipes.views.prefix.sync import BlockingView
+
+        return BlockingView(self._driver, prefix, timeout)
 
     @checked
     def settings(

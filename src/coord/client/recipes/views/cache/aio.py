@@ -66,6 +66,11 @@ class RangeCache:
         return self._state.kvs
 
     @property
+    def state(self) -> CacheState:
+        """The pairs and their revision."""
+        return self._state
+
+    @property
     def was_read(self) -> bool:
         """False until a read has succeeded. Empty `kvs` mean nothing before."""
         return self._state.cluster_id != 0
@@ -82,7 +87,8 @@ class RangeCache:
             if self._watch is not None:
                 self._state.apply(await self._watch.news())
                 return
-            await self._read(None)
+            # A range that needed a longer timeout at first needs that again after a gap (S45).
+            await self._read(max(self._driver.seconds(None), self._driver.seconds(self._timeout)))
             await self._follow(None)
         except ClientClosed:
             raise
@@ -123,7 +129,7 @@ class Informer:
         refresh: Callable[[], bool],
         on_stop: Callable[[], object] = lambda: None,
     ) -> None:
-        self.cache = RangeCache(driver, prefix, prefix_end(prefix), timeout)
+        self.cache = RangeCache(driver, prefix or b"\0", prefix_end(prefix), timeout)
         self._loop = driver.loop
         self._nursery = nursery
         self._refresh = refresh

@@ -27,6 +27,14 @@ class CacheState:
     revision: Revision = FIRST_REVISION
     cluster_id: int = 0
     _rollbacks: int = 0
+    _written: list[tuple[bytes, bytes | None]] | None = None
+    """None until somebody takes these, so that the list does not grow for those who never do."""
+
+    def take_written(self) -> list[tuple[bytes, bytes | None]]:
+        """Return each key that an event has written since the last call, with its value, or None for a delete."""
+        written = self._written or []
+        self._written = []
+        return written
 
     def replace(self, response: RangeResponse, rollbacks: int = 0) -> None:
         """Replace all pairs by those of a read. The client has found `rollbacks` times that its cluster went back."""
@@ -47,4 +55,6 @@ class CacheState:
                     self.kvs[event.kv.key] = event.kv
                 else:
                     self.kvs.pop(event.kv.key, None)
+                if self._written is not None:
+                    self._written.append((event.kv.key, event.kv.value if event.type is EventType.PUT else None))
             self.revision = batch.revision

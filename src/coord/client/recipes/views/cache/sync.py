@@ -60,6 +60,11 @@ class BlockingRangeCache:
         return self._state.kvs
 
     @property
+    def state(self) -> CacheState:
+        """The pairs and their revision."""
+        return self._state
+
+    @property
     def was_read(self) -> bool:
         """False until a read has succeeded. Empty `kvs` mean nothing before."""
         return self._state.cluster_id != 0
@@ -106,7 +111,7 @@ class BlockingInformer:
         refresh: Callable[[], bool],
         on_stop: Callable[[], object] = lambda: None,
     ) -> None:
-        self.cache = BlockingRangeCache(driver, prefix, prefix_end(prefix), timeout)
+        self.cache = BlockingRangeCache(driver, prefix or b"\0", prefix_end(prefix), timeout)
         self._is_stopped = False
         self._driver = driver
         self._name = name

@@ -50,6 +50,10 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         self._picker = Picker(self._random)
 
     def __enter__(self) -> Self:
+        return self.open()
+
+    def open(self) -> Self:
+        """Enter the view without a block, as at the top of a module. It follows the cluster until the client closes."""
         if not self._how_to_enter:
             raise ValueError(
                 "a view serves all threads, and is entered only once: make another one with client.discover()"

@@ -1,0 +1,156 @@
+"""A local copy of a prefix, in both clients."""
+
+import os
+import random
+
+import pytest
+import trio
+
+import coord
+from coord import ViewChange, op
+from coord.client.recipes.views.prefix import changes, state
+from coord.errors import ClientClosed
+from simulators.nodes.scenarios import play
+from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+
+
+def apply(copy, change):
+    assert copy.get(change.key) == change.old != change.new
+    if change.new is None:
+        del copy[change.key]
+    else:
+        copy[change.key] = change.new
+
+
+@pytest.mark.parametrize(("count_max", "bytes_max"), [(3, 10**6), (10**6, 9)])
+def test_a_slow_reader_gets_changes_merged_by_key_in_bounded_memory(count_max, bytes_max, monkeypatch):
+    monkeypatch.setattr(changes, "_QUEUED_MAX", count_max)
+    monkeypatch.setattr(changes, "_QUEUED_BYTES_MAX", bytes_max)
+    randomness = random.Random(1)
+    truth = {b"a": b"1"}
+    copy = {}
+    unread = changes.Unread(dict(truth))
+    for _ in range(2000):
+        key = randomness.choice((b"a", b"b", b"c"))
+        if (new := randomness.choice((None, b"1", b"2"))) != truth.get(key):
+            unread.add(change := ViewChange(key, truth.get(key), new))
+            apply(truth, change)
+        if randomness.random() < 0.03:
+            taken = list(iter(unread.take, None))
+            assert len(taken) <= 9
+            for change in taken:
+                apply(copy, change)
+            assert (copy, bool(unread)) == (truth, False)
+        elif unread and randomness.random() < 0.2:
+            apply(copy, unread.take())
+    list(iter(unread.take, None))
+    came_and_went = [ViewChange(b"d", None, b"1"), ViewChange(b"d", b"1", None)]
+    for change in came_and_went:
+        unread.add(change)
+    assert list(iter(unread.take, None)) == came_and_went
+
+
+def test_a_view_follows_its_prefix_through_an_outage_and_a_compaction():
+    async def scenario(cluster):
+        await cluster.leader()
+        async with cluster.client("app", namespace="team/") as client, cluster.client("other") as other:
+            await other.put_many({"team/a": b"1", "team/b": b"", "outside": b"1"})
+            view = client.view("")
+            with pytest.raises(TypeError, match="async with client"):
+                len(view)
+            async with view:
+                with pytest.raises(ValueError, match="only once"):
+                    await view.__aenter__()
+                assert (view, view["a"], view[b"b"], view.get("c", 7)) == ({b"a": b"1", b"b": b""}, b"1", b"", 7)
+                assert ("b" in view, "c" in view, len(view), view.is_stale) == (True, False, 2, False)
+                stream = view.changes()
+                await other.put("team/a", b"2")
+                await other.put("team/a", b"2")
+                await other.delete("team/a")
+                await cluster.advance(0.5)
+                expected = [(b"a", None, b"1"), (b"b", None, b""), (b"a", b"1", b"2"), (b"a", b"2", None)]
+                assert [await anext(stream) for _ in expected] == expected
+                assert (len(view), view.revision) == (1, other.revision)
+                with trio.move_on_after(1) as waited:
+                    await anext(stream)
+                assert waited.cancelled_caught
+
+                cluster.partition(["app"], ["n1", "other"])
+                await cluster.advance(20)
+                await other.put("team/c", b"3")
+                await other.delete("team/b")
+                await other.compact(await other.put("outside", b"2"))
+                assert (view.is_stale, list(view.items())) == (True, [(b"b", b"")])
+                cluster.heal()
+                assert [await anext(stream) for _ in range(2)] == [(b"b", b"", None), (b"c", None, b"3")]
+                await cluster.advance(1)
+                assert (view.is_stale, list(view), list(view.values())) == (False, [b"c"], [b"3"])
+            assert (view.is_stale, view) == (True, {b"c": b"3"})
+            with pytest.raises(ClientClosed):
+                await anext(stream)
+
+    play(scenario, size=1, founds_newest=True)
+
+
+def test_a_blocking_view_yields_changes_until_it_is_left():
+    with served() as (_, listener), a_client(listener) as client:
+        client.put("p/a", b"1")
+        with client.view("p/") as view:
+            assert isinstance(view, coord.BlockingView)
+            stream = view.changes(timeout=0.05)
+            assert next(stream) == (b"p/a", None, b"1")
+            with pytest.raises(TimeoutError, match="has not changed"):
+                next(stream)
+            revision = client.put("p/a", b"2")
+            wait_until(lambda: view.revision == revision)
+            assert (next(stream), view["p/a"], view.is_stale) == ((b"p/a", b"1", b"2"), b"2", False)
+            del stream
+            assert not view._readers
+            waiting, raised = in_thread(lambda: list(view.changes()))
+        ended(waiting)
+        assert ([type(error) for error in raised], view.is_stale) == ([ClientClosed], True)
+        assert len(client.discover("api").open()) == 0
+
+
+def test_each_iteration_and_each_copy_sees_one_revision(monkeypatch):
+    with served() as (_, listener), a_client(listener) as client, client.view("p/") as view:
+
+        def write(*operations):
+            revision = client.txn(then=operations).header.revision
+            wait_until(lambda: view.revision == revision)
+
+        write(op.put("p/a", b"1"), op.put("p/b", b"1"))
+        items = iter(view.items())
+        next(items)
+        write(op.put("p/a", b"2"), op.put("p/b", b"2"))
+        assert list(items) == [(b"p/b", b"1")]
+
+        # The view changes after `dict` has asked for the keys, and before it looks them up.
+        copy = state.PrefixView._copy
+        with monkeypatch.context() as patch:
+            patch.setattr(state.PrefixView, "_copy", lambda view: (copy(view), write(op.delete("p/b")))[0])
+            assert dict(view) == {b"p/a": b"2", b"p/b": b"2"}
+        (key,) = view.keys()
+        write(op.put("p/a", b"3"))
+        assert view[key] == b"3"
+        with pytest.raises(KeyError):
+            view["p/b"]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_the_first_read_of_a_forked_process_is_current():
+    with served() as (_, listener), a_client(listener) as client:
+        view = client.view("p/").open()
+        stream = view.changes(timeout=5)
+        read, write = os.pipe()
+        if not (child := os.fork()):
+            try:
+                os.read(read, 1)
+                os._exit(0 if view.get("p/a") == b"1" and not view.is_stale and next(stream).new == b"1" else 1)
+            finally:
+                os._exit(2)
+        client.put("p/a", b"1")
+        os.write(write, b"x")
+        assert os.waitpid(child, 0)[1] == 0
+        os.close(read)
+        os.close(write)
