@@ -42,6 +42,13 @@ def keys(pairs):
 
 
 @scene("root")
+async def test_counters_and_put_if_absent(cluster, root, client):
+    assert [await client.increment("n", 2), await client.increment("n")] == [2, 3]
+    assert [await client.put_if_absent("once", b"1", ttl=60) for _ in range(2)] == [True, False]
+    assert [(await root.get(key)).value for key in ("app/n", "app/once")] == [b"3", b"1"]
+
+
+@scene("root")
 async def test_keys_ranges_and_transactions(cluster, root, client):
     await client.put_many({"a": b"1", "b": b"2", b"\xff": b"3"})
     assert (await root.get("app/a")).value == b"1"

@@ -8,26 +8,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Unpack
 
-from coord.client import fence_txn, requests
+from coord.client import fence_txn, op, requests
 from coord.client import responses as r
 from coord.client.core.counters import Counters
+from coord.client.core.retry import closed_before_answer
 from coord.client.driver import Driver
-from coord.client.fence import Fence, all_fences
+from coord.client.fence import Fence, Fences, all_fences
 from coord.client.pages import is_too_large, read_all, read_async
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
 from coord.client.requests import Answer, Pairs, RangeOptions, Request
-from coord.client.txn import Compare, Key, Operation, integer, key_bytes, value_bytes
+from coord.client.txn import Compare, Key, Operation, key_bytes, value_bytes
 from coord.errors import (
+    AnswerGone,
+    ApiError,
+    ClientClosed,
     CoordError,
+    DeadlineExceeded,
     FenceLost,
     InvalidArgument,
     OutcomeUnknown,
     OwnershipLost,
     PermissionDenied,
     ResourceExhausted,
+    SessionLost,
     Unimplemented,
 )
 from coord.limits import DISK_USAGE_TIMEOUT_S
@@ -42,7 +49,10 @@ if TYPE_CHECKING:
     from coord.client.admin import listings, quotas, user_limits
     from coord.client.admin import locks as held
     from coord.client.admin import overview as overviews
+    from coord.client.updates import aio as updates
+    from coord.client.updates import sums, turns
 else:
+    updates, sums, turns = (LazyModule(f"coord.client.updates.{name}") for name in ("aio", "sums", "turns"))
     authorship = LazyModule("coord.client.admin.authors")
     logged, past, explained, listings, quotas, user_limits, held, overviews = (
         LazyModule(f"coord.client.admin.{name}")
@@ -171,10 +181,7 @@ class Methods:
         request = requests.put(key, value, lease, prev_kv, ignore_value, ignore_lease, fence)
         if ttl is None:
             return await self._driver.send(request, timeout)
-        if integer(ttl, "ttl") < 1:
-            raise ValueError(f"a TTL is 1 second or more, not {ttl}")
-        if lease or ignore_lease:
-            raise ValueError("a key with a TTL gets a lease of its own: give either a TTL or a lease")
+        requests.check_ttl(ttl, bool(lease or ignore_lease))
         deadline = self._driver.now() + self._driver.seconds(timeout)
         lease = (await self.lease_grant(ttl, timeout=timeout)).id
         request = requests.put(key, value, lease, prev_kv, ignore_value, False, fence)
@@ -183,9 +190,57 @@ class Methods:
         except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost) as error:
             # Only after a clear refusal. If the put was applied, this would delete the key before its time.
             if not isinstance(error, OutcomeUnknown):
-                with suppress(CoordError):
-                    await self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
+                await self._revoke_unused(lease)
             raise
+
+    async def put_if_absent(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        lease: int = 0,
+        ttl: int | None = None,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Put a key unless it exists, and return True if this call has created it.
+
+        `lease`, `ttl` and `fence` are as for `put`. A key that exists keeps its value and its lease. With `ttl`, the
+        call reads first, so that it needs no lease if it finds the key.
+        """
+        put = op.put(key, value, lease=lease)
+        if ttl is None:
+            return (await self._driver.send(requests.if_absent(key, put, fence), timeout)).succeeded
+        requests.check_ttl(ttl, bool(lease))
+        seconds = self._driver.seconds(timeout)
+        deadline = self._driver.now() + seconds
+        # This read is a transaction, so that a lost fence raises its error whether or not the key exists.
+        if not (await self._driver.send(requests.if_absent(key, op.get(key), fence), timeout)).succeeded:
+            return False
+        lease = (await self.lease_grant(ttl, timeout=self._time_left(deadline, seconds))).id
+        try:
+            left_s = self._time_left(deadline, seconds)
+            response = await self._driver.send(requests.if_absent(key, op.put(key, value, lease=lease), fence), left_s)
+        except (ApiError, OwnershipLost, SessionLost) as error:
+            # Only after a clear refusal. If the put was applied, this would delete the key before its time.
+            if not isinstance(error, OutcomeUnknown | AnswerGone):
+                await self._revoke_unused(lease)
+            raise
+        if not response.succeeded:
+            await self._revoke_unused(lease)
+        return response.succeeded
+
+    async def _revoke_unused(self, lease: int) -> None:
+        """Revoke a lease that has no key. If that fails, the lease expires by itself."""
+        with suppress(CoordError):
+            await self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
+
+    def _time_left(self, deadline: float, timeout: float) -> float:
+        """Return the timeout for the next request of a call that has changed no key yet. Raises `DeadlineExceeded`."""
+        left_s = deadline - self._driver.now()
+        if not left_s > 0:
+            raise DeadlineExceeded(f"not done within {timeout:g} s: the key was not changed")
+        return left_s
 
     async def get(
         self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
@@ -264,15 +319,67 @@ class Methods:
 
         `change` gets None for an absent key, and may return None to delete the key. If another write comes first,
         `change` is called again with the new value. The key keeps its lease. `fence` is as for `put`.
+
+        Concurrent updates of one key through this client take turns, each for at most a second. No write begins after
+        the timeout: the call raises `DeadlineExceeded`, or `OutcomeUnknown` if its last write may have been applied.
         """
-        deadline = self._driver.now() + self._driver.seconds(timeout)
-        current = await self.get(key, timeout=timeout)
-        while True:
-            request = requests.compare_and_set(key, current, change(None if current is None else current.value), fence)
-            response = await self._driver.send(request, deadline - self._driver.now())
-            if response.succeeded:
-                return response.header.revision
-            current = requests.current_of(response)
+        return Revision((await self._update(key_bytes(key), change, fence, timeout)).revision)
+
+    async def _update(
+        self, key: bytes, change: Callable[[bytes | None], bytes | None], fence: Fences | None, timeout: float | None
+    ) -> turns.Turn:
+        turn = turns.Turn(key, self._driver.seconds(timeout))
+        update = updates.Update(turn)
+        try:
+            seen = await self._driver.run_call(update.begin, turn.timeout)
+            while True:
+                value = change(seen.value)
+                left_s = self._time_left(update.deadline, turn.timeout)
+                turn.tries += 1
+                try:
+                    request = requests.compare_and_set(key, seen.mod_revision, value, fence)
+                    response = await self._driver.send(request, left_s)
+                except AnswerGone:
+                    # S18: the write was sent twice and has lost the race. The value that it read was too large to keep.
+                    seen = turns.Seen.of(await self.get(key, timeout=self._time_left(update.deadline, turn.timeout)))
+                    continue
+                if response.succeeded:
+                    turn.note_success(value, response.header.revision)
+                    return turn
+                seen = turns.Seen.of(requests.current_of(response))
+        finally:
+            self._driver.call_on_loop(update.end)
+
+    @checked
+    async def increment(
+        self,
+        key: Key,
+        by: int = 1,
+        *,
+        fence: Fence | str | Sequence[Fence | str] | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Add `by` to a counter, and return the new value. `by` may be negative or 0.
+
+        The value is decimal text, such as `b"42"`, and an absent key counts as 0. Any other value raises `ValueError`
+        and stays unchanged. The key keeps its lease. `fence` is as for `put`.
+
+        Concurrent increments without a fence share one write. While a counter is only increased, no two calls return
+        the same number. A call that fails or is cancelled may leave a gap.
+        """
+        name = key_bytes(key)
+        if fence is not None:
+            turn = await self._update(name, partial(sums.added, name, by), fence, timeout)
+            assert turn.written is not None
+            return int(turn.written.value or b"0")
+        increment = updates.Increment(name, by, self._driver.seconds(timeout))
+        try:
+            return await self._driver.run_call(increment.run, increment.timeout)
+        except ClientClosed as error:
+            # The thread of a blocking client may end before it has told each caller what became of the shared write.
+            if increment.may_be_applied and not isinstance(error, OutcomeUnknown):
+                raise closed_before_answer() from None
+            raise
 
     @checked
     async def compact(

@@ -297,21 +297,31 @@ def _not_before(seen: int, operation: Operation) -> Operation:
     return Operation(operation.code, [*operation.arguments[:-1], max(seen, operation.arguments[-1])])
 
 
-def compare_and_set(
-    key: Key, current: KeyValue | None, value: bytes | None, fence: Fences | None = None
-) -> Request[r.TxnResponse]:
-    """If `key` is still `current`, set it to `value`, or delete it for None. Otherwise read it."""
+def compare_and_set(key: Key, seen: int, value: bytes | None, fence: Fences | None = None) -> Request[r.TxnResponse]:
+    """If the mod revision of `key` is still `seen`, set it to `value`, or delete it for None. Otherwise read it."""
     start = key_bytes(key)
-    seen = 0 if current is None else current.mod_revision
     change: list[Operation] = []
     if value is not None:
         # A plain put would detach the key from its lease.
-        keeps_lease = current is not None
+        keeps_lease = seen != 0
         change = [Operation(Op.PUT, put_arguments(start, value, 0, False, False, keeps_lease))]
-    elif current is not None:
+    elif seen:
         change = [Operation(Op.DELETE_RANGE, [start])]
     is_same = Compare(CompareTarget.MOD, CompareResult.EQUAL, start, seen)
     return txn([is_same], change, [Operation(Op.RANGE, [start])], fence=fence)
+
+
+def if_absent(key: Key, operation: Operation, fence: Fences | None) -> Request[r.TxnResponse]:
+    """Run an operation if `key` does not exist."""
+    return txn([Compare(CompareTarget.CREATE, CompareResult.EQUAL, key_bytes(key), 0)], [operation], [], fence=fence)
+
+
+def check_ttl(ttl: int, has_lease: bool) -> None:
+    """Raise `TypeError` or `ValueError` if a put cannot have this `ttl`."""
+    if integer(ttl, "ttl") < 1:
+        raise ValueError(f"a TTL is 1 second or more, not {ttl}")
+    if has_lease:
+        raise ValueError("a key with a TTL gets a lease of its own: give either a TTL or a lease")
 
 
 class LockStatus(NamedTuple):

@@ -36,7 +36,8 @@ class MachineNode(FakeNode):
             self.grants += 1
             if self.leases_max is not None and len(self.leases_left) >= self.leases_max:
                 raise ResourceExhausted("coord: too many requests: user 'shop' is at its limit of leases")
-            resolved = {0: (1, arguments[1], max(arguments[0], self.ttl_s_min))}
+            lease = arguments[1] if arguments[1:] else 1000 + self.grants
+            resolved = {0: (1, lease, max(arguments[0], self.ttl_s_min))}
         frame = Frame(0, 0, "", resolved, encode_body([[0, op, guard, arguments]]))
         entry = encode_writes(WritesHeader(7, 1, 128), [frame])
         applied = self.rig.apply(entry)

@@ -178,6 +178,16 @@ class BlockingDriver(Unpicklable):
         with self._threadless_portal() as threadless:
             return threadless.run(function, threadless.driver, *arguments)
 
+    def run_call(self, function: Callable[[Driver], Coroutine[Any, Any, Outcome]], timeout: float) -> Outcome:
+        """Do the same as `run` for a part of a call, to which `connect_timeout` applies."""
+        if self.connect_timeout is not None and (portal := self._usable_portal()) and portal.core.active is None:
+            portal.run(_await_connection, portal.driver, min(self.connect_timeout, timeout), self.refused_timeout)
+        return self.run(function)
+
+    def call_on_loop(self, function: Callable[[], object]) -> None:
+        """Do the same as `post`, under the name that `Driver` has for it."""
+        self.post(function)
+
     def send(self, request: Request[Answer], timeout: float | None) -> Answer:
         """Make the call for a request, and return its parsed answer. Raises what `Driver.call` raises."""
         call = self.call(

@@ -1,0 +1,38 @@
+"""The value of a counter, which is decimal text. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+DIGITS_MAX: Final = 4300
+"""Python's own limit for converting between text and integers, which takes quadratic time."""
+_TOO_LARGE: Final[int] = 10**DIGITS_MAX
+_DECIMAL: Final = re.compile(rb"-?[0-9]{1,%d}" % DIGITS_MAX)
+"""`int` alone would also accept spaces, underscores and a plus sign."""
+
+
+def running(key: bytes, value: bytes | None, amounts: Sequence[int]) -> list[int | ValueError]:
+    """Add amounts to a counter one by one, and return for each the new number, or why it cannot be added."""
+    if value is not None and not _DECIMAL.fullmatch(value):
+        # The message leaves out the value, which may be a secret.
+        text = f"the key {key!r} is not a counter: its value is not decimal text, such as 42 or -7"
+        return [ValueError(text) for _ in amounts]
+    number = int(value or b"0")
+    outcomes: list[int | ValueError] = []
+    for amount in amounts:
+        if abs(number + amount) < _TOO_LARGE:
+            number += amount
+            outcomes.append(number)
+        else:
+            outcomes.append(ValueError(f"the counter {key!r} would have more than {DIGITS_MAX} digits"))
+    return outcomes
+
+
+def added(key: bytes, amount: int, value: bytes | None) -> bytes:
+    """Return a counter's next value. Raises `ValueError`."""
+    (outcome,) = running(key, value, [amount])
+    if isinstance(outcome, ValueError):
+        raise outcome
+    return b"%d" % outcome

@@ -1,0 +1,75 @@
+"""Clients whose requests take time, and callers whose outcomes a test can look at."""
+
+from __future__ import annotations
+
+import trio
+
+from coord.client.updates.aio import Updates
+from tests.client.recipes.async_rig import run_scenario
+
+
+def scenario(count=1):
+    """Run a test in virtual time, with a node, its network and `count` clients."""
+
+    def decorate(test):
+        def played():
+            run_scenario(lambda node, network, clients: test(node, network, *clients), count)
+
+        played.__name__ = test.__name__
+        return played
+
+    return decorate
+
+
+def delay(client, one_way_s):
+    """Make each request and each answer of a client take some time."""
+    send = client._driver.send
+
+    async def slowly(request, timeout):
+        await trio.sleep(one_way_s)
+        answer = await send(request, timeout)
+        await trio.sleep(one_way_s)
+        return answer
+
+    client._driver.send = slowly
+
+
+def before_write(client, number, work):
+    """Await `work()` right before a client sends its write with this number, counted from 1."""
+    send = client._driver.send
+    writes = []
+
+    async def after_work(request, timeout):
+        if request.is_write:
+            writes.append(request)
+            if len(writes) == number:
+                await work()
+        return await send(request, timeout)
+
+    client._driver.send = after_work
+
+
+async def gather(*calls):
+    """Run calls side by side, and return the result or the error of each."""
+    outcomes = [None] * len(calls)
+
+    async def note(place):
+        try:
+            outcomes[place] = await calls[place]()
+        except Exception as error:
+            outcomes[place] = error
+
+    async with trio.open_nursery() as nursery:
+        for place in range(len(calls)):
+            nursery.start_soon(note, place)
+    return outcomes
+
+
+def add_one(value):
+    return b"%d" % (int(value or b"0") + 1)
+
+
+def is_tidy(client):
+    """Return whether no caller is left in the client's tables."""
+    updates = Updates.of(client._driver)
+    return not (updates.lines.active or updates.batches)

@@ -1,0 +1,78 @@
+"""Updates and increments of the blocking client: threads, forks and closing."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import coord
+from coord.client.updates import turns
+from coord.errors import ClosedBeforeAnswer, ConnectionFailed
+from tests.client.recipes.blocking_rig import a_client, ended, in_thread, served, wait_until
+from tests.client.sync.test_forks import in_child
+from tests.client.updates.rig import add_one
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+
+
+def test_threads_take_turns_and_each_runs_its_own_change():
+    def update(_):
+        threads = set()
+        client.update("n", lambda value: threads.add(threading.get_ident()) or add_one(value))
+        return threads == {threading.get_ident()}
+
+    with served() as (_, listener), a_client(listener, timeout=60) as client, ThreadPoolExecutor(20) as pool:
+        assert all(pool.map(update, range(40)))
+        assert client.counters.calls <= 3 * 40
+        assert sorted(pool.map(lambda _: client.increment("n"), range(40))) == list(range(41, 81))
+        assert [client.put_if_absent("k", b"", ttl=60) for _ in range(2)] == [True, False]
+
+
+def test_change_may_update_the_same_key(monkeypatch):
+    monkeypatch.setattr(turns, "TURN_S", 0.01)
+
+    def change(value):
+        if value is None:
+            client.update("n", lambda _: b"10")
+        return add_one(value)
+
+    with served() as (_, listener), a_client(listener) as client:
+        client.update("n", change)
+        assert client.get("n").value == b"11"
+
+
+def test_a_forked_child_starts_with_no_turn_taken(monkeypatch):
+    monkeypatch.setattr(turns, "TURN_S", 3600.0)
+    reports = []
+
+    def change(value):
+        if value is None:
+            reports.append(in_child(lambda: client.update("n", add_one) and client.increment("n")))
+        return add_one(value)
+
+    with served() as (_, listener), a_client(listener) as client:
+        client.update("n", change)
+        assert (reports, client.get("n").value) == (["2"], b"3")
+
+
+def test_closing_the_client_leaves_a_sent_increment_in_doubt():
+    with served() as (node, listener), a_client(listener) as client:
+        client.increment("n")
+        revision = node.revision
+        node.is_silent = True
+        thread, raised = in_thread(lambda: client.increment("n"))
+        wait_until(lambda: node.revision > revision)
+        client.close()
+        ended(thread)
+        assert [type(error) for error in raised] == [ClosedBeforeAnswer]
+
+
+def test_the_connect_timeout_applies():
+    with served() as (_, listener):
+        endpoint = listener.endpoint
+    with coord.connect_sync(endpoint, timeout=60, connect_timeout=0.05) as client:
+        for call in (lambda: client.increment("n"), lambda: client.update("n", add_one)):
+            with pytest.raises(ConnectionFailed, match=r"within 0\.05 s"):
+                call()

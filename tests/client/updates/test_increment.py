@@ -1,0 +1,135 @@
+"""Counters: their values, and the write that concurrent increments share."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+
+from coord.client.fence import KeyFence
+from coord.client.updates.sums import DIGITS_MAX
+from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown
+from tests.client.recipes.async_rig import ONE
+from tests.client.updates.rig import before_write, delay, gather, is_tidy, scenario
+
+
+@scenario()
+async def test_it_returns_the_new_value_and_keeps_the_lease(node, network, client):
+    assert [await client.increment("n", by) for by in (0, 1, 5, -10, 2**70)] == [0, 1, 6, -4, 2**70 - 4]
+    lease = (await client.lease_grant(60)).id
+    await client.put("n", b"007", lease=lease)
+    assert await client.increment("n") == 8
+    pair = await client.get("n")
+    assert (pair.value, pair.lease) == (b"8", lease)
+
+
+@scenario()
+async def test_other_values_and_amounts_are_refused(node, network, client):
+    fence = KeyFence(b"lock", await client.put("lock", b""))
+    for value in (b"", b"x", b"1.0", b" 1", b"1\n", b"+1", b"1_0", b"-", "٣".encode(), b"9" * DIGITS_MAX, b"1" * 5000):
+        revision = await client.put("n", value)
+        for given in (None, fence):
+            with pytest.raises(ValueError, match="counter"):
+                await client.increment("n", fence=given)
+        assert (await client.get("n")).mod_revision == revision
+    for by in (1.5, "1", None, True):
+        with pytest.raises(TypeError, match="by must be an integer"):
+            await client.increment("m", by)
+    assert is_tidy(client)
+
+
+@scenario()
+async def test_an_amount_that_is_too_large_fails_alone(node, network, client):
+    outcomes = await gather(partial(client.increment, "n", 10**DIGITS_MAX * 2), partial(client.increment, "n"))
+    assert (type(outcomes[0]), outcomes[1]) == (ValueError, 1)
+
+
+@scenario()
+async def test_an_old_guess_causes_no_error(node, network, client):
+    await client.increment("n", 10**DIGITS_MAX - 1)
+    await client.delete("n")
+    assert await client.increment("n") == 1
+
+
+@scenario(2)
+async def test_concurrent_increments_share_writes_and_get_distinct_numbers(node, network, one, two):
+    delay(one, 0.01)
+    delay(two, 0.01)
+    numbers = await gather(*[partial(one.increment, "n"), partial(two.increment, "n")] * 50)
+    assert sorted(numbers) == list(range(1, 101))
+    assert (await one.get("n")).version <= 4
+    assert is_tidy(one)
+
+
+@scenario()
+async def test_the_timeout_or_cancellation_of_the_first_caller_fails_no_other(node, network, client):
+    delay(client, 0.1)
+
+    async def cancelled():
+        with trio.move_on_after(0.25):
+            await client.increment("n")
+
+    outcomes = await gather(
+        cancelled,
+        partial(client.increment, "n", 10, timeout=0.25),
+        partial(client.increment, "n", 100, timeout=0.05),
+        partial(client.increment, "n", 1000),
+    )
+    assert [type(one) for one in outcomes] == [type(None), OutcomeUnknown, DeadlineExceeded, int]
+    assert (await client.get("n")).value == b"1011"
+    assert is_tidy(client)
+
+
+@scenario()
+async def test_nothing_is_sent_once_all_callers_have_left(node, network, client):
+    delay(client, 0.1)
+    with trio.move_on_after(0.25):
+        await client.increment("n")
+    with pytest.raises(DeadlineExceeded):
+        await client.increment("n", timeout=0)
+    await trio.sleep(1)
+    assert await client.get("n") is None
+    assert is_tidy(client)
+
+
+@scenario()
+async def test_a_write_that_is_sent_twice_counts_once(node, network, client):
+    await client.increment("n")
+    node.is_silent = True
+
+    async def reconnect():
+        await trio.sleep(0.1)
+        node.is_silent = False
+        network.cut(ONE, is_down=False)
+
+    outcomes = await gather(reconnect, *[partial(client.increment, "n")] * 3)
+    assert (sorted(outcomes[1:]), (await client.get("n")).value) == ([2, 3, 4], b"4")
+
+
+@scenario()
+async def test_the_numbers_of_a_write_in_doubt_are_not_used_again(node, network, client):
+    await client.increment("n")
+    node.is_silent = True
+    with pytest.raises(OutcomeUnknown):
+        await client.increment("n", timeout=0.2)
+    node.is_silent = False
+    assert await client.increment("n") == 3
+
+
+@scenario()
+async def test_without_a_connection_nothing_is_in_doubt(node, network, client):
+    await client.increment("n")
+    network.cut(ONE)
+    await trio.sleep(0.1)
+    outcomes = await gather(partial(client.increment, "n", timeout=1), partial(client.increment, "n"))
+    assert [type(one) for one in outcomes] == [ConnectionFailed] * 2
+
+
+@scenario(2)
+async def test_a_lost_fence_fails_only_its_own_increment(node, network, client, other):
+    fence = KeyFence(b"lock", await client.put("lock", b""))
+    assert await client.increment("n", 2, fence=fence) == 2
+    before_write(client, 1, partial(other.delete, "lock"))
+    outcomes = await gather(partial(client.increment, "n", 10, fence=fence), partial(client.increment, "n"))
+    assert (type(outcomes[0]), outcomes[1]) == (FenceLost, 3)

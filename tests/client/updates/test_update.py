@@ -1,0 +1,126 @@
+"""Concurrent updates take turns, and none writes after its timeout."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+
+from coord.client.updates.aio import Updates
+from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Turn
+from coord.errors import AnswerGone, DeadlineExceeded, OutcomeUnknown
+from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, scenario
+
+
+@scenario()
+async def test_a_burst_costs_about_one_call_for_each_update(node, network, client):
+    await client.put("n", b"0")
+    before = client.counters.calls
+    revisions = await gather(*[partial(client.update, "n", add_one)] * 50)
+    assert client.counters.calls - before <= 55
+    assert (len(set(revisions)), (await client.get("n")).value) == (50, b"50")
+    assert is_tidy(client)
+
+
+@scenario(2)
+async def test_change_never_gets_a_value_from_before_its_call(node, network, client, other):
+    await client.update("n", add_one)
+    await other.put("n", b"7")
+    seen = []
+    await client.update("n", lambda value: seen.append(value))
+    assert seen == [b"7"]
+
+
+@scenario()
+async def test_the_next_update_goes_ahead_after_a_second(node, network, client):
+    before_write(client, 1, partial(trio.sleep, 3))
+    began = trio.current_time()
+
+    async def second():
+        await trio.sleep(0.25)
+        await client.update("n", add_one)
+        return trio.current_time() - began
+
+    _, took_s = await gather(partial(client.update, "n", add_one), second)
+    assert took_s == pytest.approx(TURN_S, abs=0.01)
+    assert (await client.get("n")).value == b"2"
+    assert is_tidy(client)
+
+
+@scenario()
+async def test_a_caller_that_fails_or_is_cancelled_passes_its_turn_on(node, network, client):
+    delay(client, 0.01)
+
+    async def cancelled(after_s):
+        with trio.move_on_after(after_s):
+            await client.update("n", lambda value: value)
+
+    calls = [partial(cancelled, 0.005), partial(cancelled, 0.015), partial(client.update, "n", lambda _: 1 / 0)]
+    began = trio.current_time()
+    outcomes = await gather(*calls, partial(client.update, "n", add_one), *calls)
+    assert [type(one) for one in outcomes[2:4]] == [ZeroDivisionError, int]
+    assert trio.current_time() - began < TURN_S / 2
+    assert is_tidy(client)
+
+
+@scenario(2)
+async def test_no_write_begins_after_the_timeout(node, network, client, other):
+    async def win_slowly():
+        await other.put("n", b"100")
+        await trio.sleep(6)
+
+    before_write(client, 1, win_slowly)
+    with pytest.raises(DeadlineExceeded, match="not changed"):
+        await client.update("n", add_one)
+    assert (await client.get("n")).value == b"100"
+
+
+@scenario()
+async def test_only_the_update_whose_write_was_sent_is_in_doubt(node, network, client):
+    await client.put("n", b"0")
+
+    async def fall_silent():
+        node.is_silent = True
+
+    before_write(client, 1, fall_silent)
+    outcomes = await gather(*[partial(client.update, "n", add_one, timeout=0.2)] * 3)
+    assert sorted(type(one).__name__ for one in outcomes) == ["DeadlineExceeded"] * 2 + [OutcomeUnknown.__name__]
+    assert is_tidy(client)
+
+
+@scenario()
+async def test_an_overloaded_line_begins_no_write_at_the_last_moment(node, network, client):
+    timeouts = []
+    send = client._driver.send
+    client._driver.send = lambda request, timeout: timeouts.append(timeout) or send(request, timeout)
+    delay(client, 0.01)
+    outcomes = await gather(*[partial(client.update, "n", add_one, timeout=0.5)] * 40)
+    assert {type(one) for one in outcomes} == {int, DeadlineExceeded}
+    assert min(timeouts) > 0.04
+
+
+@scenario(2)
+async def test_a_lost_race_whose_answer_is_gone_is_tried_again(node, network, client, other):
+    async def lose():
+        await other.increment("n", 10)
+        raise AnswerGone("too large", 2, False)
+
+    before_write(client, 1, lose)
+    await client.update("n", add_one)
+    before_write(client, 1, lose)
+    assert await client.increment("n") == 22
+
+
+@scenario()
+async def test_the_client_remembers_few_keys(node, network, client):
+    await gather(*(partial(client.update, f"k{number}", add_one) for number in range(IDLE_LINES_MAX + 5)))
+    assert len(Updates.of(client._driver).lines.idle) == IDLE_LINES_MAX
+
+
+def test_a_turn_that_is_never_ended_leaves_the_table():
+    lines = Lines()
+    forgotten = Turn(b"a", 5.0)
+    assert lines.join(forgotten, 0.0).take(forgotten, 0.0)
+    lines.join(Turn(b"b", 5.0), TURN_S)
+    assert list(lines.active) == [b"b"]
