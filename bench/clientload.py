@@ -8,8 +8,10 @@ clients.
 
 redis-py needs a connection for each call, and has a pool of `--conns`. The others send all calls through one.
 
-The modes are `put`, `get`, and `lock`, which locks and unlocks. All reads are up to date: for kazoo, each get sends a
-`sync` first, without waiting for it.
+The modes are `put`, `get`, `lock`, which locks and unlocks, and `count`, which adds 1 to one counter. etcd's clients
+have no counter. All reads are up to date: for kazoo, each get sends a `sync` first, without waiting for it.
+
+With `--together`, the process prints an empty line when it has warmed up, and measures once its input has ended.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import asyncio
 import json
 import os
 import random
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
@@ -30,6 +33,7 @@ from typing import Any
 from cycles import Cycles, arguments, key
 
 LOCK = "bench/lock"
+COUNTER = "bench/counter"
 LOCK_TTL_S = 30
 CALL_TIMEOUT_S = 30
 """A slow disk should give a slow result, not an error."""
@@ -59,6 +63,7 @@ async def of_coord(options: argparse.Namespace) -> AsyncIterator[Operations]:
             "put": lambda key: client.put(key, value),
             "get": client.get,
             "lock": lambda _: hold(session.lock(LOCK)),
+            "count": lambda _: client.increment(COUNTER),
         }
 
 
@@ -88,6 +93,7 @@ async def of_redis(options: argparse.Namespace) -> AsyncIterator[Operations]:
             "put": lambda key: client.set(b"key:0000" + key, value),
             "get": lambda key: client.get(b"key:0000" + key),
             "lock": lambda _: hold(client.lock(LOCK, LOCK_TTL_S)),
+            "count": lambda _: client.incr(COUNTER),
         }
 
 
@@ -109,6 +115,7 @@ def of_coord_threads(options: argparse.Namespace) -> Iterator[Operations]:
             "put": lambda key: client.put(key, value),
             "get": client.get,
             "lock": lambda _: hold_here(session.lock(LOCK)),
+            "count": lambda _: client.increment(COUNTER),
         }
 
 
@@ -134,8 +141,11 @@ def of_kazoo(options: argparse.Namespace) -> Iterator[Operations]:
     from kazoo.client import KazooClient
 
     value = bytes(options.value_bytes)
-    client = KazooClient(options.endpoints, timeout=LOCK_TTL_S, randomize_hosts=False)
+    # By default, a counter gives up after its first lost race. This repeats it with kazoo's own backoff.
+    retry = {"max_tries": -1, "max_delay": 1.0} if options.mode == "count" else None
+    client = KazooClient(options.endpoints, timeout=LOCK_TTL_S, randomize_hosts=False, command_retry=retry)
     client.start(CALL_TIMEOUT_S)
+    counter = client.Counter("/" + COUNTER)
 
     def get(key: bytes) -> None:
         client.sync_async("/" + key.decode())
@@ -146,6 +156,7 @@ def of_kazoo(options: argparse.Namespace) -> Iterator[Operations]:
             "put": lambda key: client.set("/" + key.decode(), value),
             "get": get,
             "lock": lambda _: hold_here(client.Lock("/" + LOCK)),
+            "count": lambda _: counter + 1,  # this changes the counter, as `+=` does
         }
     finally:
         client.stop()
@@ -163,6 +174,7 @@ def of_redis_threads(options: argparse.Namespace) -> Iterator[Operations]:
             "put": lambda key: client.set(b"key:0000" + key, value),
             "get": lambda key: client.get(b"key:0000" + key),
             "lock": lambda _: hold_here(client.lock(LOCK, LOCK_TTL_S)),
+            "count": lambda _: client.incr(COUNTER),
         }
 
 
@@ -185,6 +197,13 @@ def drawing(options: argparse.Namespace) -> Callable[[], bytes]:
     draw = random.Random(1).random
     keys = options.keys
     return lambda: key(int(draw() * keys))
+
+
+def await_others(options: argparse.Namespace) -> None:
+    """Wait until all processes of a load have warmed up, so that they really compete."""
+    if options.together:
+        print(flush=True)
+        sys.stdin.read()
 
 
 async def with_tasks(opened: Tasks, run_callers: Callable[..., Awaitable[None]], options: argparse.Namespace) -> Report:
@@ -211,6 +230,7 @@ async def with_tasks(opened: Tasks, run_callers: Callable[..., Awaitable[None]],
             return cycles
 
         await measure(WARM_S)
+        await_others(options)
         return (await measure(options.seconds)).report()
 
 
@@ -272,6 +292,7 @@ def with_threads(opened: Threads, options: argparse.Namespace) -> Report:
             return cycles
 
         measure(WARM_S)
+        await_others(options)
         return measure(options.seconds).report()
 
 
@@ -289,7 +310,8 @@ CLIENTS: dict[str, Callable[[argparse.Namespace], Report]] = {
 
 
 def main() -> None:
-    parser = arguments(__doc__, ("put", "get", "lock"))
+    parser = arguments(__doc__, ("put", "get", "lock", "count"))
+    parser.add_argument("--together", action="store_true")
     parser.add_argument("--client", choices=CLIENTS, required=True)
     options = parser.parse_args()
     print(json.dumps(CLIENTS[options.client](options)))

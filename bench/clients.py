@@ -11,6 +11,8 @@ compared with each other one. The result is the median of the rounds' ratios.
 
 Each load is a process of `bench/clientload.py` with one interpreter, because that bounds a Python client. The rows
 `put-1000` and `get-1000` have 1 000 tasks, or `--threads` threads if a client has only blocking calls.
+In `count-1`, `count-100` and `count-8x1`, one caller, 100 callers, or eight processes with one caller each add to one
+counter. etcd's clients have no counter, and are left out of these rows.
 
 Clients that are not installed are left out. If `--sides` names one of them, nothing runs.
 With `--check`, the exit status is 1 if a ratio misses its bar.
@@ -25,6 +27,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 from typing import Any, TypeVar
@@ -46,7 +49,12 @@ ROWS = (
     Row("lock", "lock", 1, 1, 0.9, None),
     Row("put-1000", "put", POOL, 1000, 3.0, None),
     Row("get-1000", "get", POOL, 1000, 3.0, None),
+    Row("count-1", "count", 1, 1, None, None),
+    Row("count-100", "count", POOL, 100, None, None),
+    Row("count-8x1", "count", 1, 1, None, None),
 )
+PROCESSES = {"count-8x1": 8}
+"""The rows whose load is more than one process."""
 Report = dict[str, Any]
 Server = ClusterSide | Context
 
@@ -70,6 +78,10 @@ class Side:
         if package in lacks or importlib.util.find_spec(self.package):
             return lacks
         return "; ".join(filter(None, (lacks, package)))
+
+    def has(self, row: Row) -> bool:
+        """Return whether it has the call that a row measures."""
+        return row.mode != "count" or self.server != "etcd"
 
     def must(self, row: Row) -> float | None:
         """Return how many times as fast coord must be: alone, as on Trio; with many callers, as others."""
@@ -104,18 +116,45 @@ def server(name: str, directory: Path, options: argparse.Namespace) -> Server:
 
 
 def load(side: Side, row: Row, endpoints: str, options: argparse.Namespace) -> Report:
-    """Load a server once, by a process of its own."""
+    """Load a server once, by one or more processes of its own."""
     callers = min(row.clients, options.threads) if side.has_threads else row.clients
     command = [
         *(sys.executable, str(BENCH / "clientload.py"), "--client", side.name, "--endpoints", endpoints),
         *("--mode", row.mode, "--conns", str(row.conns), "--clients", str(callers)),
         *("--seconds", str(options.seconds), "--keys", str(options.keys), "--value-bytes", str(options.value_bytes)),
     ]
+    if row.name in PROCESSES:
+        return load_together(command, PROCESSES[row.name], options.seconds + TIMEOUT_MARGIN_S)
     done = subprocess.run(
         command, stdout=subprocess.PIPE, text=True, timeout=options.seconds + TIMEOUT_MARGIN_S, check=True
     )
     report: Report = json.loads(done.stdout)
     return report
+
+
+def load_together(command: Sequence[str], count: int, timeout_s: float) -> Report:
+    """Run a load in several processes at once. The report has their total rate, and the latencies of the slowest."""
+    with ExitStack() as stack:
+        processes = []
+        for _ in range(count):
+            process = subprocess.Popen([*command, "--together"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        for process in processes:
+            assert process.stdout is not None
+            process.stdout.readline()
+        for process in processes:
+            assert process.stdin is not None
+            process.stdin.close()
+        reports = []
+        for process in processes:
+            assert process.stdout is not None
+            if process.wait(timeout_s):
+                raise subprocess.CalledProcessError(process.returncode, command)
+            reports.append(json.load(process.stdout))
+    total: Report = {name: sum(report[name] for report in reports) for name in ("operations", "cpu_s")}
+    total |= {name: max(report[name] for report in reports) for name in ("seconds", "p50_ms", "p99_ms")}
+    return total | {"ops_per_s": total["operations"] / total["seconds"]}
 
 
 @define
@@ -132,6 +171,7 @@ class Result:
 
 
 def measure(row: Row, chosen: Sequence[Side], servers: dict[str, Server], options: argparse.Namespace) -> Result:
+    chosen = [side for side in chosen if side.has(row)]
     result = Result(row, {side.name: [] for side in chosen})
     for number in range(options.rounds):
         for side in chosen:
@@ -152,13 +192,16 @@ def ratio_table(results: Sequence[Result], chosen: Sequence[Side]) -> Iterator[l
     ours, *others = chosen
     yield [f"{ours.about}: times as fast as", *(f"`{result.row.name}`" for result in results)]
     for side in others:
-        yield [side.about, *(shown(spread(result.ratios(ours, side)), 2) for result in results)]
+        cells = (shown(spread(one.ratios(ours, side)), 2) if side.has(one.row) else "" for one in results)
+        yield [side.about, *cells]
 
 
 def cost_table(results: Sequence[Result], chosen: Sequence[Side]) -> Iterator[list[str]]:
     yield ["row", "client", "a second", "p50 ms", "p99 ms", "client, CPU s for 1 000"]
     for result in results:
         for side in chosen:
+            if not side.has(result.row):
+                continue
             reports = result.reports[side.name]
             per_s, p50_ms, p99_ms = (
                 median(report[name] for report in reports) for name in ("ops_per_s", "p50_ms", "p99_ms")
@@ -182,8 +225,7 @@ def missed(results: Sequence[Result], chosen: Sequence[Side]) -> Iterator[str]:
     for result in results:
         for side in others:
             must = side.must(result.row)
-            ratio = median(result.ratios(ours, side))
-            if must is not None and ratio < must:
+            if must is not None and (ratio := median(result.ratios(ours, side))) < must:
                 yield f"{result.row.name}: {ours.about} is {ratio:.2f} times as fast as {side.about}, not {must:g}"
 
 

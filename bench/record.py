@@ -28,7 +28,8 @@ COMMANDS: Final = {
     "dns_queries": "dns_queries.py",
     "sizing": "sizing.py",
     "rolling": "failover.py --rolling 2 --clients 10",
-    "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7",
+    "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7 "
+    "--rows put-1,get-1,lock,put-1000,get-1000",
     "blocking_locks": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows lock --rounds 15 --seconds 0.7",
 }
 

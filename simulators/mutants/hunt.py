@@ -41,6 +41,7 @@ LISTS: Final = (
     "simulators.mutants.slow_disks",
     "simulators.mutants.entries",
     "simulators.mutants.progress",
+    "simulators.mutants.counters",
     "simulators.mutants.jobs",
     "simulators.mutants.supervisors",
     "simulators.mutants.scripted",

@@ -215,7 +215,8 @@ class Methods:
         seconds = self._driver.seconds(timeout)
         deadline = self._driver.now() + seconds
         # This read is a transaction, so that a lost fence raises its error whether or not the key exists.
-        if not (await self._driver.send(requests.if_absent(key, op.get(key), fence), timeout)).succeeded:
+        look = requests.if_absent(key, op.get(key, count_only=True), fence)
+        if not (await self._driver.send(look, timeout)).succeeded:
             return False
         lease = (await self.lease_grant(ttl, timeout=self._time_left(deadline, seconds))).id
         try:

@@ -206,7 +206,8 @@ class BlockingMethods:
         requests.check_ttl(ttl, bool(lease))
         seconds = self._driver.seconds(timeout)
         deadline = self._driver.now() + seconds
-        if not self._driver.send(requests.if_absent(key, op.get(key), fence), timeout).succeeded:
+        look = requests.if_absent(key, op.get(key, count_only=True), fence)
+        if not self._driver.send(look, timeout).succeeded:
             return False
         lease = self.lease_grant(ttl, timeout=self._time_left(deadline, seconds)).id
         try:

@@ -1,0 +1,58 @@
+"""Bugs planted in `increment` and `put_if_absent`. The simulator of counters must find them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from simulators.mutants.hunt import Mutant, Patch, SeedResult
+
+
+def _mutant(name: str, rule: str, module: str, right: str, wrong: str) -> Mutant:
+    return Mutant(name, rule, (Patch(module, right, wrong),), 20)
+
+
+MUTANTS: Final = (
+    _mutant(
+        "give out the numbers of a write in doubt",
+        "S19",
+        "coord.client.updates.aio",
+        "with suppress(AnswerGone):",
+        "for increment, number in numbers.items():\n"
+        "            increment.outcome = number\n"
+        "        with suppress(AnswerGone):",
+    ),
+    _mutant(
+        "call a shared write refused when its caller times out",
+        "S19",
+        "coord.client.updates.aio",
+        "increment.may_be_applied = True",
+        "increment.may_be_applied = False",
+    ),
+    _mutant(
+        "revoke the lease of a put in doubt",
+        "S19",
+        "coord.client.methods",
+        "if not isinstance(error, OutcomeUnknown | AnswerGone):",
+        "if True:",
+    ),
+    _mutant(
+        "trust the read of put_if_absent",
+        "S19",
+        "coord.client.methods",
+        "        return response.succeeded\n",
+        "        return True\n",
+    ),
+)
+
+
+def hunt(seed: int) -> SeedResult:
+    """Run one seed of the simulator of counters."""
+    from simulators.programs.counter_sim import run, short_plan
+    from simulators.programs.exactly_once_sim import VACUOUS
+
+    try:
+        report = run(seed, plan=short_plan(seed))
+    except Exception as error:
+        return SeedResult(0, f"a run failed: {error!r}")
+    found = [what for what in report.found if not what.startswith(VACUOUS)]
+    return SeedResult(report.lines, found[0] if found else "")

@@ -1,0 +1,196 @@
+"""Simulates counters and `put_if_absent`: programs share a few keys while nodes, links and the programs fail.
+
+    python -m simulators.programs.counter_sim --seed 7 --trace
+    python -m simulators.programs.counter_sim --seeds 0:100
+
+No two increments may get the same number, and the counter must end between the sum of the increments that succeeded and
+that sum plus those in doubt. Nobody deletes the keys of `put_if_absent`, and their TTL outlasts the run. So at most one
+call may create each, and the key must end with that call's value. The plans and the faults are those of
+`exactly_once_sim`.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+from attrs import define, field
+
+from coord.client.client import Client
+from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
+from coord.testing.checks.history import History
+from coord.testing.cluster import Cluster, open_cluster
+from coord.testing.deterministic import Trace, fork, run_traced
+from simulators.nodes.clients import World
+from simulators.nodes.convergence import converge
+from simulators.nodes.faults import Nemesis
+from simulators.programs.exactly_once_sim import ALL_FAULTS, DONE_MIN, DURATION_S_MAX, VACUOUS, Outcome, Plan, Report
+from simulators.seeds import play
+
+MUST_HAPPEN: Final = (
+    "increments done",
+    "increments unknown",
+    "increments cancelled",
+    "increments that shared a write",
+    "keys created",
+    "keys created by a call in doubt",
+    "keys found",
+)
+COVERAGE_SEEDS: Final = 20
+_COUNTER: Final = b"counter"
+_KEYS_PER_S: Final = 10
+"""All programs race for the same key, which changes this often."""
+_IN_DOUBT: Final = (Outcome.OPEN, Outcome.UNKNOWN, Outcome.CANCELLED)
+
+
+@define(eq=False)
+class Call:
+    """An increment by `amount`, or a `put_if_absent` whose value is `amount`."""
+
+    key: bytes
+    amount: int
+    outcome: Outcome = Outcome.OPEN
+    result: int = 0
+
+
+@define(eq=False)
+class Programs:
+    """The programs of a run, and all their calls."""
+
+    cluster: Cluster
+    plan: Plan
+    trace: Trace
+    ends_at: float
+    increments: list[Call] = field(factory=list)
+    puts: list[Call] = field(factory=list)
+
+    async def supervise(self, name: str, randomness: random.Random) -> None:
+        """Run a program, and start it again after it was killed."""
+        while trio.current_time() < self.ends_at:
+            await self.cluster.launch(name, self._work, fork(randomness)).ended.wait()
+            await trio.sleep(0.2)
+
+    async def _work(self, randomness: random.Random) -> None:
+        try:
+            async with self.cluster.client(timeout=self.plan.timeout) as client, trio.open_nursery() as nursery:
+                for _ in range(self.plan.tasks):
+                    nursery.start_soon(self._make_calls, client, fork(randomness))
+        except ConnectionFailed:
+            return
+
+    async def _make_calls(self, client: Client, randomness: random.Random) -> None:
+        while trio.current_time() < self.ends_at:
+            # Tasks wake at the same moments, so that their increments share writes.
+            await trio.sleep(randomness.randint(1, 3) / _KEYS_PER_S - trio.current_time() % (1 / _KEYS_PER_S))
+            timeout = randomness.choice((None, None, None, 0.01, 0.3))
+            if randomness.random() < 0.6:
+                call = Call(_COUNTER, randomness.randint(1, 3))
+                self.increments.append(call)
+                await self._note(call, client.increment(call.key, call.amount, timeout=timeout), randomness)
+            else:
+                call = Call(b"first/%d" % (trio.current_time() * _KEYS_PER_S), len(self.puts))
+                self.puts.append(call)
+                ttl = randomness.choice((None, 3600, 3600))
+                put = client.put_if_absent(call.key, b"%d" % call.amount, ttl=ttl, timeout=timeout)
+                await self._note(call, put, randomness)
+
+    async def _note(self, call: Call, result: Awaitable[int], randomness: random.Random) -> None:
+        with trio.move_on_after(randomness.choice((0.003, 0.1)) if randomness.random() < 0.15 else 60.0) as limit:
+            try:
+                call.result = await result
+                call.outcome = Outcome.DONE
+            except OutcomeUnknown:
+                call.outcome = Outcome.UNKNOWN
+            except (Unavailable, DeadlineExceeded, ConnectionFailed):
+                call.outcome = Outcome.REFUSED
+        if limit.cancelled_caught:
+            call.outcome = Outcome.CANCELLED
+        self.trace("ended", key=call.key, amount=call.amount, outcome=call.outcome.value, result=call.result)
+
+
+def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None = None) -> Report:
+    """Run a seed and check it. Raises unexpected errors of nodes and clients."""
+    report = Report(plan or Plan.of(seed))
+    trace = run_traced(seed, lambda trace: _play(report, trace), DURATION_S_MAX, show)
+    report.digest = trace.digest
+    report.lines = trace.lines
+    return report
+
+
+def short_plan(seed: int) -> Plan:
+    """Return a plan that takes little time, and in which many answers are lost."""
+    plan = Plan.of(seed)
+    plan.size = 3
+    plan.seconds = 4.0
+    plan.programs = 3
+    plan.tasks = 4
+    plan.timeout = 1.0
+    plan.tracks = 2
+    plan.faults = ("drop answers", "drop all answers", "reset links", "kill", "pause", "isolate")
+    return plan
+
+
+async def _play(report: Report, trace: Trace) -> None:
+    plan = report.plan
+    randomness = random.Random(plan.seed)
+    async with open_cluster(plan.size, seed=plan.seed, trace=trace, founds_newest=False, **plan.options) as cluster:
+        programs = Programs(cluster, plan, trace, trio.current_time() + plan.seconds)
+        nemesis = Nemesis(cluster, fork(randomness), {name: ALL_FAULTS[name] for name in plan.faults}, programs.ends_at)
+        async with trio.open_nursery() as nursery:
+            for index in range(plan.programs):
+                nursery.start_soon(programs.supervise, f"p{index}", fork(randomness))
+            await nemesis.run(plan.tracks)
+            await trio.sleep_until(programs.ends_at)
+            nursery.cancel_scope.cancel()
+        world = World(cluster.processes, History(), fork(randomness), trace, programs.ends_at)
+        report.found += await converge(cluster, world)
+        for program in cluster.programs.by_name.values():
+            with trio.move_on_after(2 * plan.timeout + 1.0):
+                await program.ended.wait()
+        if report.found:
+            return
+        async with cluster.client("checker") as client:
+            counter = await client.get(_COUNTER)
+            stored = {pair.key: int(pair.value) async for pair in client.range("first/", prefix=True)}
+        _check_counter(report, programs.increments, int(counter.value) if counter else 0)
+        _check_puts(report, programs.puts, stored)
+        done = report.happened["increments done"]
+        report.happened["increments that shared a write"] = max(done - (counter.version if counter else 0), 0)
+        if done < DONE_MIN:
+            report.found.append(f"{VACUOUS}: {report}")
+
+
+def _check_counter(report: Report, increments: list[Call], count: int) -> None:
+    done = [call for call in increments if call.outcome is Outcome.DONE]
+    # An increment by 3 that returns 10 owns the numbers 8, 9 and 10.
+    owners = Counter(call.result - back for call in done for back in range(call.amount))
+    report.found += [f"{calls} increments got the number {number}" for number, calls in owners.items() if calls > 1]
+    least = max(sum(call.amount for call in done), *owners, 0)
+    most = sum(call.amount for call in increments if call.outcome is not Outcome.REFUSED)
+    if not least <= count <= most:
+        report.found.append(f"the counter says {count}, and should be between {least} and {most}")
+    report.happened.update(f"increments {call.outcome.value}" for call in increments)
+
+
+def _check_puts(report: Report, puts: list[Call], stored: dict[bytes, int]) -> None:
+    for call in puts:
+        is_creator = stored.get(call.key) == call.amount
+        if call.outcome in _IN_DOUBT:
+            report.happened["keys created by a call in doubt"] += is_creator
+        elif is_creator != bool(call.result) or (call.outcome is Outcome.DONE and call.key not in stored):
+            report.found.append(f"put_if_absent ended as {call}, but the key has the value {stored.get(call.key)}")
+        elif call.outcome is Outcome.DONE:
+            report.happened["keys created" if is_creator else "keys found"] += 1
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """See the module's docstring. Return the number of failed seeds."""
+    return play(arguments, run, MUST_HAPPEN, COVERAGE_SEEDS)
+
+
+if __name__ == "__main__":
+    sys.exit(min(main(), 1))
