@@ -4,7 +4,8 @@
     python -m simulators.programs.counter_sim --seeds 0:100
 
 No two increments may get the same number, and the counter must end between the sum of the increments that succeeded and
-that sum plus those in doubt. Nobody deletes the keys of `put_if_absent`, and their TTL outlasts the run. So at most one
+that sum plus those in doubt. In a second counter each call adds a bit of its own, which shows whether it was applied.
+Nobody deletes the keys of `put_if_absent`, and their TTL outlasts the run. So at most one
 call may create each, and the key must end with that call's value. The plans and the faults are those of
 `exactly_once_sim`.
 """
@@ -42,6 +43,7 @@ MUST_HAPPEN: Final = (
 )
 COVERAGE_SEEDS: Final = 20
 _COUNTER: Final = b"counter"
+_BITS: Final = b"bits"
 _KEYS_PER_S: Final = 10
 """All programs race for the same key, which changes this often."""
 _IN_DOUBT: Final = (Outcome.OPEN, Outcome.UNKNOWN, Outcome.CANCELLED)
@@ -66,6 +68,7 @@ class Programs:
     trace: Trace
     ends_at: float
     increments: list[Call] = field(factory=list)
+    bits: list[Call] = field(factory=list)
     puts: list[Call] = field(factory=list)
 
     async def supervise(self, name: str, randomness: random.Random) -> None:
@@ -87,9 +90,9 @@ class Programs:
             # Tasks wake at the same moments, so that their increments share writes.
             await trio.sleep(randomness.randint(1, 3) / _KEYS_PER_S - trio.current_time() % (1 / _KEYS_PER_S))
             timeout = randomness.choice((None, None, None, 0.01, 0.3))
-            if randomness.random() < 0.6:
-                call = Call(_COUNTER, randomness.randint(1, 3))
-                self.increments.append(call)
+            if (choice := randomness.random()) < 0.7:
+                call = Call(_COUNTER, randomness.randint(1, 3)) if choice < 0.4 else Call(_BITS, 1 << len(self.bits))
+                (self.bits if call.key == _BITS else self.increments).append(call)
                 await self._note(call, client.increment(call.key, call.amount, timeout=timeout), randomness)
             else:
                 call = Call(b"first/%d" % (trio.current_time() * _KEYS_PER_S), len(self.puts))
@@ -155,8 +158,10 @@ async def _play(report: Report, trace: Trace) -> None:
             return
         async with cluster.client("checker") as client:
             counter = await client.get(_COUNTER)
+            bits = await client.get(_BITS)
             stored = {pair.key: int(pair.value) async for pair in client.range("first/", prefix=True)}
         _check_counter(report, programs.increments, int(counter.value) if counter else 0)
+        _check_bits(report, programs.bits, int(bits.value) if bits else 0)
         _check_puts(report, programs.puts, stored)
         done = report.happened["increments done"]
         report.happened["increments that shared a write"] = max(done - (counter.version if counter else 0), 0)
@@ -174,6 +179,13 @@ def _check_counter(report: Report, increments: list[Call], count: int) -> None:
     if not least <= count <= most:
         report.found.append(f"the counter says {count}, and should be between {least} and {most}")
     report.happened.update(f"increments {call.outcome.value}" for call in increments)
+
+
+def _check_bits(report: Report, increments: list[Call], bits: int) -> None:
+    for place, call in enumerate(increments):
+        is_applied = bool(bits & call.amount)
+        if call.outcome not in _IN_DOUBT and is_applied != (call.outcome is Outcome.DONE):
+            report.found.append(f"the increment by bit {place} is {call.outcome.value}, but its bit is {is_applied:d}")
 
 
 def _check_puts(report: Report, puts: list[Call], stored: dict[bytes, int]) -> None:

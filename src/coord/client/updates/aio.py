@@ -43,7 +43,7 @@ class Updates:
 
 
 def _call_time(driver: Driver) -> float:
-    """Return the time on the clock of deadlines. S45: it stands still during the client's first handshake."""
+    """Return the time on the clock of deadlines. S45: the client's first handshake does not count."""
     return driver.now() - driver.handshake_s
 
 
