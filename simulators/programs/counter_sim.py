@@ -89,7 +89,7 @@ class Programs:
         while trio.current_time() < self.ends_at:
             # Tasks wake at the same moments, so that their increments share writes.
             await trio.sleep(randomness.randint(1, 3) / _KEYS_PER_S - trio.current_time() % (1 / _KEYS_PER_S))
-            timeout = randomness.choice((None, None, None, 0.01, 0.3))
+            timeout = randomness.choice((None, None, randomness.uniform(0.002, 0.03), 0.3))
             if (choice := randomness.random()) < 0.7:
                 call = Call(_COUNTER, randomness.randint(1, 3)) if choice < 0.4 else Call(_BITS, 1 << len(self.bits))
                 (self.bits if call.key == _BITS else self.increments).append(call)
