@@ -1,4 +1,4 @@
-"""Bugs planted in `increment` and `put_if_absent`. The simulator of counters must find them."""
+"""Bugs planted in `increment`, `put_if_absent` and views. The simulator of counters must find them."""
 
 from __future__ import annotations
 
@@ -41,6 +41,13 @@ MUTANTS: Final = (
         "coord.client.methods",
         "        return response.succeeded\n",
         "        return True\n",
+    ),
+    _mutant(
+        "keep the keys of a view that were deleted in a gap",
+        "S30",
+        "coord.client.recipes.views.prefix.state",
+        "sorted(self._values.keys() - cache.kvs.keys())",
+        "()",
     ),
 )
 

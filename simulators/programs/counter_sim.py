@@ -1,4 +1,4 @@
-"""Simulates counters and `put_if_absent`: programs share a few keys while nodes, links and the programs fail.
+"""Simulates counters, `put_if_absent` and views: programs share a few keys while nodes, links and the programs fail.
 
     python -m simulators.programs.counter_sim --seed 7 --trace
     python -m simulators.programs.counter_sim --seeds 0:100
@@ -6,8 +6,9 @@
 No two increments may get the same number, and the counter must end between the sum of the increments that succeeded and
 that sum plus those in doubt. In a second counter each call adds a bit of its own, which shows whether it was applied.
 Nobody deletes the keys of `put_if_absent`, and their TTL outlasts the run. So at most one
-call may create each, and the key must end with that call's value. The plans and the faults are those of
-`exactly_once_sim`.
+call may create each, and the key must end with that call's value. Each program also has a view of all keys,
+and applies its changes to a dict, while other keys come and go and the history is compacted. Both must end equal to the
+store. The plans and the faults are those of `exactly_once_sim`.
 """
 
 from __future__ import annotations
@@ -16,13 +17,15 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
 from attrs import define, field
 
 from coord.client.client import Client
-from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Unavailable
+from coord.client.recipes.views.prefix.aio import View
+from coord.errors import Compacted, ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, Unavailable
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
@@ -40,12 +43,15 @@ MUST_HAPPEN: Final = (
     "keys created",
     "keys created by a call in doubt",
     "keys found",
+    "views compared",
 )
 COVERAGE_SEEDS: Final = 20
 _COUNTER: Final = b"counter"
 _BITS: Final = b"bits"
 _KEYS_PER_S: Final = 10
 """All programs race for the same key, which changes this often."""
+_CATCH_UP_S: Final = 15.0
+"""A client notices a silent link within ten seconds."""
 _IN_DOUBT: Final = (Outcome.OPEN, Outcome.UNKNOWN, Outcome.CANCELLED)
 
 
@@ -70,20 +76,49 @@ class Programs:
     increments: list[Call] = field(factory=list)
     bits: list[Call] = field(factory=list)
     puts: list[Call] = field(factory=list)
+    views: dict[str, tuple[View, dict[bytes, bytes]]] = field(factory=dict)
+    """By the name of the program, each with the dict that its changes have built."""
+    found: list[str] = field(factory=list)
 
     async def supervise(self, name: str, randomness: random.Random) -> None:
         """Run a program, and start it again after it was killed."""
         while trio.current_time() < self.ends_at:
-            await self.cluster.launch(name, self._work, fork(randomness)).ended.wait()
+            await self.cluster.launch(name, self._work, name, fork(randomness)).ended.wait()
+            self.views.pop(name, None)
             await trio.sleep(0.2)
 
-    async def _work(self, randomness: random.Random) -> None:
+    async def _work(self, name: str, randomness: random.Random) -> None:
         try:
             async with self.cluster.client(timeout=self.plan.timeout) as client, trio.open_nursery() as nursery:
                 for _ in range(self.plan.tasks):
                     nursery.start_soon(self._make_calls, client, fork(randomness))
+                nursery.start_soon(self._churn, client, fork(randomness))
+                nursery.start_soon(self._follow, name, client, fork(randomness))
         except ConnectionFailed:
             return
+
+    async def _churn(self, client: Client, randomness: random.Random) -> None:
+        while trio.current_time() < self.ends_at:
+            await trio.sleep(randomness.uniform(0.05, 0.5))
+            key = b"churn/%d" % randomness.randrange(4)
+            with suppress(CoordError):
+                await (client.put(key, randomness.randbytes(1)) if randomness.random() < 0.6 else client.delete(key))
+                if randomness.random() < 0.3:
+                    await client.compact(client.revision)
+
+    async def _follow(self, name: str, client: Client, randomness: random.Random) -> None:
+        """Apply the changes of a view until the program is killed, or the run ends."""
+        copy: dict[bytes, bytes] = {}
+        while True:
+            with suppress(Unavailable, DeadlineExceeded, ConnectionFailed, Compacted):
+                async with client.view("") as view:
+                    self.views[name] = view, copy
+                    async for key, old, new in view.changes():
+                        if copy.pop(key, None) != old:
+                            self.found.append(f"a change of {key!r} has an old value that the view never yielded")
+                        copy |= {} if new is None else {key: new}
+                        await trio.sleep(randomness.choice((0, 0, 0.02)))
+            await trio.sleep(0.1)
 
     async def _make_calls(self, client: Client, randomness: random.Random) -> None:
         while trio.current_time() < self.ends_at:
@@ -148,18 +183,18 @@ async def _play(report: Report, trace: Trace) -> None:
                 nursery.start_soon(programs.supervise, f"p{index}", fork(randomness))
             await nemesis.run(plan.tracks)
             await trio.sleep_until(programs.ends_at)
+            await trio.sleep(0.01)  # a program that was just killed leaves `views`
             nursery.cancel_scope.cancel()
         world = World(cluster.processes, History(), fork(randomness), trace, programs.ends_at)
         report.found += await converge(cluster, world)
-        for program in cluster.programs.by_name.values():
-            with trio.move_on_after(2 * plan.timeout + 1.0):
-                await program.ended.wait()
+        await trio.sleep(2 * plan.timeout + _CATCH_UP_S)  # the last calls end, and then the views catch up
         if report.found:
             return
         async with cluster.client("checker") as client:
             counter = await client.get(_COUNTER)
             bits = await client.get(_BITS)
             stored = {pair.key: int(pair.value) async for pair in client.range("first/", prefix=True)}
+            _check_views(report, programs, {pair.key: pair.value async for pair in client.range("", prefix=True)})
         _check_counter(report, programs.increments, int(counter.value) if counter else 0)
         _check_bits(report, programs.bits, int(bits.value) if bits else 0)
         _check_puts(report, programs.puts, stored)
@@ -167,6 +202,16 @@ async def _play(report: Report, trace: Trace) -> None:
         report.happened["increments that shared a write"] = max(done - (counter.version if counter else 0), 0)
         if done < DONE_MIN:
             report.found.append(f"{VACUOUS}: {report}")
+
+
+def _check_views(report: Report, programs: Programs, stored: dict[bytes, bytes]) -> None:
+    report.found += programs.found
+    for view, copy in programs.views.values():
+        report.happened["views compared"] += 1
+        if view.is_stale or not view == copy == stored:
+            report.found.append(
+                f"a view ends as {dict(view)!r:.200}, and its changes as {copy!r:.200}, unlike the store"
+            )
 
 
 def _check_counter(report: Report, increments: list[Call], count: int) -> None:
