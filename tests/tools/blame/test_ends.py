@@ -1,21 +1,24 @@
 """The rule that tells holders from waiters and losses from releases, and how the logs add their reasons."""
 
 import pytest
+from attrs import evolve
 
 from coord.client.admin.authors import Author
 from coord.client.admin.writes import Write, WrittenKey
-from coord.observe.explain.event import show_time
+from coord.observe.explain.event import Event, show_time
 from coord.observe.explain.incident import Incident
+from coord.observe.explain.rules.actions import revert_advice
 from coord.tools.blame.answer import Logged, answer
 from coord.tools.blame.ends import LOSSES_SHOWN, find_ends, judged, worth_telling
-from coord.tools.blame.search import Found, Revert, Subject
+from coord.tools.blame.search import Found, Held, Revert, Subject
 from coord.tools.blame.sentences import Wording
-from coord.types import KeyValue
+from coord.types import Holder, KeyValue
 
 APP = Author("write", "app[1]@h", "", "10.0.0.1")
 TOOL = Author("write", "tool[2]@h", "", "10.0.0.1")
 GO = Author("write", "grpc-go/1.59.0", "", "10.0.0.1")
 EXPIRY = Author("expiry", "", "", "")
+RANGE = {"event": "client.keys.deleted", "revision": 2, "keys": 2, "prefix": "", "start": "a", "end": "b"}
 
 
 class Store:
@@ -34,10 +37,10 @@ class Store:
             self.authors[revision] = author
         return revision
 
-    def put(self, key, lease=0, by=APP):
+    def put(self, key, lease=0, by=APP, value=b""):
         revision = len(self.writes) + 1
         before = self.keys.get(key)
-        self.keys[key] = KeyValue(key, before.create_revision if before else revision, revision, 1, lease, b"")
+        self.keys[key] = KeyValue(key, before.create_revision if before else revision, revision, 1, lease, value)
         return self._write([WrittenKey(key, before, self.keys[key])], by)
 
     def delete(self, *keys, by=APP):
@@ -51,7 +54,8 @@ class Store:
         return [end.revision for end in self.ends(**permits) if end.main.is_loss]
 
     def answer(self, *logged, about="key", of_leases=(), faults=(), namespace=b"", **found):
-        words = Wording(Subject(about, b"a"), namespace, Found(ends=worth_telling(self.ends()), **found))
+        ends = self.ends()
+        words = Wording(Subject(about, b"a"), namespace, Found(ends=worth_telling(ends), all_ends=ends, **found))
         return answer(words, Logged(logged, of_leases, faults), "c")
 
 
@@ -164,7 +168,7 @@ def test_a_range_that_merely_covers_the_key_is_not_blamed():
 
 
 def test_before_the_compaction_the_logs_answer_with_a_caveat_and_no_advice():
-    told = Store().answer(incident("keys_deleted", event="client.keys.deleted", revision=5), searched_after=7)
+    told = Store().answer(incident("keys_deleted", **RANGE | {"prefix": "a"}), searched_after=7)
     assert [(one.summary, one.advice) for one in told.incidents] == [("<keys_deleted>", "")]
     assert "a later change may be missing" in " ".join(told.unseen)
 
@@ -219,3 +223,112 @@ def test_names_stay_text_and_a_revert_names_the_namespace(key, word):
     (told,) = store.answer(namespace=b"t/", reverts={2: Revert(key, False)}).incidents
     assert told.summary.isprintable()
     assert f"'coord revert --namespace=t/ --to 1 --one-key {word}'" in told.advice
+
+
+def taken(by=APP, holder=APP, **fields):
+    line = {"event": "client.lock.deleted", "operation": "txn", "revision": 2, "lease": "1", "locks": ["a"]}
+    actor = {"client": by.name, "peer": by.address, "holder": holder.name, "holder_peer": f"{holder.address}:7"}
+    return incident("lock_lost", **line | actor | fields)
+
+
+@pytest.mark.parametrize(
+    ("logged", "beside", "is_loss"),
+    [
+        (taken(), None, False),
+        (taken(holder=TOOL, operation="delete"), None, False),
+        (taken(holder=TOOL, event="client.lease.revoked", operation=None, revision=None), None, False),
+        (taken(operation="delete"), None, True),
+        (taken(event="client.lease.revoked", operation=None, revision=None), None, True),
+        (taken(), RANGE, True),
+        (taken(), RANGE | {"start": "b", "end": "c"}, False),
+        (taken(), RANGE | {"start": "0", "end": "a"}, False),
+        (taken(), taken(lease="2").evidence[0], True),
+    ],
+)
+@pytest.mark.parametrize("later_releases", [0, 3])
+def test_a_line_turns_a_release_into_a_loss_only_if_it_knows_more(logged, beside, is_loss, later_releases):
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1", by=evolve(APP, kind="write" if logged.evidence[0]["revision"] else "revoke"))
+    for _ in range(later_releases):
+        store.put(b"a/3", 3)
+        store.delete(b"a/3")
+    logged = evolve(logged, evidence=(*logged.evidence, *filter(None, [beside])))
+    assert [one.kind for one in store.answer(logged, about="lock").incidents] == ["lock_lost"] * is_loss
+
+
+def test_a_loss_is_told_without_the_releases_that_the_logs_have_joined_with_it():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1")
+    store.put(b"a/2", 2, by=TOOL)
+    store.delete(b"a/2")
+    lines = *taken().evidence, *taken(holder=TOOL, revision=4, lease="2", awaited=[]).evidence
+    (told,) = store.answer(evolve(taken(), evidence=lines), about="lock").incidents
+    assert told.summary.endswith("a key in a transaction (revision 4), so tool[2]@h at 10.0.0.1:7 lost the lock a.")
+
+
+def test_the_line_of_a_deleted_waiter_is_no_incident():
+    waiter = evolve(taken(by=TOOL, awaited=["a"]), kind="action")
+    for searched_after, count in ((0, 0), (7, 1)):
+        told = Store().answer(waiter, about="lock", searched_after=searched_after)
+        assert (told.incidents, len(told.changes)) == ([], count)
+
+
+def test_the_loser_is_who_wrote_the_key_and_not_who_was_granted_the_lease():
+    store = Store()
+    store.put(b"a/1", 1)
+    held = Held(store.keys[b"a/1"], APP, APP, Holder("granter", "", "10.0.0.9:7", 0))
+    (now,) = Wording(Subject("lock", b"a"), b"", Found(holders=[held])).present()
+    assert now.startswith(f"Now: {APP} holds the lock a, with the lease 1. That lease was granted to granter")
+    store.delete(b"a/1", by=TOOL)
+    (told,) = store.answer(taken(by=TOOL, holder=GO), about="lock").incidents
+    assert told.summary == f"{TOOL} deleted the key a/1 of the lock a (revision 2). The holder was {APP}."
+
+
+@pytest.mark.parametrize("is_in_history", [False, True])
+def test_a_live_answer_does_not_point_to_explain_again(is_in_history):
+    store = Store()
+    if is_in_history:
+        store.put(b"a/1", 1)
+        store.delete(b"a/1", by=TOOL)
+    advice = revert_advice(Event("client.keys.deleted", "", 0, 0, RANGE, "", 0))
+    (told,) = store.answer(evolve(taken(by=TOOL), advice=f"Check. {advice}"), about="lock").incidents
+    assert told.advice == "Check."
+
+
+def test_a_range_that_merely_covers_the_key_is_doubted_before_the_compaction():
+    (told,) = Store().answer(incident("keys_deleted", **RANGE), searched_after=7).incidents
+    assert told.summary == "<keys_deleted> The logs do not tell whether this key was among the deleted keys."
+
+
+def test_a_put_of_the_same_value_ends_no_holding():
+    store = Store()
+    for value, author in ((b"good", APP), (b"bad", TOOL), (b"bad", GO), (b"bad", GO)):
+        store.put(b"a", by=author, value=value)
+    assert [(end.revision, end.main.is_last, end.main.repeated_at) for end in store.ends()] == [(2, True, 4)]
+    store.delete(b"a")
+    assert store.ends()[0].main.holder == TOOL
+
+
+def test_a_revert_of_a_prefix_says_that_it_undoes_the_puts_of_the_write():
+    store = Store()
+    store.put(b"a/x")
+    store.delete(b"a/x")
+    for puts in (0, 1):
+        (told,) = store.answer(reverts={2: Revert(b"a/", True, puts)}).incidents
+        assert ("also put 1 key there" in told.advice) == bool(puts)
+
+
+def test_neither_a_revoke_nor_its_key_is_told_twice():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1", by=evolve(TOOL, kind="revoke"))
+    (told,) = store.answer(taken(by=TOOL, event="client.lease.revoked", revision=None), about="lock").incidents
+    assert told.summary == "<lock_lost> That deleted the key a/1 of the lock a (revision 2)."
+    store = Store()
+    store.put(b"a", 1)
+    store.delete(b"a", by=TOOL)
+    said = "It deleted the key a (revision 2)."
+    (told,) = store.answer(evolve(incident("keys_deleted", **RANGE), summary=said)).incidents
+    assert told.summary == f"{said} The holder was {APP}."

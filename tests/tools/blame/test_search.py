@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from coord.client import op
 from coord.client.recipes.runner.aio import run
 from coord.errors import PermissionDenied
 from coord.tools.blame.search import Revert, Search, Subject
@@ -39,7 +40,7 @@ def test_the_present_holders_of_a_semaphore_are_told_from_its_waiters():
             async with first.semaphore("a", 2), second.semaphore("a", 2):
                 await app.put(f"a/{lease:x}", b"", lease=lease)
                 found = await ask(app, "lock", "a")
-                assert ([one.holder.name for one in found.holders], found.waiter_count) == (["app", "app"], 1)
+                assert ([one.grantee.name for one in found.holders], found.waiter_count) == (["app", "app"], 1)
                 await app.lease_revoke(lease)
                 assert (await ask(app, "key", f"a/{lease:x}")).ends[0].main.is_waiter
 
@@ -58,6 +59,19 @@ def test_a_revert_is_offered_only_if_it_undoes_no_later_write():
             assert (await ask(client, "key", "c/")).reverts == {deleted: Revert(b"c/ab", False)}
             await client.delete("c/a")
             assert (await ask(client, "key", "c/a")).reverts == {}
+
+    play(scene)
+
+
+def test_a_revert_skips_puts_of_the_same_value_and_counts_the_puts_that_it_undoes():
+    async def scene(cluster):
+        async with cluster.client() as client:
+            revisions = [await client.put("k", value) for value in (b"good", b"", b"")]
+            assert (await ask(client, "key", "k")).reverts == {revisions[1]: Revert(b"k", False)}
+            for key in ("c/a", "c/b"):
+                await client.put(key, b"")
+            await client.txn(then=[op.delete("c/a"), op.delete("c/b"), op.put("c/z", b"")])
+            assert list((await ask(client, "key", "c/")).reverts.values()) == [Revert(b"c/", True, 1)]
 
     play(scene)
 

@@ -146,7 +146,8 @@ def test_the_command_prints_incidents_and_counts(tmp_path: Path, capsys: pytest.
     assert "No incidents match --until." in run("--until", "2020-01-01T00:00:00Z")[0]
     unanswered = " ".join(run("--lock", "report")[0].split())
     assert "No line tells how that lock was lost." in unanswered
-    assert "put that namespace before the name" in unanswered
+    assert "--namespace shop/" in unanswered
+    assert unanswered.count("a later change may be missing") == 1
     assert main(["explain", str(tmp_path / "absent")]) == 1
 
 

@@ -13,7 +13,7 @@ from coord.observe.explain.incident import Incident
 from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding
 from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED
-from coord.observe.explain.rules.holders import EXPIRIES, KINDS, LOSSES, REVOKED, locks_of
+from coord.observe.explain.rules.holders import EXPIRIES, KINDS, LOCK_DELETED, LOSSES, REVOKED, locks_of
 from coord.observe.lock_names import is_named
 
 ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
@@ -33,7 +33,7 @@ _UNKNOWN: Final = {
     "key": "Without --audit, the logs have nothing about a put, a delete of single keys, or a key whose lease has "
     "expired. 'coord history' shows when it changed, and who changed it.",
 }
-NAMESPACE_HINT: Final = "If the program has a namespace and you have none, put that namespace before the name."
+NAMESPACE_HINT: Final = "If the program has a namespace and you have none, give it too, as in --namespace shop/."
 SUBJECTS: Final = tuple(_UNKNOWN)
 
 
@@ -71,6 +71,16 @@ class Question:
         """Return False for what a node says of an answer from the logs alone, which the history has made up for."""
         return sentence != LATER_CHANGE and not sentence.startswith(self.unanswered.partition(".")[0])
 
+    def with_doubt(self, incident: Incident) -> Incident:
+        """Add to the delete of a range that merely covers the name that it may not have deleted that name's keys."""
+        deletes = [line for line in incident.evidence if line.get("event") == KEYS_DELETED]
+        prefix = self.prefix.encode(errors="replace")
+        is_certain = any(one.get("keys") and key_of(one.get("prefix") or "").startswith(prefix) for one in deletes)
+        if not deletes or is_certain or incident.kind in KINDS:
+            return incident
+        doubt = f"The logs do not tell whether this {self.about} was among the deleted keys."
+        return evolve(incident, summary=f"{incident.summary} {doubt}")
+
     def is_told_by(self, finding: Finding) -> bool:
         """Return whether a line of a finding tells of the name."""
         return any(event.name in ABOUT_NAMES and self.matches(event) for event in finding.events)
@@ -95,6 +105,9 @@ class Question:
         """Return whether a line tells of the name, or of a write that the history has or may lack."""
         if (history := self.in_history) is not None:
             if event.name in ABOUT_LEASES and event.text("lease") in history.leases:
+                return True
+            # The other locks of the same write show whether it was a release, or swept over several leases.
+            if event.name == LOCK_DELETED and event.number("revision") in history.revisions:
                 return True
             is_range = event.name == KEYS_DELETED or (event.name == AUDITED and "lock" not in event.line)
             if is_range and event.number("revision") > history.searched_after:

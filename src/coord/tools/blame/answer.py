@@ -6,6 +6,7 @@ covers the name proves nothing, because the key may have been written and delete
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Any, Final
@@ -15,9 +16,11 @@ from attrs import define, evolve, field, frozen
 from coord.helpers.printable import printable
 from coord.observe.explain.event import parse_time, span
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.questions import ABOUT_LEASES, ABOUT_NAMES, NAMESPACE_HINT, is_short_stall
-from coord.observe.explain.rules.holders import CHECK_CLIENT, KINDS
+from coord.observe.explain.questions import ABOUT_LEASES, ABOUT_NAMES, NAMESPACE_HINT, Question, is_short_stall
+from coord.observe.explain.rules.actions import without_asking
+from coord.observe.explain.rules.holders import CHECK_CLIENT, KINDS, LOCK_DELETED, TAKEN
 from coord.tools.blame.ends import End, Verdict, recipe_of
+from coord.tools.blame.releases import Releases, names_another
 from coord.tools.blame.search import Found
 from coord.tools.blame.sentences import Wording
 
@@ -25,6 +28,8 @@ _TTL_S_ASSUMED: Final = 10.0
 """The history does not have the TTL of a lease that has ended. This stands for it if no line has it either."""
 _SAME_TIME_S: Final = 3.0
 _RANGE_KINDS: Final = ("keys_deleted", "keys_changed", "large_delete")
+_ACTION: Final = "action"
+"""The kind of a line that tells of no loss, such as the delete of a key that was only waiting."""
 
 
 @frozen
@@ -54,7 +59,9 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
     """Return the ends with their reasons, the faults near them, and what only the logs have."""
     found = words.found
     result = Answer(unseen=list(words.extent()))
-    logged = [*logs.of_name, *logs.of_leases]
+    releases = Releases(found.all_ends, [*logs.of_name, *logs.of_leases])
+    of_name = list(releases.taken_out_of(logs.of_name))
+    logged = [*of_name, *releases.taken_out_of(logs.of_leases)]
     told: list[Incident] = []
     near: dict[int, Incident] = {}
     for stored in found.ends:
@@ -63,7 +70,7 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
         # A rule tells repeats as one incident. That is shown once, with the newest of its ends.
         news = None if reason in told else reason
         told += reasons
-        is_named = reason is not None and reason.kind in KINDS and reason in logs.of_name
+        is_named = reason is not None and reason.kind in KINDS and reason in of_name
         end = _corrected(words, stored, reason, is_named=is_named)
         is_missing = _is_plain(words, end) and any(one.is_deleted and one.is_last for one in end.holdings)
         is_incident = end.main.is_loss or is_missing
@@ -71,12 +78,15 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
         if end.main.pair.lease and end.time_ms and not end.main.is_waiter:
             for fault, said in _coincidences(found, end, reason, logs.faults):
                 near.setdefault(id(fault), evolve(fault, summary=f"{fault.summary} {said}"))
-    left = [one for one in logs.of_name if one not in told and _still_counts(one, found)]
+    left = [one for one in of_name if one not in told and _still_counts(one, found)]
     if not (found.ends or found.holders or left):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
         result.unseen.append(f"Neither the history nor the logs have such a {words.subject.about} in that time.{hint}")
     causes = {(one.kind, one.node, one.began_s) for one in left}
-    result.incidents += [evolve(one, advice="") if one.kind in _RANGE_KINDS else one for one in left]
+    question = Question(words.subject.about, os.fsdecode(words.namespace + words.subject.name))
+    for one in map(question.with_doubt, left):
+        advice = "" if one.kind in _RANGE_KINDS else without_asking(one.advice)
+        (result.changes if one.kind == _ACTION else result.incidents).append(evolve(one, advice=advice))
     result.incidents += [one for one in near.values() if (one.kind, one.node, one.began_s) not in causes]
     for incidents in (result.incidents, result.changes):
         incidents.reverse()  # ends of the same second keep the order of their revisions
@@ -96,7 +106,7 @@ def _belongs_to(line: Mapping[str, Any], end: End) -> bool:
 
 def _still_counts(logged: Incident, found: Found) -> bool:
     """Return whether to show what the logs say, although it belongs to none of the ends that are shown."""
-    if logged.kind not in _RANGE_KINDS:
+    if logged.kind not in (*_RANGE_KINDS, _ACTION):
         return True
     is_unsearched = all(line.get("revision", 0) <= found.searched_after for line in logged.evidence)
     return is_unsearched and not (found.is_one_key and found.ends)
@@ -140,17 +150,28 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
     logged = reason.summary if reason else ""
     tells_write = f"(revision {end.revision})" in logged
     is_logged_loss = reason is not None and reason.kind in KINDS and main.is_loss
-    if is_named and is_logged_loss:
-        sentences = [logged, "" if tells_write else words.act(end)]
+    evidence = reason.evidence if reason else ()
+    lines = [line for line in evidence if line.get("lease") == f"{main.pair.lease:x}"]
+    taken = {(line["event"], line.get("lease")) for line in evidence if line.get("event") in TAKEN}
+    is_lent = main.holder is not None and any(names_another(line, main.holder) for line in lines)
+    if is_logged_loss and is_lent:
+        # The logs call the client that was granted the lease the holder. Only of an expiry do they know more.
+        of_lease = "" if taken else f"The lease was granted to another client, which the logs name: {logged}"
+        sentences = [words.act(end), words.whose(end), of_lease]
+    elif is_named and is_logged_loss and tells_write:
+        sentences = [logged]
+    elif is_named and is_logged_loss:
+        tells_revoke = len(taken) == 1 and all(event != LOCK_DELETED for event, _ in taken)
+        sentences = [logged, words.effect(end) if tells_revoke else words.act(end)]
     elif tells_write and reason is not None and reason.kind in _RANGE_KINDS:
-        sentences = [logged, words.included(end), words.whose(end)]
+        sentences = [logged, words.included(end, logged), words.whose(end)]
     else:
         sentences = [words.act(end), words.whose(end), logged * is_logged_loss]
     if reason and not recipe_of(main.pair) and any(line.get("was_renewed") is False for line in reason.evidence):
         sentences.append("The leader had never renewed that lease, so the expiry may have been planned.")
     advice = ""
     if reason is not None and is_logged_loss:
-        advice = reason.advice
+        advice = without_asking(reason.advice)
     elif main.is_loss and main.pair.lease:
         advice = CHECK_CLIENT if main.verdict is Verdict.EXPIRED else "Check whether the holder has noticed."
     ended_s = (end.time_ms or 0) / 1000
@@ -161,7 +182,7 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
         *times,
         printable(" ".join(filter(None, sentences))) + " The store has no time for that write." * (not times[0]),
         f"{advice} {words.revert(end)}".strip(),
-        reason.evidence if reason else (),
+        evidence,
         cluster,
         (times,),
     )

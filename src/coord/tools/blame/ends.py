@@ -2,14 +2,14 @@
 
 One rule serves all clients. A key is held by the client that gave it its lease or, without a lease, its value. The
 holding ends when the key is deleted, or when a put replaces that lease or value. The authors of these two writes tell
-whether the holder has ended it itself.
+whether the holder has ended it itself. A put that changes neither the value nor the lease ends nothing.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum, auto
 from itertools import islice
 from typing import Final
@@ -17,7 +17,7 @@ from typing import Final
 from attrs import evolve, frozen
 
 from coord.client.admin.authors import Author
-from coord.client.admin.writes import Write, WrittenKey
+from coord.client.admin.writes import Write
 from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.lock_rules import is_user_agent
 from coord.mvcc.sessions.owners import Owned, owned_by
@@ -52,7 +52,9 @@ class Holding:
     has_lease_after: bool
     is_waiter: bool
     is_last: bool
-    """True if no later write to the key is known."""
+    """True if no later change of the key is known."""
+    repeated_at: int = 0
+    """The newest of the puts that have since written the same value again, or 0."""
     holder: Author | None = None
     verdict: Verdict = Verdict.UNKNOWN
     is_logged_loss: bool = False
@@ -131,7 +133,8 @@ def find_ends(writes: Sequence[Write], present: Iterable[KeyValue], permits: Map
 
     A waiter's key ends just like a holder's. So this undoes one write after the other, to see who was ahead of it.
     """
-    taken_at = dict(_takings(writes))
+    taken_at = takings(writes)
+    repeated_at: dict[bytes, int] = {}
     queues = Queues(present, permits)
     later = set[bytes]()
     ends = []
@@ -149,29 +152,37 @@ def find_ends(writes: Sequence[Write], present: Iterable[KeyValue], permits: Map
                 has_lease_after=bool(one.after and one.after.lease),
                 is_waiter=queues.is_waiter(one.before),
                 is_last=one.key not in later,
+                repeated_at=repeated_at.get(one.key, 0),
             )
             for one in write.keys
-            if one.before is not None and not _keeps_lease(one)
+            if one.before is not None and (one.key, write.revision) not in taken_at
         ]
-        later.update(one.key for one in write.keys)
+        for one in write.keys:
+            if one.after and not one.after.lease and (one.key, write.revision) in taken_at:
+                repeated_at.setdefault(one.key, write.revision)
+            else:
+                later.add(one.key)
         if holdings:
             ends.append(End(write.revision, write.time_ms, holdings, len(write.keys) == write.puts + write.deletes))
     return ends
 
 
-def _keeps_lease(one: WrittenKey) -> bool:
-    return one.before is not None and one.after is not None and one.before.lease == one.after.lease != 0
+def takings(writes: Sequence[Write]) -> dict[tuple[bytes, int], int]:
+    """Return the puts that have continued a holding, by key and revision, each with the revision that began it.
 
-
-def _takings(writes: Sequence[Write]) -> Iterator[tuple[tuple[bytes, int], int]]:
-    """Yield each version that only changed the value of a leased key, with the revision that had attached the lease."""
-    taken_at: dict[bytes, int] = {}
+    Such a put keeps the key's lease or, without a lease, its value. An empty value stands for one that was not read.
+    """
+    taken_at: dict[tuple[bytes, int], int] = {}
+    values: dict[bytes, bytes] = {}
     for write in reversed(writes):
         for one in write.keys:
-            if one.before is not None and _keeps_lease(one):
-                yield (one.key, write.revision), taken_at.setdefault(one.key, one.before.mod_revision)
-            else:
-                taken_at.pop(one.key, None)
+            value = one.after.value if one.after else b""
+            is_same_value = value == values.get(one.key) != b""
+            values[one.key] = value
+            if one.before and one.after and one.before.lease == one.after.lease and (one.after.lease or is_same_value):
+                previous = one.before.mod_revision
+                taken_at[one.key, write.revision] = taken_at.get((one.key, previous), previous)
+    return taken_at
 
 
 def writes_of(ends: Iterable[End]) -> list[tuple[bytes, int]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from hashlib import sha256
 from itertools import islice
 from typing import Final
 
@@ -23,7 +24,7 @@ from coord.protocol import intervals
 from coord.protocol.intervals import IntervalSet
 from coord.protocol.locks import SIDES, lease_in_name, prefix_of
 from coord.protocol.ops import Method
-from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, worth_telling, writes_of
+from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, takings, worth_telling, writes_of
 from coord.types import Holder, KeyValue, PermissionType
 
 WRITTEN_KEYS_MAX: Final = 100_000
@@ -47,20 +48,22 @@ class Subject:
 
 @frozen
 class Held:
-    """A key that exists. `writer` made its last put, and `holder` asked for its lease."""
+    """A key that exists. `taker` gave it its lease, `writer` made its last put, and `grantee` asked for the lease."""
 
     pair: KeyValue
     writer: Author | None = None
-    holder: Holder | None = None
+    taker: Author | None = None
+    grantee: Holder | None = None
     ttl_s: int = 0
 
 
 @frozen
 class Revert:
-    """A revert that undoes one write, and no later one."""
+    """A revert that undoes one write, and no later one. `puts` counts the keys of a prefix that this write has put."""
 
     key: bytes
     is_prefix: bool
+    puts: int = 0
 
 
 @define
@@ -72,6 +75,8 @@ class Found:
     waiter_count: int = 0
     has_more_keys: bool = False
     ends: list[End] = field(factory=list)
+    """Those that are worth telling."""
+    all_ends: list[End] = field(factory=list)
     loss_count: int = 0
     reverts: dict[int, Revert] = field(factory=dict)
     """By the revision of the end."""
@@ -136,14 +141,19 @@ class Search:
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
         then = {pair.key: pair for one in self._ranges for pair in one.then}.values()
         permits = yield from self._permits()
-        ends = list(self._asked(find_ends(_merged(self._ranges), then, permits)))
+        writes = _merged(self._ranges)
+        ends = list(self._asked(find_ends(writes, then, permits)))
         queues = Queues(present, permits)
         living = [pair for pair in present if self._concerns(pair)]
         holders = sorted((pair for pair in living if not queues.is_waiter(pair)), key=lambda pair: -pair.mod_revision)
         search = AuthorSearch()
         shown = holders[:_HOLDERS_SHOWN]
-        authors = yield from search.find([*((pair.key, pair.mod_revision) for pair in shown), *writes_of(ends)])
+        continued = takings(writes)
+        taken_at = {pair.key: continued.get((pair.key, pair.mod_revision), pair.mod_revision) for pair in shown}
+        last_puts = [(pair.key, pair.mod_revision) for pair in shown]
+        authors = yield from search.find([*dict.fromkeys([*last_puts, *taken_at.items()]), *writes_of(ends)])
         ends = [judged(end, authors) for end in ends]
+        found.all_ends = ends
         found.ends = worth_telling(ends)
         found.loss_count = sum(end.main.is_loss for end in ends)
         found.why_unknown = search.why_unknown
@@ -151,7 +161,8 @@ class Search:
         found.waiter_count = len(living) - len(holders)
         found.has_more_keys = any(one.has_more_keys for one in self._ranges)
         for pair in shown:
-            found.holders.append((yield from _held(pair, authors.get(pair.mod_revision))))
+            held = Held(pair, authors.get(pair.mod_revision), authors.get(taken_at[pair.key]))
+            found.holders.append((yield from _with_lease(held)))
         for end in found.ends:
             if revert := (yield from self._safe_revert(end)):
                 found.reverts[end.revision] = revert
@@ -211,10 +222,11 @@ class Search:
 
     def _read_writes(self, keys: _Range) -> Steps[None]:
         found = self._found
-        query = Query(keys.key, keys.end, until=self._until, keys_max=_KEYS_OF_WRITE_MAX)
+        with_values = self.subject.about == "key"
+        query = Query(keys.key, keys.end, until=self._until, keys_max=_KEYS_OF_WRITE_MAX, with_values=with_values)
         while True:
             page = yield from newest_writes(query)
-            keys.writes += page.writes
+            keys.writes += map(_with_digest, page.writes) if with_values else page.writes
             self._keys_left -= sum(len(write.keys) for write in page.writes)
             found.compact_revision = max(found.compact_revision, page.compact_revision)
             found.searched_after = max(found.searched_after, page.compact_revision)
@@ -257,8 +269,10 @@ class Search:
     def _safe_revert(self, end: End) -> Steps[Revert | None]:
         for revert in islice(self._reverts(end), _REVERTS_TRIED):
             keys = _Range(revert.key, revert.is_prefix)
-            if not (yield from newest_writes(Query(keys.key, keys.end, after=end.revision, limit=1))).writes:
-                return revert
+            repeats = [one.repeated_at for one in end.holdings if one.pair.key == revert.key and not revert.is_prefix]
+            page = yield from newest_writes(Query(keys.key, keys.end, after=end.revision - 1, limit=1))
+            if page.writes and page.writes[0].revision in (end.revision, *repeats):
+                return evolve(revert, puts=page.writes[0].puts * revert.is_prefix)
         return None
 
     def _reverts(self, end: End) -> Iterator[Revert]:
@@ -305,9 +319,16 @@ def _merged(ranges: Sequence[_Range]) -> list[Write]:
     return [writes[revision] for revision in sorted(writes, reverse=True)]
 
 
-def _held(pair: KeyValue, writer: Author | None) -> Steps[Held]:
-    if pair.lease:
+def _with_digest(write: Write) -> Write:
+    """Replace the value of a put by its digest, because the search only compares values and must not keep them all."""
+    if (write.puts, write.deletes) != (1, 0) or (after := write.keys[0].after) is None:
+        return write
+    return evolve(write, keys=[evolve(write.keys[0], after=after._replace(value=sha256(after.value).digest()))])
+
+
+def _with_lease(held: Held) -> Steps[Held]:
+    if held.pair.lease:
         with suppress(PermissionDenied):
-            lease = yield from ask_once(requests.lease_time_to_live(pair.lease, False))
-            return Held(pair, writer, lease.holder, lease.granted_ttl_s)
-    return Held(pair, writer)
+            lease = yield from ask_once(requests.lease_time_to_live(held.pair.lease, False))
+            return evolve(held, grantee=lease.holder, ttl_s=lease.granted_ttl_s)
+    return held

@@ -14,7 +14,7 @@ from coord.observe.lock_names import title_of
 from coord.protocol.authors import EXPIRY, REVOKE
 from coord.tools.blame.ends import LOSSES_SHOWN, End, Holding, Verdict, recipe_of
 from coord.tools.blame.search import Found, Held, Subject
-from coord.types import KeyValue
+from coord.types import KeyValue, host_of
 
 _KEY_BYTES_SHOWN: Final = 200
 _BY_WHOM: Final = {
@@ -68,9 +68,15 @@ class Wording:
         if not pair.lease:
             writer = held.writer or "an unknown author"
             return f"Now: {self.thing(pair)} has the value that {writer} wrote at revision {pair.mod_revision}."
-        holder = held.holder or held.writer or "an unknown client"
-        said = f"Now: {holder} holds {self.thing(pair)}, with the lease {pair.lease:x}."
-        if held.holder and held.writer and held.writer.name != held.holder.name:
+        grantee = held.grantee
+        taker = held.taker
+        is_lent = grantee and taker and (grantee.name, host_of(grantee.address)) != (taker.name, host_of(taker.address))
+        # If both are one client, the lease's record is the better one, because it has the port.
+        holder = taker if is_lent else grantee or taker
+        said = f"Now: {holder or 'an unknown client'} holds {self.thing(pair)}, with the lease {pair.lease:x}."
+        if is_lent:
+            said += f" That lease was granted to {grantee}."
+        if held.writer and (holder is None or held.writer.name != holder.name):
             said += f" The key was last written by {held.writer}, at revision {pair.mod_revision}."
         return said
 
@@ -98,9 +104,13 @@ class Wording:
             said += f" That took the key from the lease {main.pair.lease:x}."
         return said
 
-    def included(self, end: End) -> str:
-        """Return the keys of an end, to follow a sentence that tells the whole write."""
-        return f"That included {self._ended(end)}."
+    def included(self, end: End, said: str) -> str:
+        """Return the keys of an end, to follow what was `said` of the whole write, unless that has named them."""
+        return "" if f"{self._ended(end)} " in said else f"That included {self._ended(end)}."
+
+    def effect(self, end: End) -> str:
+        """Return the keys and the revision of an end, to follow a sentence that tells who has ended their lease."""
+        return f"That deleted {self._ended(end)} (revision {end.revision})."
 
     def whose(self, end: End) -> str:
         """Return whose the keys were."""
@@ -128,6 +138,8 @@ class Wording:
         said = f"If that was a mistake, try {command} before the next compaction."
         if not revert.is_prefix and len(end.holdings) > 1:
             said += " That brings back only this key."
+        if revert.puts:
+            said += f" The same write also put {counted(revert.puts, 'key')} there, which the revert undoes too."
         return said
 
     def extent(self) -> Iterator[str]:

@@ -80,6 +80,11 @@ def _explain(line: Parsed, settings: Settings) -> None:
         for found in (incidents, explainer.changes):
             found[:] = [evolve(one, advice=outside_namespace(one.advice)) for one in found]
     unseen = [*result.unseen, *explainer.unseen]
+    if question is not None and result.history is None:
+        for found in (incidents, explainer.changes):
+            found[:] = map(question.with_doubt, found)
+        if not any(one.endswith(LATER_CHANGE) for one in unseen):
+            unseen.append(LATER_CHANGE)
     notes = [*result.now, *([] if result.is_own else _counts(result.reader)), *explainer.notes]
     if settings.is_json:
         _show_json(settings.format, result, unseen)
@@ -204,8 +209,6 @@ def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Que
         live = ask_store(asked.serving, connect_sync, subject, is_root=asked.own is None)
         if (found := live.found) is None:
             asked.unseen.insert(0, f"Only the logs answer, because the history could not be read: {live.why_not}.")
-            if asked.own and LATER_CHANGE not in asked.unseen:  # a node before 0.9 does not say that itself
-                asked.unseen.append(LATER_CHANGE)
         else:
             words = Wording(subject, os.fsencode(settings.namespace), found)
             revisions = frozenset(end.revision for end in found.ends)

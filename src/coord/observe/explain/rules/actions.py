@@ -32,6 +32,7 @@ _EXPIRY_S_MAX: Final = 60.0
 """The line about a holder can follow the delete of its keys by so much."""
 _ASK: Final = "coord explain"
 _OLD_REVERT: Final = re.compile(r"If that was a mistake, try 'coord revert --to \d+ (.*)'")
+_ASK_HOW_TO_UNDO: Final = re.compile(r" ?If that was a mistake, ask the cluster with .* before the next compaction\.")
 _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 
 
@@ -130,6 +131,11 @@ def revert_advice(event: Event) -> str:
 def without_revert(advice: str) -> str:
     """Return the advice of a node before 0.9 without its revert, which could undo writes that the logs lack."""
     return _OLD_REVERT.sub(f"If that was a mistake, ask the cluster with '{_ASK} --prefix \\1' how to undo it,", advice)
+
+
+def without_asking(advice: str) -> str:
+    """Return advice for an answer from the history, which has already offered every revert that is safe."""
+    return _ASK_HOW_TO_UNDO.sub("", advice).strip()
 
 
 def outside_namespace(advice: str) -> str:

@@ -27,7 +27,8 @@ from coord.observe.lock_names import title_of
 
 EXPIRIES: Final = ("lease.holder.expired", "lease.mass.expired")
 REVOKED: Final = "client.lease.revoked"
-TAKEN: Final = (AUDITED, REVOKED, "client.lock.deleted")
+LOCK_DELETED: Final = "client.lock.deleted"
+TAKEN: Final = (AUDITED, REVOKED, LOCK_DELETED)
 LOSSES: Final = (*EXPIRIES, *TAKEN, REPORTED)
 KINDS: Final = ("lock_lost", "service_lost")
 _CLOCK_STARTED: Final = "lease.clock.started"
@@ -354,10 +355,11 @@ def taken_locks(logs: Logs) -> Iterator[Finding]:
         alike[event.name, event.text("user"), event.text("client"), event.host, deleted, alone].append(event)
     for events in alike.values():
         for run in runs(events, _REPEATS_S, by_node=False):
-            yield _taken(run, ranges.get(run[0].number("revision")) if run[0].name not in (AUDITED, REVOKED) else None)
+            yield taken_in(run, ranges.get(run[0].number("revision")) if run[0].name == LOCK_DELETED else None)
 
 
-def _taken(run: list[Event], deleted: Event | None) -> Finding:
+def taken_in(run: list[Event], deleted: Event | None) -> Finding:
+    """Return the finding for lines about one client. `deleted` is the line about the whole of its first write."""
     first = run[0]
     advice = "Check whether the work under that lock was finished."
     if not any(map(_held, run)):

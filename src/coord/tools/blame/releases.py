@@ -1,0 +1,109 @@
+"""Takes out of the logs' losses those that were a holder's own release. Pure.
+
+A node logs a delete as a loss whenever it cannot be sure that the holder made it. It takes the client that was granted
+the lease for the holder, and it doubts every write of several keys by a client of etcd. The history knows who wrote
+the key, so its verdict wins, unless the line has a fact that the history lacks.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from attrs import evolve
+
+from coord.client.admin.authors import Author
+from coord.mvcc.sessions.lock_rules import is_user_agent
+from coord.observe.explain.event import Event, parse_time
+from coord.observe.explain.incident import Incident
+from coord.observe.explain.keys import key_of
+from coord.observe.explain.rules.actions import KEYS_DELETED
+from coord.observe.explain.rules.holders import LOCK_DELETED, LOSSES, REVOKED, taken_in
+from coord.tools.blame.ends import End, Verdict
+from coord.types import host_of
+
+Line = Mapping[str, Any]
+
+
+class Releases:
+    """Judges lines by all `ends` that the history has, including those that are not shown."""
+
+    def __init__(self, ends: Iterable[End], logged: Sequence[Incident]) -> None:
+        self._verdicts: dict[tuple[int, str], Verdict] = {}
+        """By revision and lease. The line of a revoke has no revision, so a revoke is also stored under 0."""
+        for end in ends:
+            for one in end.holdings:
+                for revision in (end.revision, 0) if end.may_end_lease else (end.revision,):
+                    self._verdicts.setdefault((revision, f"{one.pair.lease:x}"), one.verdict)
+        self._leases: dict[int, set[str]] = defaultdict(set)
+        self._ranges: dict[int, Line] = {}
+        for line in (line for one in logged for line in one.evidence):
+            if line.get("event") == LOCK_DELETED:
+                self._leases[line.get("revision", 0)].add(line.get("lease", ""))
+            elif line.get("event") == KEYS_DELETED:
+                self._ranges[line.get("revision", 0)] = line
+
+    def taken_out_of(self, logged: Iterable[Incident]) -> Iterator[Incident]:
+        """Yield the incidents without the lines of releases, and leave out those that told of nothing else."""
+        for one in logged:
+            kept = tuple(line for line in one.evidence if not self._is_release(line))
+            if len(kept) == len(one.evidence):
+                yield one
+            elif any(line.get("event") in LOSSES for line in kept):
+                yield self._retold(one, kept)
+
+    def _retold(self, joined: Incident, kept: tuple[dict[str, Any], ...]) -> Incident:
+        """A rule joins all that one client has deleted, so its sentence has named the releases too."""
+        run = [_event(line) for line in kept if line["event"] in LOSSES]
+        deleted = self._ranges.get(int(run[0].number("revision")))
+        finding = taken_in(run, _event(deleted) if deleted else None)
+        began_s = finding.began_s
+        ended_s = finding.ended_s
+        retold = evolve(joined, summary=finding.cause, advice=finding.advice, evidence=kept)
+        return evolve(retold, began_s=began_s, ended_s=ended_s, intervals=((began_s, ended_s),))
+
+    def _is_release(self, line: Line) -> bool:
+        if line.get("event") not in (LOCK_DELETED, REVOKED):
+            return False
+        revision = line.get("revision", 0) if line["event"] == LOCK_DELETED else 0
+        verdict = self._verdicts.get((revision, line.get("lease", "")), Verdict.UNKNOWN)
+        if verdict in (Verdict.OTHER, Verdict.EXPIRED):
+            return False
+        if revision and (len(self._leases[revision]) > 1 or _covers(self._ranges.get(revision), line)):
+            return False
+        if _is_holder(line, line.get("client"), line.get("user"), line.get("peer")):
+            # Outside a transaction, a node logs a client that looks like the holder only if their ids differ.
+            return line.get("operation") == "txn"
+        return verdict is not Verdict.UNKNOWN
+
+
+def _event(line: Line) -> Event:
+    at_s = parse_time(line.get("at")) or 0.0
+    return Event(line["event"], "", at_s, at_s, dict(line), "", 0)
+
+
+def _covers(deleted: Line | None, line: Line) -> bool:
+    """Return whether the keys of a line went as a part of a range. No client releases what it holds in that way."""
+    if deleted is None or deleted.get("keys") == 1:
+        return False
+    start = key_of(deleted.get("start") or "")
+    end = key_of(deleted.get("end") or "")
+    names = [key_of(name) + b"/" for name in (*(line.get("locks") or ()), *(line.get("services") or ()))]
+    return any(start[: len(name)] <= name and (not end or name < end) for name in names)
+
+
+def _is_holder(line: Line, name: str | None, user: str | None, address: str | None) -> bool:
+    """Return whether a client looks like the one that a line calls the holder."""
+    holder = line.get("holder") or ""
+    is_alike = holder == (name or "") or (is_user_agent(holder) and is_user_agent(name or ""))
+    is_near = host_of(line.get("holder_peer") or "") == host_of(address or "")
+    return is_alike and is_near and line.get("holder_user") in (None, "", user)
+
+
+def names_another(line: Line, holder: Author) -> bool:
+    """Return whether a line about a loss names another client than the `holder`, because that one had the lease."""
+    if line.get("event") not in LOSSES:
+        return False
+    name = line.get("holder") if "holder" in line or line["event"] in (LOCK_DELETED, REVOKED) else line.get("client")
+    return bool(name) and name != holder.name
