@@ -309,3 +309,13 @@ def test_the_revert_that_an_older_node_advises_becomes_a_question():
     (change,) = explained(delete_of("a/", 2, 9))[1].changes
     old = "If that was a mistake, try 'coord revert --to 8 a/' before the next compaction."
     assert without_revert(old) == change.advice
+
+
+@pytest.mark.parametrize(
+    ("about", "operation", "revision", "is_kept"),
+    [("lock", "txn", 5, True), ("lock", "txn", 6, False), ("lock", "delete", 5, False), ("key", "txn", 5, False)],
+)
+def test_other_locks_are_told_only_if_they_ended_in_one_transaction_with_the_lock(about, operation, revision, is_kept):
+    line = {"lease": "ff", "locks": ["b"], "awaited": [], "operation": operation, "revision": revision}
+    question = Question(about, "a", InHistory(frozenset({5}), frozenset(), 0))
+    assert len(explained(("client.lock.deleted", line), question=question)[0]) == is_kept

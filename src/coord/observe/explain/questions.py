@@ -106,8 +106,9 @@ class Question:
         if (history := self.in_history) is not None:
             if event.name in ABOUT_LEASES and event.text("lease") in history.leases:
                 return True
-            # The other locks of the same write show whether it was a release, or swept over several leases.
-            if event.name == LOCK_DELETED and event.number("revision") in history.revisions:
+            # The other locks of the same transaction show whether it was a release, or swept over several leases.
+            is_in_txn = event.name == LOCK_DELETED and event.text("operation") == "txn"
+            if is_in_txn and self.about != "key" and event.number("revision") in history.revisions:
                 return True
             is_range = event.name == KEYS_DELETED or (event.name == AUDITED and "lock" not in event.line)
             if is_range and event.number("revision") > history.searched_after:
