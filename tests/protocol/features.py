@@ -316,4 +316,5 @@ FEATURES = (
             "coord.cddl result",
         ),
     ),
+    Change("revisions-in-evidence", 1, ("coord.cddl evidence",)),
 )
