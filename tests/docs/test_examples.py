@@ -68,8 +68,8 @@ def on_threads(code: str) -> str:
 
 CONNECTS = re.compile(r"^(?=with coord\.connect_sync\()", re.MULTILINE)
 AWAITED = re.compile(
-    r"(?<!def )(?<!\.)\b(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim|wait_registered|sleep"
-    r"|increment|put_if_absent|lease_grant)|admit|clean|serve)\("
+    r"(?<!def )(?<!\.)\b(?!generations\.)(?:\w+\.(?:put|get|delete|txn|update|range_response|changed|proclaim"
+    r"|wait_registered|sleep|increment|put_if_absent|lease_grant)|admit|clean|serve)\("
 )
 """The calls in the examples that a task has to await. A call that is missing here fails its test with a warning."""
 
@@ -86,7 +86,8 @@ def on_trio(code: str) -> str:
         return code.replace("asyncio.run(main())", "trio.run(main)")
     head, body = CONNECTS.split(code)
     code = f"{head.rstrip()}\n\n\ndef main() -> None:\n{textwrap.indent(body, '    ')}\n\ntrio.run(main)\n"
-    is_async = r"def (?!count_call)|with (?!api\.use)|for \w+ in (?:client\.range|watch|leaders)"
+    is_async = r"def (?!count_call|load_price|price)|with (?!api\.use)"
+    is_async += r"|for [\w, ]+ in (?:client\.range|watch|leaders|\w+\.changes\()"
     code = re.sub(rf"^ *(?={is_async})", r"\g<0>async ", AWAITED.sub(r"await \g<0>", code), flags=re.MULTILINE)
     return code.replace("connect_sync(", "connect(").replace("coord.Blocking", "coord.")
 
@@ -97,7 +98,7 @@ def other_forms(code: str) -> dict[str, str]:
         return {"asyncio": on_asyncio(code), "threads": on_threads(code)}
     if "asyncio.run(main())" in code and "import coord" in code:
         return {"trio": on_trio(code), "threads": on_threads(on_trio(code))}
-    if CONNECTS.search(code) and "subprocess" not in code:
+    if CONNECTS.search(code) and "subprocess" not in code and "shared.acquire()" not in code:
         return {"trio": on_trio(code), "asyncio": on_asyncio(on_trio(code))}
     return {}
 

@@ -82,7 +82,7 @@ def test_both_programs_print_the_same(library: str, endpoint: str, access: Acces
 @pytest.mark.slow
 @pytest.mark.parametrize("library", SECTIONS)
 def test_the_calls_in_each_table_exist(library: str) -> None:
-    rows = re.findall(r"^\| (.+?) \| (.+) \|$", SECTIONS[library], re.MULTILINE)[2:]
+    rows = re.findall(r"^\| (.+?) \| (.+) \|$", re.sub(r"\]\(.*?\)", "]", SECTIONS[library]), re.MULTILINE)[2:]
     before, now = ([call for row in rows for call in CALL.findall(row[column])] for column in (0, 1))
     assert before
     assert now
