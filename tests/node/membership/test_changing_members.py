@@ -79,7 +79,8 @@ def test_the_cluster_grows_from_three_to_five_and_shrinks_to_one_under_load() ->
         async with writing(cluster, "n1") as clients:
             await grow(cluster, "n4", through="n2")
             await grow(cluster, "n5", through="n3")
-            assert len(voters(cluster.nodes["n1"])) == 5
+            # n1 may apply the promotion a moment after the member that was asked.
+            await until(lambda: len(voters(cluster.nodes["n1"])) == 5, 1)
             for name in ("n5", "n2"):
                 node = cluster.nodes.pop(name)
                 await cluster.client("n1").request(REMOVE, [[node.member_id]], timeout_ms=20_000)

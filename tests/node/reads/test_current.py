@@ -134,7 +134,9 @@ def test_a_write_is_logged_while_it_hangs(what: str) -> None:
         cluster.hang_disk(name, log=what == "log", store=what == "store")
         await client(cluster, leader).put(b"k", b"v")
         await trio.sleep(4)
-        assert {one["file"] for one in cluster.node(name).log.of("node.disk.stuck")} == {what}
+        # A simulated host has one worker for all small files, and a save of the record of authors hangs there too.
+        expected = {"store", "data directory"} if what == "store" else {"log"}
+        assert {one["file"] for one in cluster.node(name).log.of("node.disk.stuck")} == expected
 
     play(scenario)
 
