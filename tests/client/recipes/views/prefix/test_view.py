@@ -2,12 +2,14 @@
 
 import os
 import random
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 import coord
 from coord import ViewChange, op
+from coord.client.recipes.views.cache.state import CacheState
 from coord.client.recipes.views.prefix import changes, state
 from coord.errors import ClientClosed
 from simulators.nodes.scenarios import play
@@ -36,7 +38,9 @@ def test_a_slow_reader_gets_changes_merged_by_key_in_bounded_memory(count_max, b
             unread.add(change := ViewChange(key, truth.get(key), new))
             apply(truth, change)
         if randomness.random() < 0.03:
-            taken = list(iter(unread.take, None))
+            taken = []
+            while unread:
+                taken.append(unread.take())
             assert len(taken) <= 9
             for change in taken:
                 apply(copy, change)
@@ -55,6 +59,8 @@ def test_a_view_follows_its_prefix_through_an_outage_and_a_compaction():
         await cluster.leader()
         async with cluster.client("app", namespace="team/") as client, cluster.client("other") as other:
             await other.put_many({"team/a": b"1", "team/b": b"", "outside": b"1"})
+            async with other.view("team/") as of_team:
+                assert list(of_team) == [b"team/a", b"team/b"]
             view = client.view("")
             with pytest.raises(TypeError, match="async with client"):
                 len(view)
@@ -92,9 +98,27 @@ def test_a_view_follows_its_prefix_through_an_outage_and_a_compaction():
     play(scenario, size=1, founds_newest=True)
 
 
+def test_events_that_arrive_together_stay_apart_and_wait_until_the_cache_is_live():
+    def event(value):
+        kind = coord.EventType.PUT if value else coord.EventType.DELETE
+        return SimpleNamespace(type=kind, kv=SimpleNamespace(key=b"k", value=value))
+
+    cache = CacheState()
+    view = state.PrefixView("", "")
+    view._follow(cache, is_live=True)
+    unread = view._new_reader()
+    cache.apply(
+        [SimpleNamespace(revision=revision, events=[event(value)]) for revision, value in ((2, b"1"), (3, b""))]
+    )
+    assert not view._follow(cache, is_live=False)
+    assert view._follow(cache, is_live=True)
+    assert list(iter(unread.take, None)) == [(b"k", None, b"1"), (b"k", b"1", None)]
+
+
 def test_a_blocking_view_yields_changes_until_it_is_left():
     with served() as (_, listener), a_client(listener) as client:
-        client.put("p/a", b"1")
+        client.put_many({"o": b"", "p/a": b"1", "q": b""})
+        assert len(client.view("").open()) == 3
         with client.view("p/") as view:
             assert isinstance(view, coord.BlockingView)
             stream = view.changes(timeout=0.05)
