@@ -76,3 +76,18 @@ def test_the_connect_timeout_applies():
         for call in (lambda: client.increment("n"), lambda: client.update("n", add_one)):
             with pytest.raises(ConnectionFailed, match=r"within 0\.05 s"):
                 call()
+
+
+@pytest.mark.parametrize(("outer_s", "inner_s"), [(0.9, 5), (5, 0.9)])
+def test_a_timeout_below_a_second_is_not_spent_behind_a_slow_change(outer_s, inner_s):
+    """Programs for 0.8 knew no turns, so a `change` could wait for another update of its key."""
+
+    def change(value):
+        if value is None:
+            client.update("k", lambda _: b"inner", timeout=inner_s)
+        return (value or b"") + b" outer"
+
+    with served() as (_, listener), a_client(listener) as client:
+        client.put("ready", b"")
+        client.update("k", change, timeout=outer_s)
+        assert client.get("k").value == b"inner outer"

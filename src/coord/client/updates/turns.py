@@ -21,8 +21,8 @@ TURN_S: Final = 1.0
 IDLE_LINES_MAX: Final = 128
 """The client remembers its pace at this many keys that nobody is updating."""
 _IDLE_VALUE_BYTES_MAX: Final = 64
-_REST_SHARE_MAX: Final = 0.25
-"""A rest takes at most this share of a caller's timeout."""
+_WAIT_SHARE_MAX: Final = 0.25
+"""A rest, or the wait for one slow holder, takes at most this share of a caller's timeout."""
 
 
 class Seen(NamedTuple):
@@ -84,8 +84,12 @@ class Line:
         """Return when a waiting turn may begin, unless it is woken before."""
         if turn is not self.first:
             return math.inf
-        rested = self.pace.rest_from + min(self.pace.rest_s, turn.timeout * _REST_SHARE_MAX)
-        return rested if self.holder is None else max(rested, self.holder.began + TURN_S)
+        rested = self.pace.rest_from + min(self.pace.rest_s, turn.timeout * _WAIT_SHARE_MAX)
+        if self.holder is None:
+            return rested
+        # The holder's timeout counts too, because its `change` may be the caller that waits here.
+        turn_s = min(TURN_S, min(turn.timeout, self.holder.timeout) * _WAIT_SHARE_MAX)
+        return max(rested, self.holder.began + turn_s)
 
     def take(self, turn: Turn, now: float) -> bool:
         """Begin a waiting turn if it is due, and return whether it was."""
