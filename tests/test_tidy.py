@@ -122,7 +122,7 @@ RUNNING_NODES = {
     "tools.blame.answer",
     "tools.blame.ends",
     "tools.blame.live",
-    "tools.blame.releases",
+    "tools.blame.own_releases",
     "tools.blame.search",
     "tools.blame.sentences",
     "tools.logs.text",

@@ -50,9 +50,11 @@ if TYPE_CHECKING:
     from coord.client.admin import locks as held
     from coord.client.admin import overview as overviews
     from coord.client.updates import aio as updates
-    from coord.client.updates import sums, turns
+    from coord.client.updates import counter_values, turns
 else:
-    updates, sums, turns = (LazyModule(f"coord.client.updates.{name}") for name in ("aio", "sums", "turns"))
+    updates, counter_values, turns = (
+        LazyModule(f"coord.client.updates.{name}") for name in ("aio", "counter_values", "turns")
+    )
     authorship = LazyModule("coord.client.admin.authors")
     logged, past, explained, listings, quotas, user_limits, held, overviews = (
         LazyModule(f"coord.client.admin.{name}")
@@ -370,7 +372,7 @@ class Methods:
         """
         name = key_bytes(key)
         if fence is not None:
-            turn = await self._update(name, partial(sums.added, name, by), fence, timeout)
+            turn = await self._update(name, partial(counter_values.added, name, by), fence, timeout)
             assert turn.written is not None
             return int(turn.written.value or b"0")
         increment = updates.Increment(name, by, self._driver.seconds(timeout))

@@ -482,8 +482,9 @@ _debug("lease.checkpoint.cleared",
        "Leases were renewed after a checkpoint. The leader clears the checkpoint before it answers.",
        leases=INT)
 _info("lease.holder.expired",
-      "A lease expired, with the `locks` that it held and those that it `awaited`. It was not renewed for `silent_ms`. "
-      "That is counted from the last `renewal`, or is a lower bound: from this leader's `election`, or from a "
+      "A lease expired, with the `locks` that it held and those that it `awaited`. The lease was not renewed for "
+      "`silent_ms`, a time that is counted from the last `renewal`, or is a lower bound: "
+      "from this leader's `election`, or from a "
       "`checkpoint` of the leader before. The leader itself stalled for `stalled_ms` of it. Of very many locks, some "
       "stay `unexamined`, and are in neither list. `services` have lost an instance, and those in `emptied` their "
       "last one. `names` has all that it held, as programs call it. `was_renewed` says whether this leader has ever "

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from coord.client.fence import KeyFence
-from coord.client.updates.sums import DIGITS_MAX
+from coord.client.updates.counter_values import DIGITS_MAX
 from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown
 from tests.client.recipes.async_rig import ONE
 from tests.client.updates.rig import before_write, delay, gather, is_tidy, scenario

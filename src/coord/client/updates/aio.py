@@ -16,7 +16,7 @@ from coord.client import requests
 from coord.client.core.retry import attempt_timeout_s, closed_before_answer, timed_out, unreachable
 from coord.client.driver import Driver
 from coord.client.responses import TxnResponse
-from coord.client.updates import sums
+from coord.client.updates import counter_values
 from coord.client.updates.turns import Lines, Seen, Turn
 from coord.errors import AnswerGone, ClientClosed, CoordError, OutcomeUnknown
 from coord.runtime import forks
@@ -284,4 +284,6 @@ class _Batch:
         return _rounded(self.most_patient.deadline - _call_time(self.driver))
 
     def _numbers(self, increments: list[Increment], seen: Seen) -> dict[Increment, int | ValueError]:
-        return dict(zip(increments, sums.running(self.key, seen.value, [one.by for one in increments]), strict=True))
+        return dict(
+            zip(increments, counter_values.running(self.key, seen.value, [one.by for one in increments]), strict=True)
+        )

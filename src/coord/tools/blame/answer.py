@@ -20,7 +20,7 @@ from coord.observe.explain.questions import ABOUT_LEASES, ABOUT_NAMES, NAMESPACE
 from coord.observe.explain.rules.actions import without_asking
 from coord.observe.explain.rules.holders import CHECK_CLIENT, KINDS, LOCK_DELETED, TAKEN
 from coord.tools.blame.ends import End, Verdict, recipe_of
-from coord.tools.blame.releases import Releases, names_another
+from coord.tools.blame.own_releases import Releases, names_another
 from coord.tools.blame.search import Found
 from coord.tools.blame.sentences import Wording
 
