@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer."
-          description: "Start the node, or replace its member. One more failure may cost the quorum."
+          description: "Start the node. Replace its member only if its data is lost for good. One more failure may cost the quorum."
       - alert: CoordNoLeader
         expr: coord_server_has_leader == 0
         for: 1m
@@ -50,13 +50,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses puts for lack of space."
-          description: "Delete keys and compact, raise the quota, or free the disk."
+          description: "Raise the quota, or delete unneeded keys and compact. On a full disk, free space outside the data directory."
       - alert: CoordMembersDiffer
         expr: coord_server_alarms{alarm="CORRUPT"} == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes, because members have different data."
-          description: "/readyz names the member to replace."
+          description: "/readyz says which members differ, and what to do. If it names all, first find out which is right."
       - alert: CoordSplitBrain
         expr: coord_server_split_brain == 1
         for: 1m
@@ -70,7 +70,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its quota."
-          description: "Delete keys and compact, or raise the quota."
+          description: "Delete unneeded keys and compact, or raise the quota."
       - alert: CoordHistoryCut
         expr: max by (job, user) (coord_mvcc_history_cut) == 1
         labels: {severity: warning}
@@ -85,7 +85,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A prefix uses 80 % or more of the {{ $labels.unit }} of its quota."
-          description: "'coord quota list' names it. Delete keys there, or raise its quota."
+          description: "'coord quota list' names it. Delete unneeded keys there, or raise its quota."
       - alert: CoordSlowLog
         expr: histogram_quantile(0.99, rate(coord_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -216,9 +216,11 @@ def test_a_wrong_endpoint_is_named() -> None:
         (compacted(7), "etcdserver: mvcc: required revision has been compacted", "7"),
         (lease_not_found(), "etcdserver: requested lease not found", "lease list"),
         (no_space(), "etcdserver: mvcc: database space exceeded", "compaction"),
+        (no_space(), "etcdserver: mvcc: database space exceeded", "outside the data directory"),
         (corrupt(), "etcdserver: corrupt cluster", "alarm list"),
+        (corrupt(), "etcdserver: corrupt cluster", "first find out which is right"),
         (OutcomeUnknown("lost"), "lost", "whether it happened"),
-        (unhealthy("n3 is away"), "etcdserver: unhealthy cluster: n3 is away", "remove"),
+        (unhealthy("n3 is away"), "etcdserver: unhealthy cluster: n3 is away", "remove those that are lost for good"),
         (transfer_failed(0xA), transfer_failed(0xA).text, "up and have caught up"),
         (DeadlineExceeded("no answer within 5 s"), "context deadline exceeded", "--command-timeout"),
         (ConnectionFailed("n1:1: refused"), "n1:1: refused", "--endpoints"),
@@ -277,7 +279,7 @@ def test_check_perf_refuses_a_prefix_with_keys(node: runners.Server) -> None:
     run_here(["put", "p/1", "x"], environ)
     status, _, stderr = run_here(["check", "perf", "--prefix=p/"], environ)
     assert status == 3
-    assert stderr.startswith(b'Error: prefix "p/" has keys. Delete with coord del --prefix p/ first\n')
+    assert stderr.startswith(b'Error: prefix "p/" has keys. Choose a --prefix that has none\n')
 
 
 @pytest.mark.slow

@@ -160,7 +160,9 @@ def test_a_member_that_was_down_comes_back_and_a_removed_one_gets_nothing(
         assert one.run("ca", "rotate") == 0
         assert "n3 follows by itself" in capsys.readouterr().err
         assert two.run("ca", "rotate", "--yes") == 1
-        assert "cannot end while a member may need it: n3" in capsys.readouterr().err
+        err = capsys.readouterr().err
+        assert "cannot end while a member may need it: n3" in err
+        assert "if it is lost for good" in err
         sleeper.start("join")
         sleeper.wait_for("tls.ca.changed")
         assert two.run("ca", "rotate", "--yes") == 0

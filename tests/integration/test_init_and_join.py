@@ -160,7 +160,9 @@ def test_three_hosts_join_lose_the_first_and_restore_a_backup(hosts: list[Host],
     assert [path.name for path in four.dir.iterdir()] == ["setup.json"]
     # A member that stalls for half a second counts as dead.
     until(lambda: two.run("invite", "--replace=n1") == 1, WAIT_S)
-    assert "n1 is running" in capsys.readouterr().err
+    err = capsys.readouterr().err
+    assert "n1 is running" in err
+    assert "if the others are a majority without it" in err
     until(lambda: list(one.dir.glob("backups/*.snapshot")), WAIT_S)
     until(lambda: len(read_profile(one.profile).endpoints) == 3, WAIT_S)
 

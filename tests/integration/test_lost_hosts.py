@@ -68,7 +68,9 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
         assert one.run("snapshot", "save", str(backup)) == 0
         before = put(shop, "shop/later")
         assert main(["recover", f"--dir={one.dir}", "--yes"]) == 1
-        assert "still has a quorum: it runs on n1, second" in capsys.readouterr().err
+        err = capsys.readouterr().err
+        assert "still has a quorum: it runs on n1, second" in err
+        assert "two clusters can grant the same lock" in err
         assert one.process.poll() is None
 
         two.close()

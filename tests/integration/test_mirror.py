@@ -213,6 +213,7 @@ def test_keys_of_others_are_not_touched(two: Two) -> None:
     assert refused.returncode == 1
     why = "are not from a mirror, or from one that --finish has ended"
     assert f"the target's keys with the prefix '' {why}\n--replace makes them as" in refused.stderr
+    assert "first save a backup of the target" in refused.stderr
     assert "To keep them, use 'coord mirror' with --prefix or --dest-prefix" in refused.stderr
     assert target.values() == {"a/foreign": "x"}
     with mirror(source, target, "--dest-prefix=copy/"):
@@ -232,6 +233,7 @@ def test_mirrors_that_would_form_a_loop_are_refused(two: Two) -> None:
         wait_equal(source, target)
     back = run(target, source, "--replace")
     assert "the source's keys with the prefix '' are themselves a mirror of the target" in back.stderr
+    assert "If it has ended for good: coord del" in back.stderr
     assert run(source, target, "--finish").returncode == 0
     with mirror(source, source, "--prefix=a/", "--dest-prefix=b/"):
         until(lambda: "b/1" in source.values(), TIMEOUT_S, "a copy within a cluster")

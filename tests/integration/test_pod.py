@@ -150,6 +150,8 @@ def test_the_problem_of_one_team_holds_up_no_other(site: Site) -> None:
     for name, (profile, why) in profiles.items():
         assert why in refused.value.text
         assert site.api.secret("apps", f"coord-{name}") == {"profile.toml": profile}
+    assert "If no other program uses that Secret" in refused.value.text
+    assert "which gives the team a new password" in refused.value.text
     assert set(site.exec("user list").split()) == {"root", *teams}
     with site.connect("shop") as shop:
         assert shop.put("a", b"1")
@@ -218,7 +220,9 @@ def test_after_the_loss_of_all_data_one_value_restores_and_only_once(site: Site)
         assert shop.get("a").value == b"1"
         assert shop.put("a", b"2") > revision
 
-    assert "founds no cluster beside its own backups" in site.lose_data()
+    why = site.lose_data()
+    assert "founds no cluster beside its own backups" in why
+    assert "To begin empty, first copy the backups out" in why
     assert not site.node.events("node.restore.started")
 
 

@@ -135,6 +135,7 @@ def test_an_empty_node_that_nobody_answers_is_told_how_to_restore() -> None:
     scene = Scene(1)
     scene.say(1, "node.arrival.waiting", urls=[], reasons=["nobody answers"])
     assert "coord init --from BACKUP" in read(scene.lines)[0][-1].advice
+    assert "Check that the data disks are mounted" in read(scene.lines)[0][-1].advice
 
 
 def test_whole_logs_have_no_gap_in_any_order_twice_or_as_text() -> None:
@@ -308,6 +309,7 @@ def test_a_refusal_is_quoted_and_its_risky_advice_needs_a_check() -> None:
 def test_what_is_wrong_now_is_told_without_any_line() -> None:
     now = Present(EPOCH_S, "", True, {"n1": "", "n2": "is not ready"}, frozenset({("n1", "CORRUPT")}), frozenset())
     assert [one.summary for one in read([], now)[0]] == ["n2 is not ready.", "The alarm CORRUPT is on for n1."]
+    assert "If no majority agrees, first find out which is right" in read([], now)[0][1].advice
 
 
 def test_a_disk_that_still_hangs_is_one_incident() -> None:
@@ -401,6 +403,7 @@ def test_each_failure_of_tls_has_its_own_advice() -> None:
     plain, expired = read(scene.lines)[0]
     assert "https://" in plain.advice
     assert expired.advice.startswith("Renew")
+    assert "only if you trust everybody who has a certificate from that CA" in expired.advice
 
 
 def test_a_second_process_does_not_begin_a_later_outage() -> None:

@@ -178,6 +178,7 @@ def test_a_disk_that_fills_again_was_not_full_in_between() -> None:
     assert (disk.summary, times(disk)) == ("The disk of n2 became full 2 times.", [(10, 11), (15, 16)])
     (disk,) = explain(cluster(*lines[:2]))
     assert (disk.summary, times(disk)) == ("The disk of n2 was full for 1.0 s.", [(10, 11)])
+    assert "outside its data directory" in disk.advice
 
 
 def test_coord_dev_does_not_repeat_the_warnings_that_it_has_shown() -> None:

@@ -25,6 +25,7 @@ from coord.tools.users.plan import Change, additions, removals
 from coord.tools.users.state import State, StoredUser, permissions_of
 
 _STANDARD_OUTPUT: Final = ("-", "/dev/stdout")
+_KEEP_FILE: Final = "name another file, or move this one aside: it may have the only copy of a password"
 
 
 def is_printed(file: str) -> bool:
@@ -48,15 +49,17 @@ def add_user(
     path = Path(file) if file and not is_printed(file) else None
     if path and path.exists() and not has_user:
         # It may be for another cluster, or have the leaked password for which the user was deleted.
-        raise CommandError(f"{file} exists, but this cluster has no user {name}", hint="delete it, or name another")
+        raise CommandError(f"{file} exists, but this cluster has no user {name}", hint=_KEEP_FILE)
     if saved := _saved(file, name, user.password) if path and path.exists() else None:
         _check_namespace(saved, user.namespace)
         user = evolve(user, password=saved.password)
     if has_user and not (saved and _can_log_in(settings, name, user.password)):
-        raise CommandError(f"the user {name} exists already", hint=f"choose another, or 'coord user delete {name}'")
+        hint = f"choose another, or 'coord user delete {name}' if no person or program logs in as that user"
+        raise CommandError(f"the user {name} exists already", hint=hint)
     if user.grants and has_role and not has_user:
         # It may allow more than was asked for, and its other users would get the new permissions.
-        raise CommandError(f"the role {name} exists already", hint=f"choose another, or 'coord role delete {name}'")
+        hint = f"choose another, or 'coord role delete {name}' if no other user has that role"
+        raise CommandError(f"the role {name} exists already", hint=hint)
     if path and not saved:
         _check_folder(path)
     if quota is not None:
@@ -113,7 +116,7 @@ def renew_password(
     saved = _saved(file, name) if path.exists() else None
     waiting = _saved(str(pending), name).password if pending.exists() else ""
     if saved and not (waiting or _shares_ca(saved, settings.profile) or _can_log_in(settings, name, saved.password)):
-        raise CommandError(f"{file} may be the profile of another cluster", hint="delete it, or name another file")
+        raise CommandError(f"{file} may be the profile of another cluster", hint=_KEEP_FILE)
     if saved and namespace:
         _check_namespace(saved, namespace)
     current = _current(settings, saved, namespace)
@@ -136,7 +139,7 @@ def _check_namespace(saved: Profile, namespace: str) -> None:
     """Programs that run with a profile must not be moved to other keys."""
     if (saved.namespace or "") != namespace:
         has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
-        raise CommandError(f"{saved.path} exists, and has {has}", hint="give the same, or delete the file")
+        raise CommandError(f"{saved.path} exists, and has {has}", hint=f"give the same, or {_KEEP_FILE}")
 
 
 def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profile:

@@ -140,7 +140,8 @@ _info("node.directory.needs", "Only this release of coord and later ones can sta
       version=INT, release=TEXT)
 _warn("node.directory.full",
       "The disk is full, and the node cannot record which releases may start on its data directory. Free some "
-      "space: until then 'coord upgrade finish' and 'coord upgrade lower' do not complete on this member.",
+      "space outside that directory: until then 'coord upgrade finish' and 'coord upgrade lower' do not complete on "
+      "this member.",
       error=TEXT)
 _info("node.service.available",
       "Under `coord etcd`: the node serves linearizable reads. The line has the words that etcd logs then.", msg=TEXT)
@@ -179,7 +180,9 @@ _info("config.reload.finished", "After SIGHUP, the node has read its settings ag
 _error("config.reload.failed",
        "After SIGHUP, the node found wrong settings, and goes on with the old ones. Correct them before a restart.",
        error=TEXT)
-_warn("config.restart.needed", "These settings have changed. Restart the node to apply them.", names=TEXTS)
+_warn("config.restart.needed",
+      "These settings have changed. Restart the node to apply them, but only one member at a time, and while the "
+      "others are healthy.", names=TEXTS)
 _warn("config.url.unserved",
       "The node advertises a URL that it does not serve. Unless a proxy passes it on, whoever finds the node by the "
       "list of members cannot reach it.",
@@ -437,7 +440,8 @@ _warn("state.check.interrupted",
       index=INT)
 _error("state.check.failed",
        "The data of these members differs from that of the majority. Without a majority all are named. The CORRUPT "
-       "alarm stops writes until you replace them and run 'coord alarm disarm'.",
+       "alarm stops writes until you replace those that are wrong and run 'coord alarm disarm'. If all are named, "
+       "first find out which is right, keep that one, and replace the others.",
        index=INT, members=IDS, silent=IDS, hashes=TEXTS)
 
 # Snapshots and scheduled backups.

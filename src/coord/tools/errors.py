@@ -73,12 +73,14 @@ _HINTS: Final[Mapping[Kind, str]] = {
     Kind.TOO_MANY_OPS: "split it, or raise the nodes' --max-txn-ops",
     Kind.REQUEST_TOO_LARGE: "split it, or raise the nodes' --max-request-bytes",
     Kind.NO_SPACE: (
-        "'coord alarm list' names the members without space. If a disk is full, free space on it. At the quota, "
-        "run 'coord del' and 'coord compaction'. The alarm then clears by itself"
+        "'coord alarm list' names the members without space. If a disk is full, enlarge it, or free space outside the "
+        "data directory. At the quota, raise --quota-backend-bytes, or run 'coord del' for keys that nobody needs, and "
+        "'coord compaction'. The alarm then clears by itself"
     ),
     Kind.TOO_MANY_REQUESTS: "try again later; unless this is a limit of your user, the node is overloaded",
     Kind.NO_LEADER: (
-        "too few members live or reach each other; see 'coord endpoint status', or 'coord recover' if most are lost"
+        "too few members live or reach each other; see 'coord endpoint status'. "
+        "Run 'coord recover' only if most are lost for good"
     ),
     Kind.NOT_CURRENT: "name other members with --endpoints; 'coord top' shows which ones serve",
     Kind.SERVER_STOPPED: "the node is stopping; name others with --endpoints",
@@ -87,9 +89,9 @@ _HINTS: Final[Mapping[Kind, str]] = {
     Kind.BAD_TRANSFEREE: ("the new leader must be a voter that is up; see 'coord endpoint status --cluster'"),
     Kind.MEMBER_NOT_FOUND: "'coord member list' prints the names and ids",
     Kind.BAD_MEMBER_URLS: "peer URLs look like http://10.0.0.4:7380; give each once",
-    Kind.PEER_URL_EXISTS: "another member is reached there: remove it first, or choose another URL",
+    Kind.PEER_URL_EXISTS: "another member is reached there: choose another URL, or remove it if it is lost for good",
     Kind.TOO_MANY_LEARNERS: "promote or remove one of them first",
-    Kind.UNHEALTHY: "start the members that are down, or remove them; see 'coord member list'",
+    Kind.UNHEALTHY: "start the members that are down, or remove those that are lost for good; see 'coord member list'",
     Kind.TOO_FEW_STARTED: ("too few of the future voters have ever started; see 'coord member list'"),
     Kind.NOT_A_LEARNER: "it votes already",
     Kind.LEARNER_NOT_READY: ("start it, and give it time to catch up; see 'coord endpoint status --cluster'"),
@@ -98,9 +100,13 @@ _HINTS: Final[Mapping[Kind, str]] = {
     Kind.PERMISSION_DENIED: "'coord role grant-permission' allows more",
     Kind.ROLE_NEEDED: "log in as a user with that role; 'coord user grant-role' gives it",
     Kind.NO_ROOT_USER: "add it first: 'coord user add root'",
-    Kind.AUTH_NEEDS_ROOT: "root stays while authentication is enabled: run 'coord auth disable' first",
+    Kind.AUTH_NEEDS_ROOT: (
+        "root stays while authentication is enabled. 'coord user passwd root' changes its password. "
+        "After 'coord auth disable', every client could read and change everything"
+    ),
     Kind.CORRUPT: (
-        "members differ: 'coord alarm list' names those to replace; 'coord alarm disarm' allows writes again"
+        "members differ: 'coord alarm list' names them. Replace a minority that differs, and keep a copy of its data. "
+        "If half or more are named, first find out which is right. Only then run 'coord alarm disarm'"
     ),
 }
 _CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -19,6 +20,11 @@ from coord.store.offline.policy import Policy
 from coord.store.offline.reader import OfflineMember
 from coord.store.offline.recover import check_recoverable
 from coord.tools.errors import CommandError
+
+TO_GIVE_UP: Final = (
+    "To give up that cluster, stop its nodes first; --force skips this check, but then two clusters can grant the same "
+    "lock"
+)
 
 
 def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy, *, is_forced: bool) -> None:
@@ -50,7 +56,7 @@ def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy,
         advice = "start this member again, or replace it with 'coord member remove' and 'coord member add'"
     raise CommandError(
         f"nothing was changed, because {why}: it runs on {names_of(quorum.members)}",
-        hint=f"{advice}. To give up that cluster, stop its nodes first; --force skips this check",
+        hint=f"{advice}. {TO_GIVE_UP}",
     )
 
 

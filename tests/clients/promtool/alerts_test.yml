@@ -14,7 +14,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "n1 does not answer."
-              description: "Start the node, or replace its member. One more failure may cost the quorum."
+              description: "Start the node. Replace its member only if its data is lost for good. One more failure may cost the quorum."
   - input_series:
       - {series: 'coord_server_has_leader{instance="n1"}', values: 0x40}
       - {series: 'coord_server_has_leader{instance="n2"}', values: 1x40}
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: critical, instance: n1, alarm: NOSPACE}
             exp_annotations:
               summary: "n1 refuses puts for lack of space."
-              description: "Delete keys and compact, raise the quota, or free the disk."
+              description: "Raise the quota, or delete unneeded keys and compact. On a full disk, free space outside the data directory."
   - input_series:
       - {series: 'coord_server_alarms{instance="n1",alarm="CORRUPT"}', values: 1x40}
       - {series: 'up{instance="n2"}', values: 1x40}
@@ -100,7 +100,7 @@ tests:
           - exp_labels: {severity: critical, instance: n1, alarm: CORRUPT}
             exp_annotations:
               summary: "n1 refuses writes, because members have different data."
-              description: "/readyz names the member to replace."
+              description: "/readyz says which members differ, and what to do. If it names all, first find out which is right."
   - input_series:
       - {series: 'coord_mvcc_db_total_size_in_use_in_bytes{instance="n1"}', values: 90x40}
       - {series: 'coord_server_quota_backend_bytes{instance="n1"}', values: 100x40}
@@ -114,7 +114,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: "n1 uses more than 80 % of its quota."
-              description: "Delete keys and compact, or raise the quota."
+              description: "Delete unneeded keys and compact, or raise the quota."
   - input_series:
       - {series: 'coord_disk_wal_fsync_duration_seconds_bucket{instance="n1",le="0.256"}', values: 0x40}
       - {series: 'coord_disk_wal_fsync_duration_seconds_bucket{instance="n1",le="+Inf"}', values: 0+60x40}
@@ -388,4 +388,4 @@ tests:
           - exp_labels: {severity: warning, unit: bytes}
             exp_annotations:
               summary: "A prefix uses 80 % or more of the bytes of its quota."
-              description: "'coord quota list' names it. Delete keys there, or raise its quota."
+              description: "'coord quota list' names it. Delete unneeded keys there, or raise its quota."

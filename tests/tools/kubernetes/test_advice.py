@@ -64,9 +64,18 @@ def test_advice_names_the_release_and_the_pod() -> None:
     fields = ADVICE.in_fields("node.process.failed", {"actor": "node", "error": DamageError(f"page 7; {REMEDY}")})
     assert fields == {
         "actor": "node",
-        "error": "DamageError: page 7; this member's data is damaged: run 'kubectl -n infra delete pvc/data-locks-1 "
-        "pod/locks-1 --wait=false', and the pod gets the data from the others",
+        "error": "DamageError: page 7; this member's data is damaged: if another pod is ready, run 'kubectl -n infra "
+        "delete pvc/data-locks-1 pod/locks-1 --wait=false', and the pod gets the data from the others. If none is, or "
+        "this is the only member, keep the volume, which may have the last copy, and see 'Restore a backup' in "
+        "kubernetes.md of the manual",
     }
+
+
+def test_no_claim_is_to_be_deleted_without_a_condition() -> None:
+    conditions = "if another pod is ready|only if a pod that stays has all the data|Only if that succeeds"
+    deleting = [remedy for remedy in _REMEDIES.values() if "delete pvc" in remedy]
+    assert deleting
+    assert [remedy for remedy in deleting if not re.search(conditions, remedy)] == []
 
 
 def test_each_of_several_reasons_is_changed() -> None:

@@ -103,8 +103,9 @@ def test_a_lost_ca_is_not_replaced(site, step, trace: str) -> None:
     if trace != "copy":
         del site.api.objects[COPY]
     del site.api.objects[CA]
-    with pytest.raises(CommandError, match="infra/locks-ca with the CA of the cluster is gone"):
+    with pytest.raises(CommandError, match="infra/locks-ca with the CA of the cluster is gone") as refused:
         step(site.job(teams={"a": {}}, digest="" if trace == "former Job" else "d1"))
+    assert "Only if both are lost, uninstall" in refused.value.hint
     assert CA not in site.api.objects
 
 

@@ -133,7 +133,8 @@ def read_ca_files(path: Path, key_path: Path, now: datetime) -> KeyPair:
     if certificate.not_valid_after_utc <= now:
         raise CommandError(
             f"the CA in {path} expired on {certificate.not_valid_after_utc:%Y-%m-%d}",
-            hint=f"'coord cert ca --dir {directory} --force' makes another; then renew all certificates",
+            hint=f"if this host's clock is right, move {path.name} and {key_path.name} aside, make another CA with "
+            f"'coord cert ca --dir {directory}', and renew all certificates",
         )
     return KeyPair(certificate, key)
 
@@ -243,8 +244,13 @@ def _claim(path: Path) -> None:
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))
     except FileExistsError:
-        price = ", but then all certificates have to be renewed" if path.stem == CA else ""
-        raise CommandError(f"{path} exists already", hint=f"--force replaces it{price}") from None
+        hint = "--force replaces it"
+        if path.stem == CA:
+            hint += (
+                ", but then the CA's key is lost, and all certificates have to be renewed. "
+                "To keep this CA, name another --dir, or move its files aside"
+            )
+        raise CommandError(f"{path} exists already", hint=hint) from None
 
 
 def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:

@@ -70,7 +70,8 @@ class LeaseGranter:
     def need(self, lease: int) -> None:
         """Make sure that the lease exists. Raises `CommandError` for an id that only etcd takes."""
         if lease < 0:
-            raise CommandError(f"coord cannot have the lease {lease:x}", hint="revoke it in etcd, and repeat this")
+            hint = "stop its owner, and then revoke it in etcd, which deletes its keys. Then repeat this"
+            raise CommandError(f"coord cannot have the lease {lease:x}", hint=hint)
         if lease not in self.living and lease not in self.granted:
             self.changes.write(Op.LEASE_GRANT, self.ttl_s_of(lease), lease)
             self.granted.add(lease)

@@ -15,17 +15,22 @@ from attrs import frozen
 from coord.reasons import Reason, code_of
 from coord.tools.kubernetes.release import Release
 
+# Nothing can be moved aside in a pod that does not run, so each of these says when a claim may be deleted. A pod is
+# ready only with a quorum, and then has every acknowledged write.
 # kubectl's wait can take the new pod or claim for the old one, and then never ends.
 _EMPTY_OWN: Final = (
-    "run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data from the others"
+    "if another pod is ready, run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data "
+    "from the others. If none is, or this is the only member, keep the volume, which may have the last copy, and see "
+    "'Restore a backup' in kubernetes.md of the manual"
 )
 _EMPTY_NAMED: Final = (
-    "run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each such pod, and it gets the data from the others"
+    "run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each such pod, and it gets the data from the "
+    "others. That cannot be undone, so do it only if a pod that stays has all the data that you want"
 )
 _GO_ON_WITH_ONE: Final = (
-    "run '{kubectl} exec POD -- coord snapshot save --consistency=s /backups/last.snapshot' for a pod that has data. "
-    "Then run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each that has, and set the chart's value "
-    "restore=POD/last.snapshot"
+    "run '{kubectl} exec POD -- coord snapshot save --consistency=s /backups/last.snapshot' for the pod with the "
+    "newest data. Only if that succeeds, run '{kubectl} delete pvc/data-POD pod/POD --wait=false' for each pod that "
+    "has data, and set the chart's value restore=POD/last.snapshot"
 )
 _REMEDIES: Final = {
     "Without a leader, start the members": (

@@ -75,8 +75,8 @@ class CaSecrets:
         if self.own:
             raise NotYetError(f"the {secret} of the value caSecret does not exist")
         if not is_new:
-            hint = f"put it back, from your copy or from the Secret {self.release.ca_copy}; "
-            hint += "or uninstall, delete the Secrets of the teams, and install again"
+            hint = f"put it back, from your copy or from the Secret {self.release.ca_copy}. "
+            hint += "Only if both are lost, uninstall, delete the Secrets of the teams, and install again"
             raise CommandError(f"the {secret} with the CA of the cluster is gone", hint=hint)
         texts = dict(zip((CA_CERTIFICATE, CA_KEY), new_ca(), strict=True))
         self.api.create_secret(self.release.namespace, self._name, texts, _TLS)

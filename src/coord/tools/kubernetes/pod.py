@@ -197,6 +197,7 @@ class Pod(Platform):
         return (
             f"{pod} founds no cluster beside its own backups. To restore its newest one, run {steps}. Another pod may "
             "name a newer one. If the values are in Git or in another chart, set that value there. To begin empty, "
+            "first copy the backups out with 'kubectl cp', because they may be all that is left. Then "
             f"uninstall the release, and delete its claims {claims}"
         )
 

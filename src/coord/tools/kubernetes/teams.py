@@ -150,7 +150,7 @@ class Teams:
         if table.get("user") != team or not password or not isinstance(password, str):
             raise CommandError(
                 f"the {self._secret(team)} exists, and has no {PROFILE} of the user {team}: give the team another "
-                "name, or delete that Secret"
+                "name. If no other program uses that Secret, you can instead save a copy of it, and delete it"
             )
         return _Saved(texts[PROFILE], password, str(table.get("namespace", "")), str(table.get("cacert", "")))
 
@@ -167,7 +167,7 @@ class Teams:
         if (saved.namespace, saved.ca.strip()) == (user.namespace, ca.strip()):
             return
         unedited = render_profile(evolve(profile, cacert=saved.ca, namespace=saved.namespace))
-        remedy = "correct it, or delete it and upgrade again"
+        remedy = "correct it. Or save a copy, delete it and upgrade again, which gives the team a new password"
         if self.may_update and parse_toml(saved.text) == parse_toml(unedited):
             self.api.update_secret(*self._place(user.name), texts)
             self.say(f"{secret}: update")

@@ -104,7 +104,8 @@ def end_mirror(mirror: Mirror) -> int:
             mirror.target.call("lease/grant", {"ID": str(lease), "TTL": str(ttl_s_of(mirror.source, lease))})
         except MirrorError as error:
             if error.kind is Kind.BAD_LEASE_ID:
-                raise CommandError(error.text, hint=f"revoke the lease {lease:x} in the source") from error
+                hint = f"stop its owner, and then revoke the lease {lease:x} in the source, which deletes its keys"
+                raise CommandError(error.text, hint=hint) from error
             if error.kind is not Kind.LEASE_EXISTS:
                 raise
         for group in mirror.txn_limits.fill(changes):

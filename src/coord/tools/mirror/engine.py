@@ -140,7 +140,10 @@ class Mirror:
             why = f"went back from revision {self.checkpoint.revision} to {revision}"
         else:
             return revision
-        hint = "--replace makes the keys of the target as in the source, and deletes all others"
+        hint = (
+            "the target may have the only copy of keys that the source has lost, so first save a backup of the target. "
+            "If the source is right, --replace makes the keys of the target as in the source, and deletes all others"
+        )
         raise CommandError(f"the source {why}", hint=hint)
 
     # ---- whole ranges

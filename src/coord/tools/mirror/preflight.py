@@ -50,6 +50,7 @@ def _foreign(mapping: KeyMapping, why: str) -> CommandError:
     return CommandError(
         f"the target's keys with the prefix {shown(mapping.target)} {why}",
         hint="--replace makes them as in the source, and deletes all others. "
+        "They may be the only copy, so first save a backup of the target. "
         "To keep them, use 'coord mirror' with --prefix or --dest-prefix",
     )
 
@@ -82,7 +83,8 @@ def _check_loops(source: Cluster, target: Cluster, mapping: KeyMapping, owner: s
         ):
             raise CommandError(
                 f"the source's keys with the prefix {shown(place)} are themselves a mirror of the target",
-                hint=f"end that mirror with --finish, or with: coord del {shown(CHECKPOINTS + place)} on the source",
+                hint="end that mirror with --finish. "
+                f"If it has ended for good: coord del {shown(CHECKPOINTS + place)} on the source",
             )
 
 

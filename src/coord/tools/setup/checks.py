@@ -96,9 +96,8 @@ def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[Non
                 if error.errno == errno.EADDRNOTAVAIL:
                     check_local(url.host)
                 text = f"cannot listen on port {url.port} of {url.host}: {os.strerror(error.errno or 0)}"
-                raise CommandError(
-                    text, hint="stop what uses it ('ss -ltnp'), or choose another address or port"
-                ) from None
+                hint = "choose another address or port, or stop what uses it ('ss -ltnp') if nobody needs that"
+                raise CommandError(text, hint=hint) from None
         yield
 
 

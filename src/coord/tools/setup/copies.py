@@ -54,7 +54,8 @@ def refuse_copied_directory(layout: Layout, config: ServeConfig) -> None:
             return
         if load({"config-file": str(other.settings)}, {}, read_file).data_dir == config.data_dir:
             text = f"{layout.home} is a copy of {other.home}, and its settings name the files there"
-            raise CommandError(text, hint=f"delete the copy, or correct the paths in {layout.settings}")
+            hint = f"give --dir {other.home} for the original, or correct the paths in {layout.settings}"
+            raise CommandError(text, hint=hint)
 
 
 def _certificate_in(file: Path) -> bytes:

@@ -140,7 +140,8 @@ def _first_contact(urls: Sequence[Url], context: ssl.SSLContext) -> Contact:
 def _find_dead(client: BlockingClient, members: Sequence[Member], word: str) -> Member:
     found = find_member(members, word)
     if any(one.id == found.id and one.is_reachable for one in client.overview().members):
-        raise CommandError(f"{found.name} is running", hint="only a dead member is replaced: stop its node first")
+        hint = "only a dead member is replaced: stop its node first, if the others are a majority without it"
+        raise CommandError(f"{found.name} is running", hint=hint)
     return found
 
 
@@ -168,7 +169,8 @@ def promote(client: BlockingClient, peer_url: Url) -> None:
     """Give this host its vote."""
     member = member_at(client, peer_url)
     if member is None:
-        raise CommandError("the cluster has removed this member", hint="empty its data-dir, and join with a new token")
+        hint = "run 'coord leave', which moves its data aside, and join with a new token"
+        raise CommandError("the cluster has removed this member", hint=hint)
     if member.is_learner:
         try:
             client.member_promote(member.id)

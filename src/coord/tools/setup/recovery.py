@@ -18,6 +18,7 @@ from coord.helpers.members_file import MemberUrls, read_members
 from coord.protocol.invites import Token
 from coord.store.offline.reader import OfflineMember, open_member
 from coord.tools.errors import CommandError
+from coord.tools.recovery_check import TO_GIVE_UP
 from coord.tools.setup import exchange, keys, membership
 from coord.tools.setup.host import Host
 from coord.tools.setup.progress import Progress, Stage, read_progress
@@ -65,10 +66,7 @@ class Recovery(Host):
         serving = serving_members(self)
         # An interrupted run may have started the new cluster already.
         if serving and not (self._progress().lost and serving == [self.config.name]):
-            hint = (
-                "'coord invite --replace NAME' replaces a dead member, and 'coord invite' adds one. To give up that "
-                "cluster, stop its nodes first; --force skips this check"
-            )
+            hint = f"'coord invite --replace NAME' replaces a dead member, and 'coord invite' adds one. {TO_GIVE_UP}"
             text = f"nothing was changed, because the cluster still has a quorum: it runs on {', '.join(serving)}"
             raise CommandError(text, hint=hint)
 

@@ -98,11 +98,17 @@ class Removal:
                     break
         state = "may not have removed" if self._is_open else "cannot be asked to remove"
         text = f"the cluster {state} {host.config.name}: {'; '.join(problems) or 'this host knows no other member'}"
-        hint = "repeat this when a majority runs; --force leaves without the cluster's answer"
+        hint = (
+            "repeat this when a majority runs; --force leaves without the cluster's answer, "
+            "but the others may need this member for a majority"
+        )
         raise (NotYetError if problems else CommandError)(text, hint=hint)
 
     def _costs_quorum(self, why: str) -> NotYetError:
-        hint = "start the members that are down, or remove them first; --force leaves in spite of it"
+        hint = (
+            "start the members that are down, or first remove those that are lost for good; "
+            "--force leaves in spite of it, and the cluster then stops serving"
+        )
         return NotYetError(f"the cluster would lose its quorum without {self.host.config.name}: {why}", hint=hint)
 
     def _ask(self, urls: Sequence[Url]) -> Outcome:
@@ -122,7 +128,10 @@ class Removal:
                 self._remove(client, own, len(voters))
                 return Outcome.REMOVED
         if learners := [one.name for one in members if one is not own and one.id in running]:
-            hint = "let the learners finish their join, or leave first; --force leaves in spite of it"
+            hint = (
+                "let the learners finish their join, or leave first; "
+                "--force leaves in spite of it, and so ends the cluster"
+            )
             raise CommandError(f"{own.name} is the only voter, and {', '.join(learners)} would have none", hint=hint)
         return Outcome.LAST
 
@@ -132,7 +141,10 @@ class Removal:
         A copy may not reach its original: that one has moved, or its name leads to the copy itself.
         """
         host = self.host
-        hint = "--force cleans only this host, and spares the member"
+        hint = (
+            "if the member itself has moved here, run 'coord renumber' instead. "
+            "If this is a copy, --force cleans only this host, and spares the member"
+        )
         if seen is None or not seen.is_reachable:
             address = host.config.listen_peer_urls[0].host
             try:

@@ -28,7 +28,8 @@ _NO_QUORUM: Final = " waits for "
 """In the answer of `/readyz`, if the node reaches too few voters."""
 _WITHOUT_KEY: Final = (
     "this host has no registered key, so it needs a quorum of the other members at their known addresses: "
-    "renumber one host at a time, or run 'coord recover'"
+    "renumber one host at a time. If most have moved for good, stop all nodes, and run 'coord recover' only on the one "
+    "with the newest data"
 )
 
 
@@ -84,7 +85,10 @@ class Renumbering(Host):
             hint = "repeat it at the old address, or begin anew after 'coord leave'"
             raise CommandError(f"'coord {found.command}' has not finished on this host", hint=hint)
         if not checks.has_data(config):
-            hint = f"mount its disk, or run 'coord leave' and join with 'coord invite --replace {config.name}'"
+            hint = (
+                "mount its disk. Only if its data is lost, and the other members serve, "
+                f"run 'coord leave' and join with 'coord invite --replace {config.name}'"
+            )
             raise CommandError(f"{config.data_dir} is empty, so this host is no member", hint=hint)
         checks.check_clock()
         with checks.holding_ports(config, checks.listen_urls(old.config) if self.is_running() else ()):
@@ -170,7 +174,10 @@ class Renumbering(Host):
             try:
                 client.member_update(own.id, [f"https://{url.authority}" for url in urls])
             except FailedPrecondition as error:
-                text = f"the log still has another member at {self.peer_url.authority}: renumber or remove it"
+                text = (
+                    f"the log still has another member at {self.peer_url.authority}: "
+                    "renumber it, or remove it if it is lost for good"
+                )
                 raise NotYetError(f"{text} ({error.text})") from None
 
 

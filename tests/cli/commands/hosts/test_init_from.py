@@ -186,7 +186,9 @@ def test_a_recovery_drops_the_lost_members_and_remembers_them(calls: list[str], 
 def test_a_quorum_with_this_node_is_not_lost(calls: list[str], others: dict, capsys: Capture) -> None:  # noqa: F811
     others[OTHERS[0].peer_urls[0]] = running()
     assert (main(["recover", "--yes"]), calls) == (1, ["stop", "start"])
-    assert "has a quorum when this node runs: it runs on n2" in capsys.readouterr().err
+    err = capsys.readouterr().err
+    assert "has a quorum when this node runs: it runs on n2" in err
+    assert "two clusters can grant the same lock" in err
     assert main(["recover", "--yes", "--force"]) == 0
 
 

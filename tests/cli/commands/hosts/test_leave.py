@@ -164,6 +164,9 @@ def test_files_of_the_operator_are_never_deleted(world: World) -> None:
         ({"answer": Unavailable("etcdserver: unhealthy cluster: n2 is full")}, "lose its quorum without n1"),
         ({"failure": Unavailable("no leader")}, "cannot be asked to remove n1: no leader"),
         ({"failure": ConnectionFailed("certificate has expired")}, "cannot be asked"),
+        ({"down": {3}}, "--force leaves in spite of it, and the cluster then stops serving"),
+        ({"failure": Unavailable("no leader")}, "the others may need this member for a majority"),
+        ({"members": [member(1), evolve(member(2), is_learner=True)]}, "and so ends the cluster"),
         ({"members": [member(1), evolve(member(2), is_learner=True)]}, "the only voter, and n2"),
     ],
 )
@@ -282,7 +285,9 @@ def test_nothing_changes_on_what_may_be_a_copy(
     monkeypatch.setattr(checks, "_is_local", lambda _: runs)
     before = world.files()
     assert main(["leave"]) == 1
-    assert "may be a copy" in capsys.readouterr().err
+    err = capsys.readouterr().err
+    assert "may be a copy" in err
+    assert "moved here, run 'coord renumber' instead" in err
     assert (world.files(), world.calls) == (before, [])
     assert main(["leave", "--force"]) == 0
     assert world.ids == [1, 2, 3]
@@ -294,7 +299,9 @@ def test_a_copied_directory_does_not_act_on_the_files_of_its_original(world: Wor
     copy = shutil.copytree(world.layout.home, world.root / "copy")
     before = world.files()
     assert main([*line.split(), f"--dir={copy}"]) == 1
-    assert f"is a copy of {world.layout.home}" in capsys.readouterr().err
+    err = capsys.readouterr().err
+    assert f"is a copy of {world.layout.home}" in err
+    assert f"give --dir {world.layout.home} for the original" in err
     assert (world.ids, world.files()) == ([1, 2, 3], before)
 
 

@@ -18,6 +18,7 @@ from coord.cli.commands.hosts import setup
 from coord.cli.commands.nodes.serve import make_certificate
 from coord.cli.main import main
 from coord.config import load, read_file
+from coord.errors import FailedPrecondition, Unavailable
 from coord.node.peers.clone_check import unheard_warning
 from coord.protocol.entries import Member
 from coord.server.tls.self_signed import SelfSignedCertificate
@@ -124,6 +125,8 @@ def test_a_service_keeps_its_loopback_address() -> None:
         ("port", "", "cannot listen on port"),
         ("unfinished", "", "'coord join' has not finished"),
         ("empty", "", "is empty, so this host is no member"),
+        ("empty", "", "mount its disk. Only if its data is lost, and the other members serve"),
+        ("port", "", "if nobody needs that"),
     ],
 )
 def test_a_failed_check_changes_nothing(fault: str, line: str, said: str, capsys: Capture) -> None:
@@ -139,7 +142,9 @@ def test_a_failed_check_changes_nothing(fault: str, line: str, said: str, capsys
     assert (read(), read("client.toml")) == before
 
 
-def finish(monkeypatch: pytest.MonkeyPatch, answer: str, row: Member) -> tuple[list[str], list[object]]:
+def finish(
+    monkeypatch: pytest.MonkeyPatch, answer: str, row: Member, update: Any = None
+) -> tuple[list[str], list[object]]:
     """Return what the command says under systemd, and its updates. The node answers so at /readyz, and has this row."""
 
     def request(*_: object) -> None:
@@ -150,6 +155,7 @@ def finish(monkeypatch: pytest.MonkeyPatch, answer: str, row: Member) -> tuple[l
     updates = []
     listed = SimpleNamespace(members=[row, Member(2, "n2", (), ())], header=SimpleNamespace(member_id=1))
     client = SimpleNamespace(member_list=lambda **_: listed, member_update=lambda *given: updates.append(given))
+    client.member_update = update or client.member_update
     monkeypatch.setattr(exchange, "request", request)
     monkeypatch.setattr(Renumbering, "client", lambda *_: nullcontext(client))
     monkeypatch.setattr(Renumbering, "context", lambda _: None)
@@ -180,6 +186,21 @@ def test_the_command_ends_with_both_urls_in_the_log(monkeypatch: pytest.MonkeyPa
     assert not finish(monkeypatch, "", evolve(OLD, peer_urls=("https://127.0.0.9:2",)))[1]
     with pytest.raises(CommandError, match="has not published the new client URL"):
         finish(monkeypatch, "", evolve(OLD, client_urls=()))
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        (FailedPrecondition("Peer URLs already exists"), "remove it if it is lost for good"),
+        (Unavailable("no leader"), "stop all nodes, and run 'coord recover' only on the one with the newest data"),
+    ],
+)
+def test_a_refused_address_gets_careful_advice(monkeypatch: pytest.MonkeyPatch, error: Exception, advice: str) -> None:
+    def refuse(*_: object) -> None:
+        raise error
+
+    with pytest.raises(CommandError, match=advice):
+        finish(monkeypatch, "no leader: n1 waits for n2", evolve(OLD, key=b""), refuse)
 
 
 def test_a_host_without_a_key_asks_the_others_before_it_has_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -219,7 +219,11 @@ FINDINGS: list[tuple[str, Callable[[FakeCluster], object], str]] = [
         "cluster, has version 2, which coord 0.1 does not know, 'coord up",
     ),
     ("--to 0.1", lambda fake: fake.set_version(2), "n2, its data directory needs coord 0.2, 'coord upgrade lower"),
-    ("--to 0.1", lambda fake: lose(fake, "n2", versions=[1, 2, 2, -1]), "n2, its data directory does not say yet "),
+    (
+        "--to 0.1",
+        lambda fake: lose(fake, "n2", versions=[1, 2, 2, -1]),
+        "n2, its data directory does not say yet that the cluster has version 1, free space outside that directory",
+    ),
 ]
 
 
@@ -238,7 +242,11 @@ def test_check_names_the_member_and_what_to_do(
 
 
 @pytest.mark.parametrize(
-    ("alarm", "finding"), [(NOSPACE, "n2, has the alarm NOSPACE, "), (CORRUPT, "n2, has the alarm COR")]
+    ("alarm", "finding"),
+    [
+        (NOSPACE, "n2, has the alarm NOSPACE, free space outside its data directory"),
+        (CORRUPT, "n2, has the alarm CORRUPT, find out which members are right"),
+    ],
 )
 def test_check_reports_alarms_once(fake: FakeCluster, alarm: int, finding: str) -> None:
     for node in fake.nodes.values():
@@ -365,7 +373,7 @@ def test_a_member_that_cannot_record_the_cluster_version_is_named(fake: FakeClus
         assert output.splitlines()[1].endswith(f", space on its disk, to note cluster version {version}")
         assert (status, output.splitlines()[-1]) == (
             1,
-            f"next: free space on the disk of n2: it is to note cluster version {version}",
+            f"next: free space on the disk of n2, outside the data directory: it is to note cluster version {version}",
         )
 
 

@@ -121,6 +121,7 @@ def test_only_their_owner_reads_keys_and_nothing_is_replaced_unasked(directory: 
         status, _, stderr = coord(line)
         assert status == 1
         assert "exists already\n--force replaces it" in stderr
+        assert ("the CA's key is lost" in stderr) == (line == "ca")
         assert contents(directory) == before
     make("node n1 10.0.0.5 --force")
     changed = {name for name, content in contents(directory).items() if content != before[name]}
@@ -206,6 +207,7 @@ def test_a_ca_that_cannot_sign_is_reported(directory: Path) -> None:
     now = datetime.now(UTC)
     write_all(directory, {"ca": make_ca(now - timedelta(days=9), 8)}, replace=False)
     assert "the CA in certs/ca.crt expired on " in error_text()
+    assert "if this host's clock is right, move ca.crt and ca.key aside" in error_text()
     make("ca --force", "client alice", "ca --dir other")
     key = (directory / "ca.key").read_bytes()
     (directory / "ca.key").unlink()

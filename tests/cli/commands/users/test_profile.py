@@ -119,6 +119,19 @@ def test_a_repeated_user_add_leaves_no_stale_profile(host, path, tmp_path):
 
 
 @pytest.mark.slow
+def test_what_is_in_the_way_of_a_new_user_may_still_be_needed(host, path, capsys):
+    assert host.run("role", "add", "taken") == 0
+    for line, advice in (
+        (f"other --prefix=app/ --save-profile={path}", "move this one aside"),
+        (f"{path.name} --namespace=app/ --save-profile={path}", "move this one aside"),
+        (f"{path.name} --prefix=app/ --save-profile={path}.new", "if no person or program logs in as that user"),
+        (f"taken --prefix=app/ --save-profile={path}.new", "if no other user has that role"),
+    ):
+        assert host.run("user", "add", *line.split()) == 1
+        assert advice in capsys.readouterr().err
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [(BlockingClient, "user_password"), (saving_profiles, "update_profile")])
 def test_a_new_password_has_no_gap_and_outlasts_a_crash(host, path, step, monkeypatch, capsys):
     old = read_profile(path)
@@ -148,7 +161,10 @@ def test_a_new_password_has_no_gap_and_outlasts_a_crash(host, path, step, monkey
 def test_the_profile_of_another_cluster_or_user_keeps_its_password(host, path, tmp_path, capsys):
     update_profile(path, {"cacert": Files(tmp_path).ca.read_text(), "password": "of another cluster"})
     text = path.read_text()
-    for name, why in ((path.name, "another cluster"), ("root", "not this user's")):
+    for name, why in (
+        (path.name, "another cluster\nname another file, or move this one aside"),
+        ("root", "not this user's"),
+    ):
         assert host.run("user", "passwd", name, f"--save-profile={path}") == 1
         assert why in capsys.readouterr().err
     assert path.read_text() == text

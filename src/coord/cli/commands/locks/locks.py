@@ -126,7 +126,10 @@ def _chosen_holder(client: BlockingClient, name: bytes, lease: str) -> LockReque
     for lock in locks:
         if not chosen and not lock.holders:
             first = lock.waiters[0]
-            hint = "break the lock that the older key belongs to, or delete that key"
+            hint = (
+                "the older key may be another lock that is held, or a program's data: "
+                "'coord explain --key KEY' says whose it is. Rename this lock, or ask that owner to give the key up"
+            )
             if first.may_hold:
                 hint = f"to end the session of {holder_text(first.lease)} anyway, add --lease={first.lease.id:016x}"
             raise CommandError(f"nothing was ended. {why_no_holder(lock)}", hint=hint)

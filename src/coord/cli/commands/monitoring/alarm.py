@@ -45,6 +45,7 @@ alarm = Group(
             the quota or the disk has space again.
 
             CORRUPT comes back while members differ. First replace the member that it names.
+            If it names half of them or more, find out which is right before you replace any.
             """,
             examples="coord alarm disarm",
         ),

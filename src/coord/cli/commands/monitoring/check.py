@@ -42,7 +42,7 @@ def _perf(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         if client.range_response(prefix, prefix=True, limit=1).kvs:
             raise CommandError(
-                f"prefix {quote(prefix)} has keys. Delete with coord del --prefix {prefix} first",
+                f"prefix {quote(prefix)} has keys. Choose a --prefix that has none",
                 status=EXIT_INPUT,
                 hint="the check deletes all keys below its prefix when it is done",
             )

@@ -77,7 +77,7 @@ def _end(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
 
 def _check_members(status: CaStatus) -> None:
     if status.missing:
-        hint = "start it, or remove it with 'coord member remove'; then run this again"
+        hint = "start it, or remove it with 'coord member remove' if it is lost for good; then run this again"
         raise CommandError(f"the old CA cannot end while a member may need it: {status.why_missing}", hint=hint)
 
 

@@ -115,14 +115,18 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
         with evolve(settings, endpoints=member.client_urls).client() as client:
             status = key_status(client)
     except CommandError as error:
-        raise CommandError(f"{member.name} does not answer: {error.text}", hint="start it, or remove it") from None
+        hint = "start it, or remove it if it is lost for good"
+        raise CommandError(f"{member.name} does not answer: {error.text}", hint=hint) from None
     if status is None:
         raise CommandError(f"{member.name} has no key of a host", hint=_NOT_FROM_INIT)
     if not member.key:
         hint = "it does so by itself, within seconds after 'coord upgrade finish'"
         raise CommandError(f"{member.name} has not registered its key yet", hint=hint)
     if member.key != status.key:
-        hint = f"stop it, and replace it with 'coord invite --replace {member.name}'"
+        hint = (
+            "if the others are a majority without it, "
+            f"stop it, and replace it with 'coord invite --replace {member.name}'"
+        )
         raise CommandError(f"{member.name} has another key than the one that is registered for it", hint=hint)
     return status
 

@@ -9,10 +9,12 @@ from typing import Final
 from coord.observe.explain.event import Event, listed, span
 from coord.observe.explain.logs import Finding, Logs, RiskyAdvice
 
-QUOTA_ADVICE: Final = "Run 'coord du' to see what fills it. Delete keys and compact, or raise --quota-backend-bytes."
+QUOTA_ADVICE: Final = (
+    "Run 'coord du' to see what fills it. Delete keys that nobody needs and compact, or raise --quota-backend-bytes."
+)
 CORRUPT_ADVICE: Final = RiskyAdvice(
-    "Compare the members with 'coord endpoint hashkv --cluster'. Replace the member that differs, if one does. Then "
-    "run 'coord alarm disarm'."
+    "Compare the members with 'coord endpoint hashkv --cluster'. Replace the member that differs from a majority, if "
+    "one does. If no majority agrees, first find out which is right. Then run 'coord alarm disarm'."
 )
 _RAISED: Final = "alarm.state.raised"
 _SAME_ALARM_S: Final = 2.0

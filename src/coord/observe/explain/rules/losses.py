@@ -221,7 +221,7 @@ def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     cause = f"{sentence_about(change, did)}. After that, {user} was refused {counted(count_of(refusals), 'time')}"
     cause += f" at {listed(hosts)}" * bool(hosts)
     cause += f": {first.text('reason').removeprefix('etcdserver: ').rstrip('.')}."
-    advice = f"Undo the change, or stop the programs that run as {user}."
+    advice = f"If the change was a mistake, undo it. Otherwise stop the programs that run as {user}."
     if change.text("operation") == "user_password":
         advice = f"Give the programs of {user} the new password. 'coord user passwd --keep-old' avoids this."
     return Finding(

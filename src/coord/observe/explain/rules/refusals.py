@@ -22,7 +22,8 @@ _TLS_ADVICE: Final[dict[str, str]] = {
     # The other side often does not say what it dislikes, and a new certificate would not help if its CA file is wrong.
     ReasonCode.OWN_CERTIFICATE: "Check that the other side has the CA of that certificate in its CA file. "
     f"If it has, renew or replace the certificate. {_RELOADED}",
-    ReasonCode.PEER_CERTIFICATE: f"Renew or replace that certificate, or add its CA to the CA file. {_RELOADED}",
+    ReasonCode.PEER_CERTIFICATE: "Renew or replace that certificate. Add its CA to the CA file only if you trust "
+    f"everybody who has a certificate from that CA. {_RELOADED}",
 }
 _CHANGE_SEARCH_S: Final = 3 * _PASSING_S
 """A change of members causes refusals for so long."""

@@ -127,7 +127,7 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
             alarms = logs.named("alarm.state.raised", since_s=began_s - LOADED_S, until_s=ended_s)
             if alarms := [one for one in alarms if one.reason_code == ReasonCode.DISK_FULL]:
                 cause += " The cluster refused writes that need space."
-            advice = f"Free space on the disk of {name}, or give it a larger one."
+            advice = f"Free space on the disk of {name} outside its data directory, or give it a larger one."
             yield Finding(
                 kind="disk_full",
                 node=name,

@@ -44,8 +44,9 @@ def waiting_starts(logs: Logs) -> Iterator[Finding]:
         if last.name == "node.arrival.waiting" and is_last:
             cause = f"{name} has an empty data directory, and waited for its peers: {'; '.join(last.texts('reasons'))}."
             advice = (
-                "Start the other members, or mend what the text names. If all members have lost their data, stop "
-                "them, and restore a backup with 'coord init --from BACKUP' or 'coord snapshot restore'."
+                "Start the other members, or mend what the text names. Check that the data disks are mounted. "
+                "If all members have lost their data, stop them, "
+                "and restore a backup with 'coord init --from BACKUP' or 'coord snapshot restore'."
             )
             yield Finding(
                 kind="warning",

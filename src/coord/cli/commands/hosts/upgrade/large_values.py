@@ -54,5 +54,5 @@ def find_large_values(settings: Settings, release: str) -> Finding | None:
         return None
     more = f" and {found.count - _NAMES_MAX} more" if found.count > _NAMES_MAX else ""
     problem = f"has values above {WRITE_BYTES_SAFE_FOR_0_2 // MIB} MiB, which are too large for coord {release}"
-    remedy = "delete or shorten them, then run 'coord compact --physical' with the newest revision"
+    remedy = "save a backup, delete or shorten them, then run 'coord compact --physical' with the newest revision"
     return Finding(CLUSTER, f"{problem}: {', '.join(found.names)}{more}", remedy)

@@ -101,7 +101,8 @@ def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
         return f"'coord upgrade lower --to {goal.release}', then install coord {goal.release} node by node", False
     if late := [found.name for found, status in answers if is_version_unrecorded(status, view)]:
         return (
-            f"free space on the disk of {', '.join(late)}: it is to note cluster version {view.cluster_version}",
+            f"free space on the disk of {', '.join(late)}, outside the data directory: "
+            f"it is to note cluster version {view.cluster_version}",
             False,
         )
     if left := to_replace(view, goal):
@@ -150,7 +151,7 @@ def findings(
     for member, status in view.answers:
         if is_version_unrecorded(status, view):
             problem = f"its data directory does not say yet that the cluster has version {view.cluster_version}"
-            found.append(Finding(member.name, problem, "free space on its disk, if this lasts"))
+            found.append(Finding(member.name, problem, "free space outside that directory, if this lasts"))
         elif goal.is_below(status.needed_version):
             problem = f"its data directory needs coord {RELEASES.get(status.needed_version, status.version)}"
             found.append(Finding(member.name, problem, f"'coord upgrade lower --to {goal.release}'"))
@@ -195,8 +196,9 @@ def _is_corrupt(error: str) -> bool:
 
 def _of_alarm(name: str, alarm: AlarmType) -> Finding:
     if alarm is AlarmType.CORRUPT:
-        return Finding(name, "has the alarm CORRUPT", "replace what differs, then 'coord alarm disarm'")
-    return Finding(name, f"has the alarm {alarm.name}", "free space on it, or raise its quota")
+        remedy = "find out which members are right, replace the others, then 'coord alarm disarm'"
+        return Finding(name, "has the alarm CORRUPT", remedy)
+    return Finding(name, f"has the alarm {alarm.name}", "free space outside its data directory, or raise its quota")
 
 
 def _differing(

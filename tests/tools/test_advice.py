@@ -1,0 +1,100 @@
+"""Advice that can cost data says when it is safe. These are the messages that no test of their own command shows."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from coord.cli.commands.hosts.upgrade import large_values
+from coord.cli.commands.users import cert_keys
+from coord.cli.main import main
+from coord.errors import FailedPrecondition, Kind
+from coord.observe.events import CATALOGUE
+from coord.observe.explain.rules.alarms import QUOTA_ADVICE
+from coord.tools.errors import CommandError, describe_error
+from coord.tools.mirror import cutover
+from coord.tools.mirror.json_client import MirrorError
+from coord.tools.setup import keys, membership
+from tests.observe.test_explain_questions import DENIED, explained
+
+
+@pytest.mark.parametrize(
+    ("kind", "advice"),
+    [
+        (Kind.NO_LEADER, "'coord recover' only if most are lost for good"),
+        (Kind.PEER_URL_EXISTS, "remove it if it is lost for good"),
+        (Kind.AUTH_NEEDS_ROOT, "After 'coord auth disable', every client could read and change everything"),
+    ],
+)
+def test_the_hint_for_an_error_of_the_cluster(kind, advice):
+    assert advice in describe_error(FailedPrecondition(f"etcdserver: {kind.value}"))[1]
+
+
+@pytest.mark.parametrize(
+    ("event", "advice"),
+    [
+        ("state.check.failed", "If all are named, first find out which is right"),
+        ("config.restart.needed", "only one member at a time"),
+        ("node.directory.full", "outside that directory"),
+    ],
+)
+def test_the_meaning_of_an_event(event, advice):
+    assert advice in CATALOGUE[event].meaning
+
+
+def test_the_help_of_disarm_does_not_replace_all_members(capsys):
+    assert main(["alarm", "disarm", "--help"]) == 0
+    assert "find out which is right before you replace any" in " ".join(capsys.readouterr().out.split())
+
+
+def test_explain_deletes_only_keys_that_nobody_needs():
+    refusal = {"prefix": "shop/", "peer": "10.0.0.1", "used": 9, "limit": 9, "unit": "keys"}
+    (incident,) = explained(("client.quota.exceeded", refusal))[1].incidents()
+    assert "keys that nobody needs" in incident.advice
+    assert "keys that nobody needs" in QUOTA_ADVICE
+
+
+def test_explain_gives_access_back_only_after_a_mistake():
+    change = {"operation": "user_delete", "users": ["ann"], "is_loss": True}
+    (incident,) = explained(("client.access.changed", change), DENIED)[1].incidents()
+    assert incident.advice.startswith("If the change was a mistake, undo it.")
+
+
+def test_a_host_that_was_removed_during_its_join_keeps_its_data(monkeypatch):
+    monkeypatch.setattr(membership, "member_at", lambda *_: None)
+    with pytest.raises(CommandError, match="the cluster has removed this member") as refused:
+        membership.promote(None, None)
+    assert "'coord leave', which moves its data aside" in refused.value.hint
+
+
+@pytest.mark.parametrize(
+    ("is_down", "advice"), [(True, "if it is lost for good"), (False, "if the others are a majority without it")]
+)
+def test_a_member_that_stands_in_the_way_of_cert_require(monkeypatch, is_down, advice):
+    def key_status(_):
+        if is_down:
+            raise CommandError("connection refused")
+        return SimpleNamespace(key=b"other")
+
+    monkeypatch.setattr(keys, "key_status", key_status)
+    monkeypatch.setattr(cert_keys, "evolve", lambda *_, **__: SimpleNamespace(client=nullcontext))
+    with pytest.raises(CommandError) as refused:
+        cert_keys._ask(None, SimpleNamespace(name="n2", key=b"key", client_urls=()))
+    assert advice in refused.value.hint
+
+
+def test_large_values_are_saved_before_they_are_deleted(monkeypatch):
+    monkeypatch.setattr(large_values, "fetch", lambda *_, **__: iter(()))
+    monkeypatch.setattr(large_values, "scan_snapshot", lambda _, __, found: found._add("big"))
+    assert large_values.find_large_values(None, "0.2").remedy.startswith("save a backup")
+
+
+def test_a_lease_that_the_target_refuses_is_revoked_only_after_its_owner_has_stopped(monkeypatch):
+    def refuse(*_):
+        raise MirrorError("the target refuses") from FailedPrecondition("a lease id must be positive")
+
+    monkeypatch.setattr(cutover, "leased", lambda _: [(b"key", b"", -5)])
+    monkeypatch.setattr(cutover, "ttl_s_of", lambda *_: 60)
+    with pytest.raises(CommandError) as refused:
+        cutover.end_mirror(SimpleNamespace(source=None, target=SimpleNamespace(call=refuse)))
+    assert refused.value.hint.startswith("stop its owner")
