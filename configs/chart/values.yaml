@@ -37,6 +37,8 @@ bucket:
   serviceAccount: ""
   keep: 7
   schedule: "0 3 * * *"
+  # The longest time between two runs of the schedule, such as 24h. With it, an alert fires when a backup is overdue.
+  expectEvery: ""
 
 # POD/FILE: a backup in /backups of that pod. It is restored when all members are empty, and only once.
 restore: ""

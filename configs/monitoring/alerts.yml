@@ -132,6 +132,18 @@ groups:
         annotations:
           summary: "A backup of {{ $labels.instance }} failed, or is late."
           description: "The node's log has the reason."
+      # A node forgets its report when it restarts, so this takes the latest one that Prometheus has seen in a cluster.
+      # The extra tenth and the wait allow for the timer's random delay, daylight saving time, and a slow upload.
+      - alert: CoordBackupOverdue
+        expr: >-
+          min by (job) (
+            time() - topk by (job) (1, last_over_time(coord_backup_reported_at_seconds[14d]))
+            > 1.1 * (last_over_time(coord_backup_expected_every_seconds[14d]) > 0))
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last reported backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          description: "Read 'journalctl -u coord-backup' on each member, or the logs of the CronJob. 'coord snapshot list URL' shows the backups."
       - alert: CoordArchiveFails
         expr: coord_archive_failing == 1
         for: 1m

@@ -13,16 +13,21 @@ from tests.integration.test_monitoring import ALERTS, dashboard_queries
 
 from .tools import SOURCES, TIMEOUT_S, Fault, run
 
-TESTS = SOURCES / "promtool" / "alerts_test.yml"
+TESTS = sorted((SOURCES / "promtool").glob("*_test.yml"))
 ONLY_STYLE = 3
 """The status of `check metrics` if it can read everything, but dislikes names. Those are etcd's."""
 
 
+def alerts_in(*paths: Path) -> set[str]:
+    return {name for path in paths for name in re.findall(r"- alert(?:name)?: (\w+)", path.read_text())}
+
+
 def check(cluster: ProcessCluster) -> None:
-    alerts, tested = (set(re.findall(r"- alert(?:name)?: (\w+)", path.read_text())) for path in (ALERTS, TESTS))
+    alerts = alerts_in(ALERTS)
+    tested = alerts_in(*TESTS)
     if alerts != tested:
         raise Fault(f"either an alert or its test is missing: {', '.join(alerts ^ tested)}")
-    run("promtool", "test", "rules", str(TESTS))
+    run("promtool", "test", "rules", *map(str, TESTS))
 
     queries = [re.sub(r"\$__\w+", "5m", query) for query in dashboard_queries()]
     rules = [{"record": f"query_{number}", "expr": query} for number, query in enumerate(queries)]

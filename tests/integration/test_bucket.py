@@ -5,19 +5,18 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import shutil
 import signal
 import socket
 import sqlite3
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from obstore.store import S3Store
@@ -30,12 +29,15 @@ from coord.limits import MIB
 from coord.protocol.cluster_ids import restored_id
 from coord.tools.bucket.names import backups_among, name_for
 from coord.tools.errors import CommandError
+from tests.backup_unit import command_of_unit
 from tests.cli.runners import run_here
 from tests.docs.test_examples import examples
 from tests.etcd.files.files import real
 
 from .object_storage import BUCKET, SECRET, object_storage, store_at, unfinished_uploads, variables
+from .processes import ProcessCluster
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
+from .test_monitoring import total
 
 pytestmark = pytest.mark.slow
 
@@ -232,13 +234,51 @@ def test_an_odd_name_stops_no_save_and_no_restore(
     assert r'the name "odd/Icon\r" has' in run("snapshot", "verify", f"{ROOT}/odd/")[1]
 
 
-def command_of_unit(url: str, credentials: Path) -> list[str]:
-    """Return what the shipped unit runs, with the values that systemd would fill in."""
-    unit = (Path(__file__).parents[2] / "configs/coord-backup.service").read_text()
-    line = re.findall(r"(?m)^ExecStart=\S+ (.*)", unit)[0]
-    values = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", unit))
-    values |= {"BACKUP_URL": url, "CREDENTIALS_DIRECTORY": str(credentials)}
-    return [sys.executable, "-m", "coord", *shlex.split(re.sub(r"\$\{(\w+)\}", lambda one: values[one[1]], line))]
+def test_the_backups_of_three_hosts_go_on_when_one_is_killed(store: S3Store, tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, 3)
+    (tmp_path / "profile").write_text(f"endpoints = {json.dumps(cluster.endpoints.split(','))}")
+    settings = {"BACKUP_URL": f"{ROOT}/three/", "BACKUP_KEEP": "4", "BACKUP_EXPECT_EVERY": "24h"}
+
+    def save_at_once(count: int) -> None:
+        cluster.put("day")
+        command = command_of_unit(tmp_path, **settings)
+        runs = [subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) for _ in range(count)]
+        for one in runs:
+            said = one.communicate(timeout=5 * WAIT_S)[0].decode()
+            assert one.returncode == 0, said
+            assert "pause" not in said
+            assert "Warning" not in said
+
+    def intervals() -> list[float]:
+        return [total(node, "coord_backup_expected_every_seconds") for node in cluster.running]
+
+    try:
+        cluster.start()
+        cluster_id = cluster.status("n1").header.cluster_id
+        for revision in range(4):
+            store.put(f"three/{name_for(cluster_id, revision, LONG_AGO)}", b"old")
+        save_at_once(3)
+        assert intervals() == [86400, 0, 0]
+        first_day = names(store, "three")
+        assert len(first_day) == 4
+        cluster["n1"].kill()
+        save_at_once(2)
+        assert intervals() == [86400, 0]
+        assert names(store, "three") - first_day
+        assert len(names(store, "three")) == 4
+    finally:
+        cluster.cleanup()
+
+
+def test_a_backup_is_reported_although_pruning_fails(filled: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise CommandError("no pruning")
+
+    monkeypatch.setattr("coord.cli.commands.backups.snapshot.command.remove_old", refuse)
+    flags = f"--endpoints={filled.endpoint}", "--keep=1", "--expect-every=2h"
+    assert run("snapshot", "save", f"{ROOT}/reported/", *flags)[0] == 1
+    with urlopen(f"http://{filled.endpoint}/metrics") as scrape:
+        assert b"\ncoord_backup_expected_every_seconds 7200\n" in scrape.read()
 
 
 def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
@@ -261,7 +301,7 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
     ):
         database.execute(table["ACCOUNTS"])
         shop.put("shop/cfg/color", b"saved")
-        subprocess.run(command_of_unit(folder, tmp_path), check=True, timeout=WAIT_S)
+        subprocess.run(command_of_unit(tmp_path, BACKUP_URL=folder), check=True, timeout=WAIT_S)
         with shop.watch("shop/cfg/", prefix=True) as watch:
             events = iter(watch)
             shop.put("shop/cfg/color", b"lost")
@@ -288,5 +328,5 @@ def test_a_program_lives_through_a_restore_from_the_bucket(hosts: list[Host], tm
     # The manual's way to set the timer up again.
     (tmp_path / "profile").unlink()
     assert host.run("user", "passwd", "backups", f"--save-profile={tmp_path / 'profile'}") == 0
-    subprocess.run(command_of_unit(folder, tmp_path), check=True, timeout=WAIT_S)
+    subprocess.run(command_of_unit(tmp_path, BACKUP_URL=folder), check=True, timeout=WAIT_S)
     assert "0 changed" in run("snapshot", "diff", folder, f"--profile={host.profile}")[1]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +14,11 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
+import coord
 from bench.launcher import until
+from coord.client.requests import Request, backup_report
+from coord.client.sync import for_commands
+from tests.cli.runners import clean_environ, run_here
 
 from .certificates import Files
 from .cluster import NodeProcess
@@ -100,7 +105,47 @@ def leader_scrape(cluster: ProcessCluster) -> list[Sample]:
     return until(find, TIMEOUT_S, "a leader")
 
 
+def save_backup(endpoints: str, file: Path, interval: str) -> str:
+    words = ["snapshot", "save", str(file), f"--endpoints={endpoints}", f"--expect-every={interval}"]
+    status, _, error = run_here([*words, f"--command-timeout={TIMEOUT_S}s"], clean_environ())
+    assert status == 0, error
+    assert file.exists()
+    return error.decode()
+
+
+def report_of(node: NodeProcess) -> list[float]:
+    names = "coord_backup_reported_at_seconds", "coord_backup_expected_every_seconds"
+    return [sample.value for sample in scrape(node) if sample.name in names]
+
+
+def test_one_node_exposes_a_report_and_all_hear_of_the_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = ProcessCluster(tmp_path, 2)
+    try:
+        cluster.start()
+        first, second = cluster.running
+        began = int(time.time())
+        assert not save_backup(cluster.endpoints, tmp_path / "a", "1h30m")
+        reported_at, interval_s = report_of(first)
+        assert began <= reported_at <= time.time()
+        assert (interval_s, report_of(second)) == (5400, [])
+
+        assert not save_backup(second.endpoint, tmp_path / "b", "never")
+        assert [report_of(node)[1] for node in cluster.running] == [0, 0]
+
+        # To an older node, the report is an unknown method.
+        monkeypatch.setattr("coord.client.requests.backup_report", lambda _: Request(False, 999, [], print))
+        for interval, problem in (("1h", "it could not be reported"), ("never", "not every member knows")):
+            warning = save_backup(cluster.endpoints, tmp_path / interval, interval)
+            assert warning.startswith(f"Warning: the backup is saved, but {problem}")
+            assert warning.count("the node runs a release before 0.9") == 2
+    finally:
+        cluster.cleanup()
+
+
 def test_the_alerts_and_the_dashboard_find_their_metrics_and_labels(cluster: ProcessCluster) -> None:
+    for node in cluster.running:
+        with coord.connect_sync(node.endpoint, timeout=TIMEOUT_S) as client:
+            for_commands.send(client, backup_report(60))
     labels = {sample.name: {"job", *sample.labels} for sample in leader_scrape(cluster)}
     (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
     text = " ".join([*(rule["expr"] for rule in group["rules"]), *dashboard_queries()])

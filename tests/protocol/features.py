@@ -317,4 +317,5 @@ FEATURES = (
         ),
     ),
     Change("revisions-in-evidence", 1, ("coord.cddl evidence",)),
+    Change("backup-reports", 1, ("coord.cddl backup-report",)),
 )

@@ -25,22 +25,30 @@ def serve_bucket(host: Host) -> str:
     return f"AWS_ENDPOINT_URL={endpoint} AWS_ACCESS_KEY_ID=key-of-admin AWS_SECRET_ACCESS_KEY={SECRET}"
 
 
-def start_timer(host: Host, variables: str, make_profile: str = "") -> None:
-    """Follow the manual. `make_profile` replaces its step that adds the user."""
+def start_timer(members: list[Host], variables: str, make_profile: str = "") -> None:
+    """Follow the manual on the first member. `make_profile` replaces its step that adds the user."""
+    host = members[0]
     settings, add_user, start = Page("backups.md")["Save to a bucket each day"]
     settings = re.sub(r"AWS_.*KEY.*\n", "", settings).replace("YOUR-BUCKET", BUCKET)
     host.run(settings.replace("AWS_REGION=YOUR-REGION", "\n".join(variables.split())))
     host.run(make_profile or add_user)
     host.run(re.sub(r".*# not with the Debian package\n", "", start))
     host.until(f"journalctl -u coord-backup | grep -F 'Snapshot saved at {URL}coord-'")
+    metrics = f"curl -sk https://{{{','.join(one.address for one in members)}}}:7379/metrics"
+    host.until(f"{metrics} | grep -Fx 'coord_backup_expected_every_seconds 86400'")
     assert "coord-backup.service" in host.run("systemctl list-timers coord-backup.timer")
 
 
 def check_failure_fails_the_unit(host: Host) -> None:
+    """The unit fails after three tries, and nothing keeps it from running again at once."""
     host.run(f"sed -i s/{SECRET}/wrong-{SECRET}/ /etc/coord/backup.env")
-    assert host.run("systemctl start coord-backup &> /dev/null || systemctl is-failed coord-backup") == "failed"
+    host.run("systemctl start --no-block coord-backup")
+    host.until("[ $(journalctl -u coord-backup -o cat | grep -c '^Error: ') -ge 2 ]")
+    host.until("systemctl is-failed coord-backup")
     journal = host.until("journalctl -u coord-backup -o cat | grep -C99 'Error: .*credentials'")
     assert SECRET not in journal
+    host.until("[ $(journalctl -u coord-backup -o cat | grep -c '^Error: ') = 3 ]")
+    host.run(f"sed -i s/wrong-{SECRET}/{SECRET}/ /etc/coord/backup.env; systemctl start coord-backup")
 
 
 def remove_timer(host: Host) -> None:

@@ -287,7 +287,7 @@ def a_backup_is_restored(hosts: list[Host]) -> None:
     page = Page("backups.md")
     first.run(*page["Make a backup"])
     first.run("coord del greeting")
-    stop, restore = page["Restore a backup"]
+    _, stop, restore = page["Restore a backup"]
     for host in hosts:
         host.run(stop)
     # Two empty members are a majority, and must still found no cluster.
@@ -392,7 +392,7 @@ def all_data_is_lost(hosts: list[Host]) -> None:
     variables = bucket.serve_bucket(storage)
     old.run("""mkdir saved; coord user add app --read-prefix greeting --save-profile saved/app.toml
         find /etc/coord /var/lib/coord-members -regex '.*[/.]ca.\\(crt\\|key\\)' -exec cp {} saved ';'""")
-    bucket.start_timer(old, variables)
+    bucket.start_timer(hosts, variables)
     bucket.check_failure_fails_the_unit(old)
     hosts[0] = new = new_host(old.machine)
     old.machine.run(f"cp -r {old.home}/saved {new.home}")
@@ -404,7 +404,8 @@ def all_data_is_lost(hosts: list[Host]) -> None:
     join_all(others, new.run(f"{variables} coord init --from {bucket.URL} --ca saved --address {new.address}"))
     check_cluster(hosts)
     new.run(f"coord get greeting --profile saved/app.toml --endpoints {new.address}:7379")
-    bucket.start_timer(new, variables, "coord user passwd backups --save-profile /etc/coord/backup.toml")
+    new_password, *_ = Page("backups.md")["Restore a backup"]
+    bucket.start_timer(hosts, variables, new_password)
     bucket.remove_timer(new)
     storage.kill()
 

@@ -1,6 +1,13 @@
 {{- if and (include "coord.enabled" .Values) (include "coord.bucketUser" .) }}
 {{- $name := include "coord.name" . }}
 {{- $bucket := .Values.bucket }}
+{{- /* The schema could check these too, but Helm would then show only the regular expression. */}}
+{{- if not (regexMatch "^(s3a?|gs|az|azure|abfss?)://[^/:?]+/([^/?]+/)*$" $bucket.url) }}
+{{- fail "the value bucket.url must be the URL of a folder, which ends in a slash, such as s3://BUCKET/coord/. It cannot have credentials, a port or a query" }}
+{{- end }}
+{{- if not (regexMatch "^(never|([0-9]+[wdhms])*0*[1-9][0-9]*[wdhms]([0-9]+[wdhms])*)?$" ($bucket.expectEvery | default "")) }}
+{{- fail "the value bucket.expectEvery must be a duration in whole numbers, such as 24h or 1h30m, or never" }}
+{{- end }}
 {{- /* The pod is like those of the other Jobs. Its name differs, or their clean-up would delete a running backup. */}}
 {{- $job := include "coord.job" . | fromYaml }}
 {{- $labels := set $job.metadata.labels "app.kubernetes.io/name" (print $name "-bucket") }}
@@ -43,6 +50,9 @@ spec:
               args:
                 - {{ include "coord.argument" $bucket.url }}
                 - --keep={{ $bucket.keep | default 7 | int64 }}
+                {{- with $bucket.expectEvery }}
+                - --expect-every={{ . }}
+                {{- end }}
                 - --profile=/etc/coord-profile/profile.toml
               {{- with $bucket.secret }}
               envFrom: [{secretRef: {name: {{ quote . }}}}]

@@ -521,6 +521,11 @@ def snapshot(backup: int, offset: int, serializable: bool) -> Request[r.Snapshot
     return Request(False, Method.SNAPSHOT, arguments, lambda header, wire: r.SnapshotResponse(header, *wire[:3]))
 
 
+def backup_report(interval_s: int) -> Request[None]:
+    """Report that a backup was saved, and when to expect the next. With 0, none is expected."""
+    return Request(False, Method.BACKUP_REPORT, [interval_s], lambda _header, _wire: None)
+
+
 def alarm_list() -> Request[r.AlarmResponse]:
     """Return the active alarms."""
     return Request(False, Method.ALARM_LIST, [], _alarms)

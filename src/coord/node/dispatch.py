@@ -37,7 +37,7 @@ from coord.node.reads.long_reads import SMALL_RESULT_BYTES
 from coord.node.reads.reader import Reader
 from coord.node.reads.sorted_lists import sorted_list
 from coord.node.reads.views import SlicedSink, View
-from coord.node.snapshots.backups import Backups
+from coord.node.snapshots.backups import BackupReport, Backups
 from coord.node.watches.watch_broadcaster import WatchBroadcaster
 from coord.node.watches.watcher import Watch, WatchFilter, WatchSet
 from coord.node.writes.audit import Audit
@@ -115,6 +115,7 @@ class Dispatcher(Part):
             Method.HASH_KV: self._hash_kv,
             Method.ALARM_LIST: self._alarm_list,
             Method.SNAPSHOT: self._snapshot,
+            Method.BACKUP_REPORT: self._backup_report,
             Method.AUTHENTICATE: self.logins.log_in,
             Method.PASSWORD_HASH: self.logins.hash,
             Method.CLIENT_LIST: self.logins.list_clients,
@@ -345,6 +346,10 @@ class Dispatcher(Part):
 
     def _revision_seen(self, request: Request, seen: int, found: int) -> None:
         self.audit.log_seen_revision(request.sink, seen, found)
+        self.reader.responder.answer(request, None)
+
+    def _backup_report(self, request: Request, interval_s: int) -> None:
+        self.backups.last_report = BackupReport(int(self.env.wall_clock()), interval_s)
         self.reader.responder.answer(request, None)
 
     def _watch_create(self, request: Request, *arguments: Any) -> None:

@@ -68,8 +68,8 @@ def _counter(meaning: str) -> Any:
     return field(default=0, metadata=_describe("counter", meaning))
 
 
-def _gauge(meaning: str) -> Any:
-    return field(default=0, metadata=_describe("gauge", meaning))
+def _gauge(meaning: str, default: int | None = 0) -> Any:
+    return field(default=default, metadata=_describe("gauge", meaning))
 
 
 @define(eq=False)
@@ -245,6 +245,14 @@ class Metrics:
     backup_duration_seconds: float = _gauge("How long it took to write that backup and read it back.")
     backup_missed: int = _gauge("1 if the last scheduled backup failed, or if the next one is late, else 0.")
     backup_failures_total: int = _counter("Scheduled backups that failed.")
+    # These two have no sample until there is a report. After a restart, a 0 would hide the earlier report from the
+    # alert, which takes the last sample that Prometheus has.
+    backup_reported_at_seconds: int | None = _gauge(
+        "When `snapshot save --expect-every` last reported a backup to this process, in Unix time.", default=None
+    )
+    backup_expected_every_seconds: int | None = _gauge(
+        "The time until the next backup according to that report, or 0 if none is expected.", default=None
+    )
 
     client_connections: int = _gauge("Open connections of clients.")
     # This is really a counter. But parsers strip `_total` from a counter's name, and would then have two types for
@@ -331,7 +339,7 @@ def render(metrics: Metrics, prefix: str = "coord_") -> str:
 
 def _series(label: str, value: Any) -> Series:
     if not label:
-        return [("", value)]
+        return [] if value is None else [("", value)]
     return [(f'{label}="{_escape(text)}"', one) for text, one in sorted(value.items())]
 
 

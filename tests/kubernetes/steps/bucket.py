@@ -87,6 +87,8 @@ def _save(cloud: dict[str, str]) -> None:
     ):
         block = block.replace(placeholder, value)
     manual.run(block)
+    assert "Warning" not in sh(f"{KUBECTL} logs {_JOBS}")
+    assert "--expect-every=24h" in sh(f"{KUBECTL} get job first-backup -o yaml")
 
 
 def _create_secret(cloud: dict[str, str]) -> None:

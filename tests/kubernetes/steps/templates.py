@@ -73,7 +73,11 @@ def _check_bucket() -> None:
     assert pod["metadata"]["labels"]["app.kubernetes.io/name"] == "coord-bucket"
     assert "coord-bucket" in str(objects["NetworkPolicy"])
     assert objects["StatefulSet"] == _objects("")["StatefulSet"], "the members would restart"
-    assert "bucket" in refused(f"{_RENDER} --set bucket.url=s3://vault/file")
+    assert "ends in a slash" in refused(f"{_RENDER} --set bucket.url=s3://vault/file")
+    assert "--expect-every" not in str(objects["CronJob"])
+    assert "'--expect-every=24h'" in str(_objects(f"{value},bucket.expectEvery=24h")["CronJob"])
+    for wrong in ("daily", "0h"):
+        assert "such as 24h" in refused(f"{_RENDER} {value},bucket.expectEvery={wrong}")
     assert "another name" in refused(f"{_RENDER} {value},teams.bucket-backup.namespace=a/")
 
 

@@ -228,6 +228,9 @@ def test_the_role_backup_reads_and_saves_everything_and_changes_nothing(rig: Rig
             auth.check("saver", method, [0])
     with pytest.raises(PermissionDenied, match="a snapshot needs the role backup"):
         auth.check("ann", Method.SNAPSHOT, [])
+    auth.check("saver", Method.BACKUP_REPORT, [60])
+    with pytest.raises(PermissionDenied, match="a backup report needs the role backup"):
+        auth.check("ann", Method.BACKUP_REPORT, [60])
 
 
 def test_a_user_defined_role_named_backup_has_only_its_own_permissions(rig: Rig) -> None:

@@ -266,6 +266,7 @@ WITHOUT_KEYS: Final = frozenset(
         *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE, Method.USER_DETAILS),
         # A report is no call, and `LossReports` adds the namespace itself.
         Method.SESSION_LOST,
+        Method.BACKUP_REPORT,
         # These describe the whole cluster. A key in a backup or in a log line stays whole.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.REVISION_SEEN, Method.MEMBER_AUTHORS),
     )

@@ -209,7 +209,7 @@ class AuthStore:
         elif privilege is Privilege.ANYBODY or (name and code in _FOR_ANY_NAME) or self._is_root(name):
             return
         elif privilege is Privilege.COPY and not self._has_builtin_backup(name):
-            raise _denied(name, f"a {SHAPES[code].name} needs the role {BACKUP}")
+            raise _denied(name, f"a {SHAPES[code].name.replace('_', ' ')} needs the role {BACKUP}")
         elif privilege is Privilege.ROOT:
             what = f"request {code}" if shape is None else shape.name.replace("_", " ")
             raise _denied(name, f"{what} needs the role {ROOT}")

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from attrs import Factory, define, field
 
@@ -60,6 +60,15 @@ class _Backup:
     failure: str = ""
 
 
+class BackupReport(NamedTuple):
+    """A client's word that it has saved a backup, which only that client can know."""
+
+    received_at_s: int
+    """In Unix time."""
+    interval_s: int
+    """How soon the client will save the next backup, or 0 if this one was the last."""
+
+
 @define(eq=False, repr=False)
 class Backups(Part):
     """Owns the backups of this node. `copier` reads the store, which takes long, and `reader` reads from files."""
@@ -75,6 +84,7 @@ class Backups(Part):
     on_end: Callable[[int, str], None]
     """Gets the id of a backup, and why it has failed, which is empty if its client has all of it."""
     write_for_etcd: Translate | None = None
+    last_report: BackupReport | None = None
     _backups: dict[int, _Backup] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:

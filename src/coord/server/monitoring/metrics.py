@@ -111,6 +111,9 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
     metrics.lease_active = node.leases.active
     _collect_quotas(metrics, machine.quotas)
     _collect_backups(metrics, node.backup_schedule)
+    if report := node.backups.last_report:
+        metrics.backup_reported_at_seconds = report.received_at_s
+        metrics.backup_expected_every_seconds = report.interval_s
     _collect_limits(metrics, node)
     metrics.loop_passes_total = node.loop.passes
     metrics.loop_stalls_total = node.loop.stalls

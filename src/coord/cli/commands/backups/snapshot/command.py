@@ -13,6 +13,7 @@ from coord.cli.command import Command, Group
 from coord.cli.commands.backups.snapshot.bucket import Stored
 from coord.cli.commands.backups.snapshot.diff import diff
 from coord.cli.commands.backups.snapshot.download import fetch, new_file, to_file, to_pipe
+from coord.cli.commands.backups.snapshot.expectation import EXPECT_EVERY, report_backup
 from coord.cli.commands.backups.snapshot.files import PIPE, file_of, inspect, open_snapshot, read_etcd
 from coord.cli.commands.backups.snapshot.restore import restore
 from coord.cli.commands.backups.snapshot.upload import remove_old, to_bucket
@@ -37,6 +38,8 @@ def _save(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("a snapshot is no text for a terminal", "coord snapshot save - | gzip > backup.gz")
     if line.text("consistency") not in ("l", "s"):
         raise bad_arguments(f"unknown consistency flag {line.text('consistency')}", "--consistency takes l or s")
+    if name == PIPE and "expect-every" in line.given:
+        raise bad_arguments("--expect-every cannot know whether a pipe's reader keeps the backup", "name a file or URL")
     url = parse_url(name) if is_url(name) else None
     keep = _keep_of(line, url)
     is_serializable = line.text("consistency") == "s"
@@ -61,6 +64,8 @@ def _save(line: Parsed, settings: Settings) -> None:
     summary = {"file": name, **_summary(contents), "seconds": seconds}
     words = [f"Snapshot saved at {name}: {_describe(contents)}, {seconds} s"]
     show(printer.report(Report("snapshot", (), (), summary, words)))
+    if "expect-every" in line.given:
+        report_backup(settings, line.number("expect-every"))
     if url is not None and keep:
         remove_old(url, keep)
 
@@ -148,7 +153,7 @@ snapshot = Group(
             examples="""
             coord snapshot save backup.snapshot
             coord snapshot save - | gzip > backup.gz
-            coord snapshot save s3://bucket/coord/ --keep=7
+            coord snapshot save s3://bucket/coord/ --keep=7 --expect-every=24h
             """,
             flags=(
                 Flag(
@@ -159,6 +164,7 @@ snapshot = Group(
                     "l|s",
                 ),
                 Flag("keep", "Then remove all but the last N that it has named for this cluster.", 0, int_value, "N"),
+                EXPECT_EVERY,
             ),
         ),
         Command(

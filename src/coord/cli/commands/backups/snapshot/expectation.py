@@ -1,0 +1,85 @@
+"""`coord snapshot save --expect-every`: reports a saved backup to the cluster, with the time until the next one.
+
+A node exposes the report as metrics, and the alert `CoordBackupOverdue` fires when the latest report has grown too old.
+The report comes after the backup is safe, so a failure to report only gives a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from attrs import evolve
+
+from coord.cli.flags import Flag, seconds_value
+from coord.cli.global_flags import Settings
+from coord.cli.stdio import show_message
+from coord.client import requests
+from coord.client.core.known_endpoints import endpoints_of
+from coord.client.sync import for_commands
+from coord.errors import Unimplemented
+from coord.tools.errors import CommandError
+
+NEVER: Final = 0
+"""The interval that says that no further backup is expected, which ends the alert."""
+
+
+def _interval_s(text: str) -> int:
+    def refuse(_: str) -> int:
+        raise ValueError("it takes a duration such as 24h, or 'never' after the last backup")
+
+    if text == "never":
+        return NEVER
+    interval_s = seconds_value(text, refuse)
+    return interval_s if interval_s > 0 else refuse(text)
+
+
+EXPECT_EVERY: Final = Flag(
+    "expect-every",
+    "Report the backup to the cluster, which alerts unless the next one comes within this time. 'never' ends that.",
+    NEVER,
+    _interval_s,
+    "DURATION",
+)
+
+
+def report_backup(settings: Settings, interval_s: int) -> None:
+    """Send the report to the first endpoint that accepts it, or `NEVER` to every member."""
+    if interval_s == NEVER:
+        # If only one member knew, and then restarted, Prometheus would forget that report after 14 days. An older
+        # report that another member still has would be the latest again, and the alert would return.
+        if failures := _report_to_all_members(settings):
+            _warn("not every member knows that it was the last", failures)
+        return
+    failures = []
+    for endpoint in settings.endpoints:
+        if not (failure := _send(settings, endpoint, interval_s)):
+            return
+        failures.append(failure)
+    _warn("it could not be reported to the cluster", failures)
+
+
+def _report_to_all_members(settings: Settings) -> list[str]:
+    try:
+        with settings.client() as client:
+            members = client.member_list().members
+    except CommandError as error:
+        return [error.text]
+    # A member that has never started has no endpoint, and no report either.
+    endpoints = [next(endpoints_of(member), None) for member in members]
+    return [failure for one in endpoints if one and (failure := _send(settings, one.text, NEVER))]
+
+
+def _send(settings: Settings, endpoint: str, interval_s: int) -> str:
+    """Return why the endpoint did not take the report, or an empty string if it did."""
+    try:
+        with evolve(settings, endpoints=(endpoint,)).client() as client:
+            for_commands.send(client, requests.backup_report(interval_s))
+    except CommandError as error:
+        is_older = isinstance(error.__cause__, Unimplemented)
+        return f"{endpoint}: {'the node runs a release before 0.9' if is_older else error.text}"
+    return ""
+
+
+def _warn(problem: str, failures: Sequence[str]) -> None:
+    show_message(f"Warning: the backup is saved, but {problem}: {'; '.join(failures)}")
