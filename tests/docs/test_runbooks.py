@@ -118,8 +118,8 @@ def back_up(by_hand: Page, page: Page, hosts: list[Host]) -> None:
     for host in hosts:
         host.run(*by_hand["Let nodes make backups"])
     first.run("coord del greeting")
-    # The second block is for hosts from `coord init`: see tests/systemd.
-    (stop, _) = page["Restore a backup"]
+    # The other blocks are for hosts from `coord init`: see tests/systemd.
+    (_, stop, _) = page["Restore a backup"]
     (restore, recover, join) = by_hand["Restore or recover"]
 
     def empty(host: Host) -> None:
