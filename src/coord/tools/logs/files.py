@@ -35,7 +35,7 @@ _DECOMPRESSORS: Final[Mapping[bytes, Callable[[Any], Any]]] = {
 _UNREADABLE: Final = {
     b"PK\x03\x04": "it is a zip archive: unpack it first",
     b"\x28\xb5\x2f\xfd": "it is compressed by zstd: run 'zstdcat FILE | coord explain -'",
-    b"LPKSHHRH": "it is a file of journald: run 'journalctl --file FILE -o json | coord explain -'",
+    b"LPKSHHRH": "it is a file of journald: run 'journalctl --file FILE -o json --all | coord explain -'",
 }
 
 
