@@ -124,6 +124,20 @@ def test_keep_removes_only_the_oldest_of_this_cluster(filled: Server, store: S3S
     assert names(store, "keep") == {new, old[1], *others}
 
 
+def test_hosts_that_save_and_prune_at_once_all_succeed(filled: Server, store: S3Store) -> None:
+    folder = f"{ROOT}/hosts/"
+    (first,) = backups_among([save(filled, folder).removeprefix(folder)])
+    for revision in range(20):
+        store.put(f"hosts/{name_for(first.cluster_id, revision, LONG_AGO)}", b"x")
+    command = [sys.executable, "-m", "coord", "snapshot", "save", folder, "--keep=4", f"--endpoints={filled.endpoint}"]
+    # That is one more than a node serves at a time.
+    with subprocess.Popen(command) as one, subprocess.Popen(command) as two, subprocess.Popen(command) as three:
+        assert [host.wait(WAIT_S) for host in (one, two, three)] == [0, 0, 0]
+    listed = json.loads(run("snapshot", "list", folder, "-w", "json")[1])["backups"]
+    assert len(listed) == 4
+    assert run("snapshot", "verify", listed[-1]["file"])[0] == 0
+
+
 def test_the_names_beside_a_backup_raise_the_revision(filled: Server, store: S3Store, tmp_path: Path) -> None:
     """S55: the clock was ahead at an earlier restore, on hosts that are lost."""
     url = save(filled, f"{ROOT}/floor/")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from coord.tools.bucket.failures import check_variables, explain
+from coord.tools.bucket.failures import DeniedError, MissingError, check_variables, explain
 from coord.tools.bucket.storage import Storage
 from coord.tools.bucket.url import parse_url
 from coord.tools.errors import CommandError
@@ -77,22 +77,106 @@ def test_usual_endpoints_are_taken(endpoint: str) -> None:
         ("Error performing PUT http://metadata/latest/api/token in 9s - HTTP error", "there are no credentials"),
         ("Generic S3 error: Missing SecretAccessKey", "there are no credentials"),
         (f"{ANSWER}400 Bad Request: <Code>ExpiredToken</Code><Token-0>SECRET</Token-0>", "refuses the credentials"),
-        (f"{ANSWER}400 Bad Request: <Code>AuthorizationHeaderMalformed</Code>", "set AWS_REGION"),
-        ("Received redirect without LOCATION", "set AWS_REGION"),
+        (f"{ANSWER}400 Bad Request: <Code>PermanentRedirect</Code><Message>region</Message>", "set AWS_REGION"),
+        (f"{ANSWER}400 Bad Request: <Code>AuthorizationHeaderMalformed</Code>", "has answered with 400 Auth"),
+        ("Received redirect without LOCATION", "if AWS_REGION is wrong"),
         (f"{ANSWER}401 Unauthorized", "refuses the credentials (401)"),
         (f"{ANSWER}403 Forbidden: <Code>RequestTimeTooSkewed</Code>", "clock"),
         (f"{ANSWER}403 Forbidden: <Code>AccessDenied</Code>", "no permission"),
         (f"{ANSWER}404 Not Found", "the bucket s3://vault does not exist"),
-        (f"{ANSWER}412 Precondition Failed", "replaced meanwhile"),
         ("Error performing GET https://host/ in 1s - HTTP error", "https://host does not answer"),
         (f"{ANSWER}503 Slow Down: <Code>SlowDown</Code>", "https://host has answered with 503 SlowDown"),
-        ("Error performing GET https://host/ in 1s\n\nInvalidCertificate(UnknownIssuer)", "not trusted"),
+        ("Error performing GET https://host/ \n\nDebug source:InvalidCertificate(Expired)", "Certificate: Expired)"),
+        ("Error performing GET https://host/\n\nDebug source:kind: InvalidData,error: AlertReceived(X)", "TLS with"),
         ("Something new about SECRET\n\nDebug source:", "Something new about AWS_..."),
     ],
 )
 def test_an_error_of_the_library_becomes_a_sentence(error: str, message: str) -> None:
     text = explain(error, "list", URL, VARIABLES).text.replace("AWS_SECRET_ACCESS_KEY", "AWS_...")
     assert (message in text, "SECRET" in text, "\n" in text) == (True, False, False)
+
+
+LOCKED = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
+
+
+def answer(status: int, code: str, message: str) -> str:
+    return f"{ANSWER}{status} Words: <Error><Code>{code}</Code><Message>{message}</Message><Id>SECRET</Id></Error>"
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "action", "kind", "words"),
+    [
+        (400, "InvalidArgument", "list", CommandError, "https://host has answered with"),
+        (403, "InvalidObjectState", "read", DeniedError, "https://host has answered with"),
+        (403, "AccessDenied", "list", DeniedError, "no permission"),
+        (403, "SignatureDoesNotMatch", "list", CommandError, "refuses the credentials"),
+        (403, "RequestTimeTooSkewed", "write", CommandError, "clock"),
+        (404, "NoSuchKey", "read", MissingError, "it does not exist"),
+        (404, "NoSuchUpload", "write", MissingError, "has answered with"),
+        (404, "NoSuchBucket", "write", CommandError, "the bucket s3://vault does not exist"),
+        (412, "PreconditionFailed", "read", CommandError, "replaced meanwhile"),
+        (412, "PreconditionFailed", "write", CommandError, "has answered with"),
+    ],
+)
+def test_each_refusal_has_the_code_and_the_message(status: int, code: str, action: str, kind: type, words: str) -> None:
+    error = explain(answer(status, code, "Missing AccessKeyId isn&apos;t\n valid"), action, URL, VARIABLES)
+    assert (type(error), words in error.text) == (kind, True)
+    assert error.text.removesuffix(")").endswith(f"{status} {code}: Missing AccessKeyId isn't valid")
+
+
+@pytest.mark.parametrize(
+    ("body", "said"),
+    [
+        ('{"error": "invalid_grant", "error_description": "No such account"}', "400 invalid_grant: No such account"),
+        ("<html><title>Blocked by policy</title>Authorization: x</html>", "400: Blocked by policy"),
+        (
+            "Client sent an HTTP request to an HTTPS server.\nmore",
+            "400: Client sent an HTTP request to an HTTPS server.",
+        ),
+        ("<Message>a\x1b[2Jb</Message>", "400: a\\x1b[2Jb"),
+        (f"<Message>{'long ' * 9_000}</Message>", f"400: {'long ' * 99}…"),
+    ],
+    ids=["json", "html", "text", "escape", "long"],
+)
+def test_any_body_becomes_one_short_line(body: str, said: str) -> None:
+    assert explain(f"{ANSWER}400 Bad Request: {body}", "list", URL, VARIABLES).text.endswith(f"with {said}")
+
+
+@pytest.mark.parametrize(
+    "secret",
+    [
+        *("key/hush+1", "key%2Fhush%2B1", "sas+hush", "proxy@hush", "http://me:hush@proxy", "/a?x=hush"),
+        *("Signature=hush", "sig=hush", "x-amz-security-token:hush", "Token: hush1", "Bearer Hush.hush", "eyJhush.a"),
+        f"hush{'0a' * 18}",
+    ],
+)
+def test_a_secret_that_the_server_repeats_is_hidden(secret: str) -> None:
+    environ = {
+        "AWS_ACCESS_KEY_ID": "key",
+        "AWS_SECRET_ACCESS_KEY": "key/hush+1",
+        "AZURE_STORAGE_SAS_TOKEN": "sv=1&sig=sas%2Bhush&sp=w",
+        "https_proxy": "http://me:proxy%40hush@proxy:3128",
+    }
+    text = explain(answer(400, "Odd", f"keys {secret} after"), "list", URL, environ).text
+    assert ("hush" in text, "400 Odd: keys " in text, text.endswith(" after")) == (False, True, True)
+
+
+def test_only_a_server_that_misses_a_checksum_gets_that_advice() -> None:
+    def is_advised(message: str, action: str = "write", url: str = "s3://vault/a", **environ: str) -> bool:
+        error = explain(answer(400, "InvalidRequest", message), action, parse_url(url), environ)
+        assert message in error.text
+        return "set AWS_CHECKSUM_ALGORITHM=sha256" in error.text
+
+    assert is_advised(LOCKED)
+    assert not is_advised(LOCKED, AWS_CHECKSUM_ALGORITHM="sha256")
+    assert not is_advised(LOCKED, "remove")
+    assert not is_advised(LOCKED, url="az://vault/a")
+    assert not any(map(is_advised, ["The checksum did not match", "Checksums are not supported", "Too large"]))
+
+
+def test_a_failed_cleanup_is_not_taken_for_the_reason() -> None:
+    error = answer(403, "AccessDenied", "no").replace("GET", "DELETE").replace("sig=", "uploadId=")
+    assert "has not confirmed the upload, nor removed its parts (403" in explain(error, "write", URL, {}).text
 
 
 def test_an_empty_or_harmless_variable_hides_nothing() -> None:

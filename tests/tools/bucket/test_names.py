@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from itertools import combinations, product
 
 import pytest
 
@@ -43,7 +44,23 @@ def test_keep_removes_only_what_save_has_named_for_this_cluster() -> None:
 
 def test_the_new_backup_stays_if_the_clock_is_behind() -> None:
     own = [name(OURS, day) for day in (3, 4, 5)]
-    assert surplus(backups_among(own), own[0], 2) == [own[1]]
+    assert [surplus(backups_among(own), own[0], keep) for keep in (1, 2)] == [[own[1]], []]
+
+
+@pytest.mark.parametrize(("keep", "ahead"), list(product((1, 2, 3, 5), (0, 1, 5))))
+def test_hosts_that_prune_at_once_leave_enough_and_a_new_backup(keep: int, ahead: int) -> None:
+    """Each host may have seen any of the others' backups. `ahead` names come from a clock that was wrong."""
+    old = {name(OURS, day) for day in (1, 2, 3, *range(20, 20 + ahead))}
+    new = [name_for(OURS, 9, datetime(2027, 1, 9, tzinfo=UTC) + timedelta(minutes=skew)) for skew in (-15, 0, 15)]
+    removed = {
+        gone
+        for saved in new
+        for count in range(len(new) + 1)
+        for seen in combinations(new, count)
+        for gone in surplus(backups_among({*old, *seen}), saved, keep)
+    }
+    everything = sorted({*old, *new})
+    assert set(everything) - removed == {*everything[-keep:], new[-1]}
 
 
 def test_two_saves_at_once_do_not_remove_each_other() -> None:

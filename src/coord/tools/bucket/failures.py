@@ -1,7 +1,6 @@
-"""One sentence for each way in which object storage fails.
+"""One sentence for each way in which object storage fails, with the reason that the server or the library gives.
 
-The library's errors have many lines, with signed URLs and with answers that repeat the credentials. So only single
-facts are taken from them.
+A sentence has advice only where that reason leaves no doubt about the remedy.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from coord.tools.bucket.answers import Answer, without_secrets
 from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
 
@@ -21,16 +21,15 @@ _CREDENTIALS: Final = {
 _ENDPOINT_NAME: Final = re.compile(r"AWS_ENDPOINT(_URL(_S3)?)?|AZURE(_STORAGE)?_ENDPOINT")
 _ENDPOINT: Final = re.compile(r"https?://([\w.-]+|\[[0-9A-Fa-f:]+\])(?::(?P<port>\d{1,5}))?(/[\w./-]*)?", re.ASCII)
 _WORD_NAME: Final = re.compile(r"AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|(DEFAULT_)?REGION)")
-_SECRET_NAME: Final = re.compile(r"KEY|SECRET|TOKEN|SAS|PASSWORD")
-_REQUEST: Final = re.compile(r"Error performing [A-Z]+ (https?://)(?:[^/\s]*@)?([^/\s?]+)(\S*)")
 _OF_METADATA: Final = ("/latest/api/token", "/latest/meta-data/", "/computeMetadata/", "/metadata/identity/")
 _BAD_CREDENTIALS: Final = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken")
 _BAD_REGION: Final = ("AuthorizationHeaderMalformed", "PermanentRedirect", "IllegalLocationConstraintException")
-_TEXT_MAX: Final = 200
+_NO_PERMISSION: Final = ("AccessDenied", "AuthorizationPermissionMismatch")
+_ODD_NAME: Final = re.compile(r'object with invalid path: [^"]*("(?:[^"\\]|\\.)*")')
 
 
 class DeniedError(CommandError):
-    """The credentials lack one permission. They may have others."""
+    """The server forbids one request. The same credentials may be good for others."""
 
 
 class OddNameError(CommandError):
@@ -60,47 +59,86 @@ def _is_endpoint(text: str) -> bool:
 def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str]) -> CommandError:
     """Return the error for the library's text. `action` is a verb, such as "read"."""
     failed = f"cannot {action} {url}"
-    credentials = _CREDENTIALS[url.cloud]
-    request = _REQUEST.search(error)
-    status = _first(r"status code: (\d{3})", error)
-    code = _first(r"<Code>([A-Za-z]{1,64})</Code>", error)
-    if code in _BAD_REGION or "redirect without LOCATION" in error:
-        return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION")
-    if re.search(r"Missing (AccessKeyId|SecretAccessKey)", error) or (request and request[3].startswith(_OF_METADATA)):
-        return CommandError(f"{failed}: there are no credentials, so set {credentials}")
-    if odd_name := _first(r'object with invalid path: [^"]*("(?:[^"\\]|\\.)*")', error):
-        return OddNameError(f"{failed}: the name {odd_name} has '//' or a control character, so rename that object")
+    answer = Answer.of(error)
+    summary = answer.summary
+    if re.search(r"Missing (AccessKeyId|SecretAccessKey)", summary) or answer.path.startswith(_OF_METADATA):
+        reason = f"{answer.server}: {_said(answer) or answer.network_reason}" if answer.server else summary
+        reason = without_secrets(reason, environ)
+        return CommandError(f"{failed}: there are no credentials, so set {_CREDENTIALS[url.cloud]} ({reason})")
+    if answer.status:
+        return _refusal(answer, action, url, environ)
+    if "redirect without LOCATION" in summary:
+        return CommandError(f"{failed}: {answer.server} redirects the request, as S3 does if AWS_REGION is wrong")
+    if odd := _ODD_NAME.search(summary):
+        return OddNameError(f"{failed}: the name {odd[1]} has '//' or a control character, so rename that object")
     if "No CA certificates were loaded" in error:
         remedy = "check SSL_CERT_FILE" if environ.get("SSL_CERT_FILE") else "install the package ca-certificates"
         return CommandError(f"{failed}: there are no CA certificates, so {remedy}")
-    if request is None:
-        return CommandError(f"{failed}: {_without_secrets(error, environ)}")
-    server = request[1] + request[2]
+    if answer.tls_reason:
+        return CommandError(f"{failed}: {_tls_failure(answer, environ)}")
+    if answer.is_lost:
+        return CommandError(f"{failed}: {_silence(answer, environ)}")
+    first_line = summary.partition("\n")[0]
+    return CommandError(f"{failed}: {without_secrets(first_line, environ)}")
+
+
+def _said(answer: Answer) -> str:
+    return ": ".join(filter(None, [f"{answer.status} {answer.code}".strip(), answer.message]))
+
+
+def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, str]) -> CommandError:
+    """Return the error for an answer of the server. Callers decide by its class whether they can go on."""
+    failed = f"cannot {action} {url}"
+    server = answer.server or "the server"
+    status = answer.status
+    code = answer.code
+    said = without_secrets(_said(answer), environ)
+    if answer.is_of_cleanup:
+        return CommandError(f"{failed}: {server} has not confirmed the upload, nor removed its parts ({said})")
+    if code in _BAD_REGION and re.search(r"(?i)region|location|endpoint", answer.message):
+        return CommandError(f"{failed}: the bucket is in another region, so set AWS_REGION to that one ({said})")
     if code in ("NoSuchBucket", "ContainerNotFound") or (status == "404" and action == "list"):
-        return CommandError(f"the bucket {url.root} does not exist at {server}")
-    if status == "404":
-        return MissingError(f"{failed}: it does not exist")
+        return CommandError(f"the bucket {url.root} does not exist at {server} ({said})")
     if code in _BAD_CREDENTIALS or status == "401":
-        return CommandError(f"{failed}: {server} refuses the credentials ({code or status}), so check {credentials}")
+        return CommandError(f"{failed}: {server} refuses the credentials ({said})")
     if code == "RequestTimeTooSkewed":
-        return CommandError(f"{failed}: this host's clock is too far from that of {server}")
-    if status == "403":
-        return DeniedError(f"{failed}: the credentials have no permission for that")
-    if status == "412":
-        return CommandError(f"{failed}: it was replaced meanwhile, so try again")
-    if status:
-        return CommandError(f"{failed}: {server} has answered with {f'{status} {code}'.strip()}")
-    if "InvalidCertificate" in error:
-        return CommandError(f"{failed}: the certificate of {server} is not trusted, so name its CA in SSL_CERT_FILE")
-    return CommandError(f"{failed}: {server} does not answer")
+        return CommandError(f"{failed}: this host's clock is too far from that of {server} ({said})")
+    kind = {"403": DeniedError, "404": MissingError}.get(status, CommandError)
+    if action == "write" and url.cloud == "AWS" and _wants_checksum(said) and "AWS_CHECKSUM_ALGORITHM" not in environ:
+        return kind(f"{failed}: {server} asks for a checksum, so set AWS_CHECKSUM_ALGORITHM=sha256 ({said})")
+    if status == "404" and action != "write":
+        return kind(f"{failed}: it does not exist ({said})")
+    if status == "403" and (code in _NO_PERMISSION or said == status):
+        return kind(f"{failed}: the credentials have no permission for that ({said})")
+    if status == "412" and action == "read":
+        return kind(f"{failed}: it was replaced meanwhile, so try again ({said})")
+    return kind(f"{failed}: {server} has answered with {said}")
 
 
-def _first(pattern: str, text: str) -> str:
-    return found[1] if (found := re.search(pattern, text)) else ""
+def _wants_checksum(said: str) -> bool:
+    """Return True if a server misses a checksum, and False if it has found a wrong one or does not take any."""
+    is_about_one = re.search(r"(?i)checksum|content-?md5", said)
+    return bool(is_about_one and not re.search(r"(?i)match|BadDigest|not ?(supported|implemented)|unsupported", said))
 
 
-def _without_secrets(error: str, environ: Mapping[str, str]) -> str:
-    for name, value in environ.items():
-        if value and name.startswith(tuple(_CREDENTIALS)) and _SECRET_NAME.search(name):
-            error = error.replace(value, name)
-    return re.sub(r"\?\S+", "", error.partition("\n")[0])[:_TEXT_MAX]
+def _tls_failure(answer: Answer, environ: Mapping[str, str]) -> str:
+    reason = answer.tls_reason
+    if reason.startswith("InvalidMessage"):
+        return f"{answer.server} answers, but not with TLS ({reason})"
+    if not reason.startswith("InvalidCertificate"):
+        return f"TLS with {answer.server} has failed ({reason})"
+    text = f"the certificate of {answer.server} is not trusted ({reason})"
+    if environ.get("SSL_CERT_FILE"):
+        text += ", although SSL_CERT_FILE is set"
+    elif reason.endswith("UnknownIssuer"):
+        text += ", so name its CA in SSL_CERT_FILE"
+    if reason.endswith("CaUsedAsEndEntity"):
+        text += ": it is marked as a CA, and the server needs a certificate with basicConstraints=CA:FALSE"
+    return text
+
+
+def _silence(answer: Answer, environ: Mapping[str, str]) -> str:
+    facts = [without_secrets(answer.network_reason, environ)]
+    proxies = (answer.server.partition(":")[0].upper() + "_PROXY", "ALL_PROXY")
+    facts += [f"{name} is set" for name, value in environ.items() if value and name.upper() in proxies]
+    return f"{answer.server or 'the server'} does not answer ({'; '.join(facts)})"

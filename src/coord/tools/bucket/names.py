@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from attrs import frozen
@@ -19,6 +19,8 @@ _NAME: Final = re.compile(r"coord-([0-9a-f]{16})-([^/]+-)?(\d{8}T\d{6}Z)-(\d{1,1
 _REVISION_MAX: Final = 2**53
 """No restore leads higher."""
 _CLUSTERS_SHOWN: Final = 5
+_SAME_ROUND: Final = timedelta(hours=1)
+"""How far apart the names of simultaneous saves can be. S3 refuses a host whose clock is off by over 15 minutes."""
 
 
 @frozen(order=True)
@@ -74,14 +76,17 @@ def highest(backups: Sequence[Named], name: str) -> Named | None:
 
 
 def surplus(backups: Sequence[Named], saved: str, keep: int) -> list[str]:
-    """Return what `--keep` removes. `saved` stays, even if the clock is behind.
+    """Return what `--keep` removes. Other hosts may be saving and removing at the same moment.
 
-    The newest stays in any case, or two saves at once would remove each other's backup.
+    The last `keep` names stay, so all hosts spare the same backups, whichever of them each has seen. `saved` stays
+    too, but if its clock is behind, it takes none of those places, because another host may remove it.
+
+    Backups from just after `saved` are left to the hosts that made them. Otherwise, if the last places are taken by
+    names from a clock that was far ahead, two hosts would remove each other's new backup.
 
     The backups from before a restore stay too, as those of a node do. Otherwise the timer of a practice restore would
     remove those of the real cluster.
     """
     (new,) = backups_among([saved])
-    others = [one for one in backups if one.cluster_id == new.cluster_id and not one.is_of_node and one != new]
-    last = max([new, *others])
-    return [one.name for one in others[: max(0, len(others) + 1 - keep)] if one != last]
+    own = sorted({new, *(one for one in backups if one.cluster_id == new.cluster_id and not one.is_of_node)})
+    return [one.name for one in own[:-keep] if one < new or one.made_at - new.made_at > _SAME_ROUND]

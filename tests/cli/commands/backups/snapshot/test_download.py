@@ -15,7 +15,7 @@ from attrs import field, frozen
 from coord.cli.commands.backups.snapshot.download import fetch, to_file, to_pipe
 from coord.cli.global_flags import Settings, cluster_errors
 from coord.client.responses import Header, SnapshotResponse
-from coord.errors import ApiError, DamageError, DeadlineExceeded, InvalidArgument, no_leader
+from coord.errors import ApiError, DamageError, DeadlineExceeded, InvalidArgument, ResourceExhausted, no_leader
 from coord.tools.errors import CommandError
 from tests.kill_points import kill_at_every_step
 from tests.store.offline.test_restore import make_snapshot
@@ -151,6 +151,29 @@ def test_the_hint_of_a_failed_save_fits_its_cause(error: ApiError, serializable:
     with pytest.raises(CommandError) as raised:
         next(fetch(cast(Settings, RefusingNode(error)), serializable=serializable))
     assert hint in raised.value.hint
+
+
+@frozen
+class BusyNode(SlowNode):
+    """Serves other backups until the command has paused twice."""
+
+    def snapshot(self, backup: int = 0, offset: int = 0, **_: object) -> SnapshotResponse:
+        if len(self.polls) < 2:
+            with cluster_errors():
+                raise ResourceExhausted("it serves 2 backups already")
+        return SnapshotResponse(Header(1, 1, 1, 1), 7, len(self.data), self.data[offset:])
+
+
+def test_a_save_can_wait_for_its_turn(data: bytes, monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    node = BusyNode(data)
+    monkeypatch.setattr(time, "sleep", node.polls.append)
+    with pytest.raises(CommandError, match="2 backups already"):
+        next(fetch(cast(Settings, node), serializable=False))
+    with pytest.raises(CommandError, match="no leader"):
+        next(fetch(cast(Settings, RefusingNode(no_leader())), serializable=False, busy_wait_s=60))
+    assert not node.polls
+    assert b"".join(fetch(cast(Settings, node), serializable=False, busy_wait_s=60)) == data
+    assert capsys.readouterr().err == "Waiting for a node that is busy: it serves 2 backups already\n"
 
 
 def test_a_refusal_that_all_nodes_give_is_said_once() -> None:

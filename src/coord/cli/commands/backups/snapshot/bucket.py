@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import shlex
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -13,10 +14,12 @@ from attrs import evolve, frozen
 
 from coord.cli.output.rows import human_bytes
 from coord.cli.stdio import show_message, show_progress
+from coord.errors import DamageError
 from coord.store.offline.policy import Policy
-from coord.tools.bucket.failures import DeniedError, OddNameError
-from coord.tools.bucket.names import backups_among, highest, newest
+from coord.tools.bucket.failures import DeniedError, MissingError, OddNameError
+from coord.tools.bucket.names import Named, backups_among, highest, newest
 from coord.tools.bucket.url import BucketUrl, parse_url
+from coord.tools.errors import CommandError
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -34,6 +37,25 @@ def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
     return Storage.of(url, silence_s)
 
 
+def list_hint(folder: str) -> str:
+    """Return the hint that tells how to find another backup."""
+    return f"to choose from the backups there, run: coord snapshot list {shlex.quote(folder)}"
+
+
+@contextmanager
+def pointing_to_list(folder: str) -> Iterator[None]:
+    """Add `list_hint` to the error of a block that cannot read its backup. Only a person may choose an older one."""
+    try:
+        yield
+    except DamageError as error:
+        raise CommandError(str(error), hint=list_hint(folder)) from error
+    except CommandError as error:
+        # An error with another cause is about the cluster or this host, and another backup would not help.
+        if error.text and isinstance(error.__cause__, DamageError | ValueError | None):
+            error.hint = "; ".join(filter(None, [error.hint, list_hint(folder)]))
+        raise
+
+
 @frozen
 class Stored:
     """A backup in a bucket. It stays the same one while a command runs, whatever is saved meanwhile."""
@@ -49,32 +71,41 @@ class Stored:
         """Return the object that a URL names, or the newest backup in its folder. Raises `CommandError`."""
         url = parse_url(text)
         storage = storage_of(url)
-        if url.is_folder:
-            backups = backups_among(storage.names(url))
-            chosen = newest(backups, str(url))
-            url = url.beside(chosen.name)
-            show_message(f"The newest backup is {url}")
-            if (other := highest(backups, chosen.name)) and other.revision > chosen.revision:
-                show_message(f"Warning: {other.name} is older, but has a higher revision. A clock may have been wrong.")
-        return cls(storage, storage.version(url))
+        if not url.is_folder:
+            return cls(storage, storage.version(url))
+        chosen = _choose(storage, url)
+        with pointing_to_list(str(url)):
+            try:
+                return cls(storage, storage.version(url.beside(chosen.name)))
+            except MissingError as error:
+                # Another host may have saved a newer backup and removed this one since the folder was listed.
+                if (later := _choose(storage, url, at_least=chosen)) == chosen:
+                    error.hint = ""
+                    raise
+                return cls(storage, storage.version(url.beside(later.name)))
 
     @contextmanager
     def open(self) -> Iterator[BinaryIO]:
         """Yield the content as a pipe, and show how much is read."""
+        with pointing_to_list(str(self.version.url.beside(""))), self._download() as pipe:
+            yield pipe
+
+    @contextmanager
+    def copy(self) -> Iterator[BinaryIO]:
+        """Yield the content as a file without a name, for those who do not read it in order."""
+        with pointing_to_list(str(self.version.url.beside(""))), tempfile.TemporaryFile() as file:
+            with self._download() as pipe:
+                shutil.copyfileobj(pipe, file)
+            file.seek(0)
+            yield file
+
+    @contextmanager
+    def _download(self) -> Iterator[BinaryIO]:
         try:
             with io.BufferedReader(_Download(self.storage.read(self.version), self.version.size_bytes)) as pipe:
                 yield pipe
         finally:
             show_progress("")
-
-    @contextmanager
-    def copy(self) -> Iterator[BinaryIO]:
-        """Yield the content as a file without a name, for those who do not read it in order."""
-        with tempfile.TemporaryFile() as file:
-            with self.open() as pipe:
-                shutil.copyfileobj(pipe, file)
-            file.seek(0)
-            yield file
 
     def inform(self, policy: Policy) -> Policy:
         """S55: add what the names beside it say. On new hosts, they are the only trace of later revisions."""
@@ -89,6 +120,18 @@ class Stored:
         if found and found.revision > policy.found:
             return evolve(policy, found=found.revision, found_in=str(url.beside(found.name)))
         return policy
+
+
+def _choose(storage: Storage, folder: BucketUrl, at_least: Named | None = None) -> Named:
+    """Return the newest backup in a folder, and announce it. Return `at_least` instead if none is newer than that."""
+    backups = backups_among(storage.names(folder))
+    chosen = newest(backups, str(folder))
+    if at_least is not None and chosen <= at_least:
+        return at_least
+    show_message(f"The newest backup is {folder.beside(chosen.name)}")
+    if (other := highest(backups, chosen.name)) and other.revision > chosen.revision:
+        show_message(f"Warning: {other.name} is older, but has a higher revision. A clock may have been wrong.")
+    return chosen
 
 
 class _Download(io.RawIOBase):

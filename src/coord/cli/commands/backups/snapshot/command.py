@@ -1,4 +1,4 @@
-"""`coord snapshot`: save, fetch, verify, status and restore."""
+"""`coord snapshot`: save, list, fetch, verify, status and restore."""
 
 from __future__ import annotations
 
@@ -11,20 +11,22 @@ from typing import Any, Final
 
 from coord.cli.command import Command, Group
 from coord.cli.commands.backups.snapshot.bucket import Stored
+from coord.cli.commands.backups.snapshot.destination import destination_of, keep_value
 from coord.cli.commands.backups.snapshot.diff import diff
 from coord.cli.commands.backups.snapshot.download import fetch, new_file, to_file, to_pipe
 from coord.cli.commands.backups.snapshot.expectation import EXPECT_EVERY, report_backup
 from coord.cli.commands.backups.snapshot.files import PIPE, file_of, inspect, open_snapshot, read_etcd
+from coord.cli.commands.backups.snapshot.listing import list_
 from coord.cli.commands.backups.snapshot.restore import restore
 from coord.cli.commands.backups.snapshot.upload import remove_old, to_bucket
-from coord.cli.flags import Flag, Parsed, int_value, text_value
+from coord.cli.flags import Flag, Parsed, text_value
 from coord.cli.global_flags import Settings
 from coord.cli.output.printer import Report
 from coord.cli.output.rows import human_bytes
 from coord.cli.signals import Interrupted, interruptible
 from coord.cli.stdio import show, show_message, show_progress
 from coord.store.snapshot.contents import Contents
-from coord.tools.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
+from coord.tools.bucket.url import EXAMPLE, is_url
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _NICE: Final = 5
@@ -40,8 +42,7 @@ def _save(line: Parsed, settings: Settings) -> None:
         raise bad_arguments(f"unknown consistency flag {line.text('consistency')}", "--consistency takes l or s")
     if name == PIPE and "expect-every" in line.given:
         raise bad_arguments("--expect-every cannot know whether a pipe's reader keeps the backup", "name a file or URL")
-    url = parse_url(name) if is_url(name) else None
-    keep = _keep_of(line, url)
+    url, keep = destination_of(line)
     is_serializable = line.text("consistency") == "s"
     began = time.monotonic()
     os.nice(_NICE)
@@ -68,16 +69,6 @@ def _save(line: Parsed, settings: Settings) -> None:
         report_backup(settings, line.number("expect-every"))
     if url is not None and keep:
         remove_old(url, keep)
-
-
-def _keep_of(line: Parsed, url: BucketUrl | None) -> int:
-    if "keep" not in line.given:
-        return 0
-    if url is None or not url.is_folder:
-        raise bad_arguments("--keep needs a URL that ends in a slash", f"coord snapshot save {EXAMPLE} --keep=7")
-    if line.number("keep") < 1:
-        raise bad_arguments("--keep takes 1 or more", "leave it out to keep all backups")
-    return line.number("keep")
 
 
 def _fetch(line: Parsed, settings: Settings) -> None:
@@ -163,7 +154,7 @@ snapshot = Group(
                     text_value,
                     "l|s",
                 ),
-                Flag("keep", "Then remove all but the last N that it has named for this cluster.", 0, int_value, "N"),
+                Flag("keep", "Then remove all but the last N that it has named for this cluster.", 0, keep_value, "N"),
                 EXPECT_EVERY,
             ),
         ),
@@ -195,6 +186,7 @@ snapshot = Group(
             """,
             examples="coord snapshot status backup.snapshot -w table",
         ),
+        list_,
         diff,
         restore,
     ),

@@ -8,6 +8,7 @@ import stat
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -15,9 +16,9 @@ from attrs import evolve
 
 from coord.cli.global_flags import Settings
 from coord.cli.output.rows import human_bytes
-from coord.cli.stdio import show_progress
+from coord.cli.stdio import show_message, show_progress
 from coord.client.sync.client import BlockingClient
-from coord.errors import CoordError, DeadlineExceeded, Unavailable
+from coord.errors import CoordError, DeadlineExceeded, ResourceExhausted, Unavailable
 from coord.limits import KIB, MIB
 from coord.store.snapshot.contents import Contents, inspect
 from coord.store.snapshot.file import Read
@@ -26,6 +27,7 @@ from coord.tools.wait import Wait
 
 CHUNK_TIMEOUT_S: Final = 30.0
 """A chunk may take this long, which suits 64 kbit/s, or --command-timeout. The whole backup has no time limit."""
+_BUSY_PAUSE_S: Final = 10.0
 _SYNC_BYTES: Final = 512 * KIB
 _SHOW_S: Final = 0.2
 """Nobody reads a number that changes faster."""
@@ -34,22 +36,35 @@ _SHOW_S: Final = 0.2
 OnBegin = Callable[[BlockingClient], None]
 
 
-def fetch(settings: Settings, *, serializable: bool, on_begin: OnBegin | None = None) -> Iterator[bytes]:
-    """Yield the chunks of a new backup, all from the first endpoint that can begin one. `on_begin` gets its client."""
+def fetch(
+    settings: Settings, *, serializable: bool, on_begin: OnBegin | None = None, busy_wait_s: float = 0
+) -> Iterator[bytes]:
+    """Yield the chunks of a new backup, all from the first endpoint that can begin one. `on_begin` gets its client.
+
+    A node sends only two backups at a time. If no other node can begin one, this waits `busy_wait_s` for its turn.
+    """
     # Once glibc has freed a block this large, it keeps smaller ones. Allocating each took a third of the time.
     bytes(8 * MIB)
-    failures: list[CommandError] = []
-    for endpoint in settings.endpoints:
-        chunks = _fetch(evolve(settings, endpoints=(endpoint,)), serializable, on_begin)
-        try:
-            first = next(chunks)
-        except CommandError as failure:
-            failures.append(failure)
-            continue
-        # From here on no other node can help, because its file has other bytes.
-        yield first
-        yield from chunks
-        return
+    wait = Wait(busy_wait_s, pause_s_max=_BUSY_PAUSE_S)
+    for attempt in count():
+        failures: list[CommandError] = []
+        for endpoint in settings.endpoints:
+            chunks = _fetch(evolve(settings, endpoints=(endpoint,)), serializable, on_begin)
+            try:
+                first = next(chunks)
+            except CommandError as failure:
+                failures.append(failure)
+                continue
+            # From here on no other node can help, because its file has other bytes.
+            yield first
+            yield from chunks
+            return
+        busy = next((one for one in failures if isinstance(one.__cause__, ResourceExhausted)), None)
+        if busy is None or wait.is_over:
+            break
+        if not attempt:
+            show_message(f"Waiting for a node that is busy: {busy.text}")
+        wait.pause()
     hint = next((one.hint for one in failures), "")
     if not serializable and any(isinstance(one.__cause__, Unavailable | DeadlineExceeded) for one in failures):
         hint = "--consistency=s saves what a node has, without a leader"

@@ -7,11 +7,11 @@ import random
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from coord.cli.commands.backups.snapshot.bucket import Stored
+from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointing_to_list
 from coord.cli.flags import Parsed
 from coord.disk import RealDisk
 from coord.errors import DamageError
@@ -26,6 +26,7 @@ from coord.store.lmdb.engine import open_engine
 from coord.store.snapshot.contents import Contents
 from coord.store.snapshot.contents import inspect as inspect_snapshot
 from coord.store.snapshot.file import Read
+from coord.tools.bucket.names import backups_among
 from coord.tools.bucket.url import is_url
 from coord.tools.errors import CommandError, bad_arguments
 
@@ -70,9 +71,12 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
         with _piped(sys.stdin.buffer, "standard input", is_checked) as read:
             yield read, "standard input"
         return
-    if Path(name).is_dir():
-        raise CommandError(f"{name} is a directory, and a snapshot is a file", hint="coord recover --show " + name)
-    with Path(name).open("rb") as file:
+    path = Path(name)
+    if path.is_dir():
+        has_backups = bool(backups_among(one.name for one in path.glob("*")))
+        hint = list_hint(name) if has_backups else "coord recover --show " + name
+        raise CommandError(f"{name} is a directory, and a snapshot is a file", hint=hint)
+    with path.open("rb") as file, pointing_to_list(str(path.parent)) if backups_among([path.name]) else nullcontext():
         if not file.seekable():
             with _piped(file, name, is_checked) as read:
                 yield read, name

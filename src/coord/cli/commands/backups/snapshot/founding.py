@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import evolve
 
-from coord.cli.commands.backups.snapshot.bucket import Stored
+from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint
 from coord.cli.commands.backups.snapshot.files import PIPE, inspect, locate, open_snapshot
 from coord.cli.commands.backups.snapshot.restore import bump_of, check_archive, founders_of, restore_file
 from coord.cli.flags import Parsed
@@ -32,7 +32,7 @@ def backup_of(line: Parsed) -> Backup:
     if not file:
         raise bad_arguments("--from needs the file of a backup", "or - for standard input")
     if isinstance(file, str) and file != PIPE and Path(file).is_dir():
-        raise bad_arguments(f"{file} is a directory, and --from takes one backup", "name the newest file in it")
+        raise bad_arguments(f"{file} is a directory, and --from takes one backup", list_hint(file))
     check_archive(line)
 
     def check() -> None:

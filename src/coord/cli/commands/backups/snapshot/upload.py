@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from itertools import chain
+from typing import Final
 
 from coord.cli.commands.backups.snapshot.bucket import storage_of
 from coord.cli.commands.backups.snapshot.download import fetch, write_checked
@@ -14,6 +15,9 @@ from coord.store.snapshot.contents import Contents
 from coord.tools.bucket.names import backups_among, name_for, surplus
 from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
+
+_BUSY_WAIT_S: Final = 3600.0
+"""The timers of all hosts may ask the same node at once, and a node that clients write to sends slowly."""
 
 
 def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tuple[BucketUrl, Contents]:
@@ -28,9 +32,10 @@ def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tupl
         header = client.status().header
         target = url.beside(name_for(header.cluster_id, header.revision, datetime.now(UTC)))
 
-    chunks = fetch(settings, serializable=serializable, on_begin=choose_name if url.is_folder else None)
+    on_begin = choose_name if url.is_folder else None
+    chunks = fetch(settings, serializable=serializable, on_begin=on_begin, busy_wait_s=_BUSY_WAIT_S)
     first = next(chunks)
-    with storage.writing(target) as write:
+    with storage.writing(target, is_name_new=url.is_folder) as write:
         return target, write_checked(chain([first], chunks), write)
 
 

@@ -1,0 +1,48 @@
+"""Reads where `coord snapshot save` puts a backup, and how many it keeps there.
+
+The timer fills in both from an environment file, so the errors name the mistakes that such a file invites.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from coord.cli.commands.backups.snapshot.files import file_of
+from coord.cli.flags import Parsed, int_value, plain_int
+from coord.cli.stdio import show_message
+from coord.tools.bucket.url import EXAMPLE, BucketUrl, is_url, parse_url
+from coord.tools.errors import CommandError, bad_arguments
+
+_COMMENT: Final = re.compile(r"(^|[\s/])#")
+_OWN_LINE: Final = "in an environment file such as backup.env, a comment needs a line of its own"
+
+
+def keep_value(text: str) -> int:
+    """Read a count. Other flags follow Go, where 030 is octal, but here that would remove backups that are wanted."""
+    try:
+        return plain_int(text)
+    except ValueError:
+        return int_value(text)
+
+
+def destination_of(line: Parsed) -> tuple[BucketUrl | None, int]:
+    """Return the URL, or None for a file, and the value of `--keep`, or 0 without it. Raises `CommandError`."""
+    name = file_of(line)
+    if not name.strip():
+        raise bad_arguments("the file or URL is empty", "if the timer runs this command, set BACKUP_URL in backup.env")
+    has_comment = _COMMENT.search(name) is not None
+    try:
+        url = parse_url(name) if is_url(name) else None
+        if "keep" in line.given and (url is None or not url.is_folder):
+            raise bad_arguments("--keep needs a URL that ends in a slash", f"coord snapshot save {EXAMPLE} --keep=7")
+    except CommandError:
+        if has_comment:
+            raise bad_arguments("the URL has a comment in it, which begins with '#'", _OWN_LINE) from None
+        raise
+    if "keep" in line.given and line.number("keep") < 1:
+        raise bad_arguments("--keep takes 1 or more", "leave it out to keep all backups")
+    if url is not None and has_comment:
+        # Such a path is valid, and refusing it would stop a schedule that works.
+        show_message(f"Warning: '#' and what follows it count as part of the URL: {_OWN_LINE}")
+    return url, line.number("keep")

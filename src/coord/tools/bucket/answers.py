@@ -1,0 +1,155 @@
+"""Takes the facts out of the library's error texts: which request failed, what the server said, or why it said nothing.
+
+Those texts have many lines, with signed URLs and with answers that repeat the credentials. So only single facts are
+taken from them, and `without_secrets` cleans each one before it is shown.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+from urllib.parse import quote, unquote
+
+from attrs import frozen
+
+from coord.helpers.printable import printable
+from coord.helpers.redaction import HIDDEN
+
+_REQUEST: Final = re.compile(r"Error performing ([A-Z]+) (https?://)(?:[^/\s]*@)?([^/\s?]+)(\S*)")
+_ANSWER: Final = re.compile(r"(?s)Server returned (?:non-2xx status code: (\d{3})[^:]*|error response)(?:: (.*))?")
+_REFUSED_DELETE: Final = re.compile(r"(?s)DeleteObjects request failed for key .*?: (.*) \(code: (.*)\)")
+_SECRET_NAME: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|SECRET|TOKEN|SAS|PASSWORD).*")
+_SECRET_SHAPES: Final = (
+    r"(://)\S*(?=@)",
+    r"(\?)\S+",
+    r"(?i)((?:sig|signature|credential|token|secret|password)\w*[\"']?(?:=|:(?! )|: (?=\S*\d)))[^\s,;&]+",
+    r"\b((?:Bearer|Basic|SharedKey) )(?![a-z]+\b)\S+",
+    r"()\beyJ[\w.-]+",
+    r"()(?=[A-Za-z+/=%_]*\d)[\w+/=%]{40,}",
+)
+"""Secrets that are in no variable, such as signatures and the tokens of a role. Each begins with a group that stays."""
+_SHORT_SECRET_MAX: Final = 7
+_SEARCHED_MAX: Final = 4_000
+_SHOWN_MAX: Final = 500
+"""Amazon's message for a missing permission names the user, the action and the object, and gives the reason last."""
+
+
+@frozen
+class Answer:
+    """What an error of the library says. A fact that it lacks is empty."""
+
+    summary: str
+    """The library's own words, without anything that the server has sent."""
+    method: str
+    server: str
+    path: str
+    status: str
+    code: str
+    message: str
+    cause: str
+    """The library's dump of the errors below, on one line. Errors of an upload have none."""
+
+    @classmethod
+    def of(cls, error: str) -> Answer:
+        """Take the text of an error apart."""
+        summary, _, dump = error.partition("\n\nDebug source:")
+        status = code = message = ""
+        if found := _ANSWER.search(summary):
+            status = found[1] or "200"
+            code, message = _read_body(found[2] or "")
+        elif found := _REFUSED_DELETE.search(summary):
+            message, code = found.groups()
+            status = {"AccessDenied": "403", "NoSuchKey": "404"}.get(code, "200")
+        if found:
+            summary = summary[: found.start()]
+            dump = ""
+        request = _REQUEST.search(summary)
+        method, scheme, host, path = request.groups() if request else ("",) * 4
+        return cls(summary, method, scheme + host, path, status, code, message, re.sub(r"\n *", "", dump))
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the request got no whole answer."""
+        return not self.status and "HTTP error" in self.summary
+
+    @property
+    def may_pass(self) -> bool:
+        """True if a request was lost although the server takes connections."""
+        return self.is_lost and "kind: Connect," not in self.cause
+
+    @property
+    def is_of_cleanup(self) -> bool:
+        """True if an upload in parts could not be completed, and this error of its removal has replaced the reason."""
+        return self.method == "DELETE" and "uploadId=" in self.path
+
+    @property
+    def may_be_written(self) -> bool:
+        """True if the object may exist although its write has failed.
+
+        The first try may have succeeded without its answer arriving, so that the server refuses the second. Another
+        host may also have written the same name at the same moment.
+        """
+        if self.is_of_cleanup or self.status == "409" or self.code in ("NoSuchUpload", "InvalidBlockList"):
+            return True
+        # A server that has not answered the repeated request would only keep the caller waiting once more.
+        return self.is_lost != (" retries, " in self.summary)
+
+    @property
+    def tls_reason(self) -> str:
+        """The TLS library's name for what has failed, such as `InvalidCertificate: UnknownIssuer`."""
+        names = _first(r"kind: InvalidData,error: ([\w(]+)", self.cause) or _first(
+            r"(InvalidCertificate[\w(]*)", self.cause
+        )
+        return ": ".join(name for name in names.split("(") if name not in ("", "Other", "OtherError"))
+
+    @property
+    def network_reason(self) -> str:
+        """Why there was no answer, such as `Connection refused at 10.0.0.1:3128`."""
+        innermost = self.cause.rpartition("source: ")[2]
+        reason = _first(r'(?:message|error): "([^"]*)"', innermost) or _first(r"(\w+)\W*$", innermost)
+        address = _first(r'"tcp connect error",([\w.:\[\]]+),', innermost)
+        return f"{reason} at {address}" if address else reason or self.summary.rpartition("HTTP error")[2].strip(": ")
+
+
+def _read_body(body: str) -> tuple[str, str]:
+    """Return the code and the message of a storage's XML, of a token service's JSON, or of a proxy's page."""
+    if "<Code>" in body or "<Message>" in body:
+        return _element("Code", body), _element("Message", body)
+    if body.lstrip().startswith("{"):
+        message = _first(r'"(?:[Mm]essage|error_description)": *"((?:[^"\\]|\\.)*)"', body)
+        return _first(r'"(?:[Cc]ode|error)": *"([^"]*)"', body), message.replace("\\/", "/")
+    return "", _element("title", body) if body.lstrip().startswith("<") else body.strip().partition("\n")[0]
+
+
+def _element(name: str, body: str) -> str:
+    return html.unescape(body.partition(f"<{name}>")[2].partition(f"</{name}>")[0])
+
+
+def _first(pattern: str, text: str) -> str:
+    return found[1] if (found := re.search(pattern, text)) else ""
+
+
+def without_secrets(text: str, environ: Mapping[str, str]) -> str:
+    """Return a text from outside as one printable line of bounded length, without credentials or signatures."""
+    for value, name in sorted(_secrets_in(environ), key=lambda secret: -len(secret[0])):
+        # A test server's key may be "id", which must not garble the word "invalid".
+        edge = r"\b" if len(value) <= _SHORT_SECRET_MAX and value.isalnum() else ""
+        text = re.sub(edge + re.escape(value) + edge, name, text)
+    text = " ".join(text[:_SEARCHED_MAX].split())
+    for shape in _SECRET_SHAPES:
+        text = re.sub(shape, rf"\1{HIDDEN}", text)
+    text = printable(text)
+    return text[:_SHOWN_MAX] + HIDDEN * (len(text) > _SHOWN_MAX)
+
+
+def _secrets_in(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield each secret of the environment in the forms that a request may give it, with what to show instead."""
+    for name, value in environ.items():
+        secrets = [value, _first(r"\bsig=([^&]+)", value)] if _SECRET_NAME.fullmatch(name) else []
+        if "PROXY" in name.upper():
+            secrets.append(_first(r"^(?:\w+://)?[^:/]*:(.+)@", value))
+        for secret in filter(None, secrets):
+            for form in {secret, unquote(secret), quote(secret, safe="", errors="replace")}:
+                yield form, re.sub(r"\W", "_", name)
