@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TypeVar
 
 from coord.cli.stdio import show_message
+from coord.client.connection.endpoints import ALL_FOREIGN
 from coord.client.connection.profile_file import PROFILE_LOG
 from coord.client.program.log import LOG
 from coord.client.recipes.outages import PAUSE_S, WAIT_LOG, report_wait
@@ -54,8 +55,11 @@ def holding(
     outage = None
     with showing_warnings(WAIT_LOG), showing_warnings(PROFILE_LOG), ExitStack() as attempt:
         while True:
-            # A command reports an unreachable lock itself. Without a handler, the client would do so too.
-            LOG.addHandler(quiet := logging.NullHandler())
+            # A command reports an unreachable lock itself. Without a handler, the client would do so too. But only
+            # the client knows that its endpoints now belong to another cluster, so that warning passes.
+            quiet = Warnings()
+            quiet.addFilter(lambda record: record.getMessage().startswith(ALL_FOREIGN))
+            LOG.addHandler(quiet)
             attempt.callback(LOG.removeHandler, quiet)
             try:
                 session = attempt.enter_context(client.session(ttl_s))

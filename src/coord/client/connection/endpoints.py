@@ -10,7 +10,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from coord.client.program.log import LOG
+from coord.client.program.log import LOG, show
 from coord.errors import ConnectionCause, ConnectionFailed
 from coord.helpers.redaction import hide_login, refuse_secret
 from coord.transport.resolver import address_of, is_resolving
@@ -33,6 +33,11 @@ would be unknown whether a write was applied.
 REFUSALS_BEFORE_MOVING: Final = 2
 """After this many refusals in a row, the client changes to another node."""
 NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
+ALL_FOREIGN: Final = "every endpoint belongs to another cluster"
+_ALL_FOREIGN_ADVICE: Final = (
+    "If a node has lost its data, bring that data back or restore a backup. Restart this program only if the other "
+    "cluster is intended, because it may be empty"
+)
 _MENDED_BY_PROFILE: Final = frozenset(
     {ConnectionCause.TLS_REQUIRED, ConnectionCause.CERTIFICATE_REQUIRED, ConnectionCause.CERTIFICATE_REFUSED}
 )
@@ -193,6 +198,7 @@ class Rotation:
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0
     _failed_in_row: int = 0
+    _has_reported_foreign: bool = False
 
     def __attrs_post_init__(self) -> None:
         self.targets = list(self.endpoints)
@@ -276,6 +282,7 @@ class Rotation:
         self.was_reached = True
         self.failures.pop(endpoint, None)
         self._not_ready.clear()
+        self._has_reported_foreign = False
         self._failed_in_row = 0
 
     def failed(
@@ -296,8 +303,32 @@ class Rotation:
             self._failed_in_row += 1
         if not self.is_closed:
             LOG.info("%s cannot be used: %s", endpoint.description, reason)
-            if not is_standby and self._failed_in_row == len(self.targets):
-                LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
+            if not is_standby:
+                self._report_outage()
+
+    def _report_outage(self) -> None:
+        """Warn once when all endpoints have failed, and once when all turn out to belong to another cluster.
+
+        A node that returns without its data is down first, so the first warning cannot name the other cluster. Waiting
+        does not end that outage, so a program that has not set up `logging` shows the second warning too.
+        """
+        if self.was_reached and not self._has_reported_foreign and all(map(self._is_foreign, self.endpoints)):
+            self._has_reported_foreign = True
+            show(f"{ALL_FOREIGN}, which this client does not follow: {self.explain()}. {_ALL_FOREIGN_ADVICE}")
+        elif self._failed_in_row == len(self.targets):
+            LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
+
+    def _is_foreign(self, given: Endpoint) -> bool:
+        """Return whether an endpoint that the program gave leads only to another cluster.
+
+        Each address of a name may be a member, and one that is down may still have the data. But most nodes listen
+        only on IPv4 or only on IPv6, so it is enough that all addresses of one family answer for another cluster.
+        """
+        causes_by_family: dict[bool, set[ConnectionCause]] = {}
+        for target in self.targets_of(given):
+            is_ipv6 = target.address is not None and ":" in target.address[0]
+            causes_by_family.setdefault(is_ipv6, set()).add(self.failures.get(target, _NOT_TRIED).cause)
+        return {ConnectionCause.OTHER_CLUSTER} in causes_by_family.values()
 
     def not_ready(self, endpoint: Endpoint, reason: str) -> None:
         """Note that `endpoint` was reached but does not accept clients yet, and why; call it after `failed`."""
