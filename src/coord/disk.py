@@ -173,7 +173,11 @@ def remedy_for(cause: BaseException | None) -> str:
     """Return what to do about a directory that cannot be written, to append to the error. It may be nothing."""
     match cause.errno if isinstance(cause, OSError) else None:
         case errno.EACCES | errno.EPERM:
-            return f"; this node runs as user {os.geteuid()}: let it write there, and remove files of other users"
+            # The other user's file can be the node's identity, and without that file nothing opens the data.
+            return (
+                f"; this node runs as user {os.geteuid()}: let it write there. If files of the node belong to another "
+                "user, as after a start with sudo, change their owner with chown"
+            )
         case errno.EROFS:
             return "; mount it for writing, and name it in ReadWritePaths= of the systemd unit"
         case errno.ENOENT | errno.ENOTDIR | errno.ELOOP:
@@ -395,7 +399,7 @@ def _flock(descriptor: int, path: Path) -> None:
         used = f"{path.parent} is in use by process {holder or 'unknown'}"
         if command:
             raise DataDirBusyError(f"{used}, which runs '{command}': wait until it has ended") from error
-        text = f"{used}: stop it, or choose another data directory"
+        text = f"{used}: stop it, or choose another data directory if this is to be another node"
         raise DataDirError(Reason(text, ReasonCode.SECOND_PROCESS)) from error
     except OSError as error:
         os.close(descriptor)

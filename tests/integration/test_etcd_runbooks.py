@@ -116,6 +116,12 @@ def test_one_backup_gives_equal_stores_and_another_gives_other_members(tmp_path:
     assert not members_in(other).keys() & members_in(tmp_path / "1").keys()
 
 
+def test_a_damaged_database_is_to_be_kept(tmp_path: Path) -> None:
+    (restored(tmp_path) / "member/snap/db").write_bytes(b"no database")
+    with pytest.raises(DamageError, match=r"member is damaged: move it out of .* and keep it"):
+        prepared(tmp_path)
+
+
 @pytest.mark.nightly
 @pytest.mark.slow
 def test_an_interrupted_conversion_is_done_again(tmp_path: Path) -> None:

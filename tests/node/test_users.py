@@ -417,7 +417,7 @@ def test_all_members_authorize_alike_and_forward_the_user() -> None:
             await ann.put(b"secret", b"x")
         await cluster.agree()
         assert len({node.machine.auth.copy() for node in cluster.nodes.values()}) == 1
-        with pytest.raises(FailedPrecondition, match="has no users, and would let everybody in"):
+        with pytest.raises(FailedPrecondition, match="would let everybody in: only if you accept that, take a backup"):
             await root.request(Method.CLUSTER_VERSION, [1])
 
     play_on_cluster(scenario, options=NEW)

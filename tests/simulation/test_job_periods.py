@@ -53,7 +53,7 @@ async def test_a_late_caller_is_refused_once_its_period_is_forgotten(client, ses
     assert len(await keys(client, "job/once/period/")) == 3
     assert not await come_late(dates, session, 2 * 60)
     for late in range(3, 16):
-        with pytest.raises(RunFailed, match="has forgotten such old periods"):
+        with pytest.raises(RunFailed, match=r"has forgotten such old periods.* may run a second time, delete"):
             await come_late(dates, session, late * 60)
     # The bound is stored, and does not follow from the number of marks.
     await client.delete("job/once/period/", prefix=True)
@@ -217,8 +217,10 @@ def test_what_is_kept_of_forgotten_marks_is_bounded():
 
 
 def test_a_damaged_bound_is_not_guessed():
-    with pytest.raises(ValueError, match="holds no periods"):
+    with pytest.raises(ValueError, match="holds no periods: if another program owns it, choose another name"):
         forgotten.spans_in([SimpleNamespace(key=b"k", value=b"[1]")])
+    with pytest.raises(ValueError, match=r"holds no record of runs: .* delete it only if the job may repeat a run"):
+        records.decode([SimpleNamespace(key=b"k", value=b"[1]")])
 
 
 @on_a_node

@@ -387,7 +387,7 @@ async def test_damaged_schedules_are_not_guessed(job):
     (good,) = json.loads((await job.client.get("job/once/schedules")).value)
     for wrong in ({"zone": "?", "zone_rule": "?"}, {"schedule": 1}, {"since_s": -1}, {"next_s": 1e30}):
         await job.client.put("job/once/schedules", json.dumps([good | wrong]).encode())
-        with pytest.raises(ValueError, match="holds no schedules: delete it"):
+        with pytest.raises(ValueError, match="holds no schedules: if another program owns it"):
             await job.call("2 3:00", THREE)
 
 

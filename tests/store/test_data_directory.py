@@ -101,7 +101,9 @@ def test_a_second_process_learns_which_one_holds_the_directory(tmp_path: Path) -
     try:
         assert child.stdout is not None
         assert child.stdout.readline() == "held\n"
-        with pytest.raises(DataDirError, match=rf"in use by process {child.pid}: stop it"):
+        with pytest.raises(
+            DataDirError, match=rf"in use by process {child.pid}: stop it.* if this is to be another node"
+        ):
             open_data_directory(RealDisk(), path, member=7, token="t", random64=numbers())
     finally:
         child.communicate()
@@ -314,14 +316,14 @@ def test_a_corrupted_peers_file_is_damage() -> None:
     opened.save()
     opened.close()
     disk.corrupt(ROOT / "peers", 5, b"\xff")
-    with pytest.raises(DamageError, match="peers is damaged: remove this member"):
+    with pytest.raises(DamageError, match=r"peers is damaged: remove this member.* have a leader.* aside and keep it"):
         start(disk)
 
 
 def test_data_without_an_identity_are_refused(tmp_path: Path) -> None:
     """If the member made a new identity, no other member would know the owner of the old data."""
     (tmp_path / "wal").mkdir()
-    with pytest.raises(DamageError, match="holds wal but no identity file"):
+    with pytest.raises(DamageError, match=r"holds wal but no identity file.* put identity back.* directory aside"):
         open_data_directory(RealDisk(), tmp_path, member=7, token="t", random64=numbers())
 
 

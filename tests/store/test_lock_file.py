@@ -125,7 +125,7 @@ def test_a_store_that_release_0_6_has_open_is_refused(open_lmdb: Open, directory
     open_lmdb().close()
     with open_as_0_6(directory) as other:
         assert other.stdout.readline() == b"open\n"
-        with pytest.raises(DataDirError, match="is open in another process"):
+        with pytest.raises(DataDirError, match=r"is open in another process.* if this is to be another node"):
             open_lmdb()
     open_lmdb()
 

@@ -101,7 +101,7 @@ def test_a_map_without_any_page_left_is_a_full_disk_and_changes_nothing(
     monkeypatch.setattr(type(store.engine), "_check_map_space", lambda self, needed: None)
     index, job = fill_up(store)
     for _ in range(2):
-        with pytest.raises(DiskFullError, match=r"MDB_MAP_FULL.*compact and delete"):
+        with pytest.raises(DiskFullError, match=r"MDB_MAP_FULL.*keep the node's files; or compact and delete"):
             job.run()
     assert store.applied_index == index - 1
     store.read(index + 1, 99)

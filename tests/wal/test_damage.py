@@ -47,7 +47,8 @@ def test_the_message_says_where_what_and_what_to_do(log: Rig) -> None:
     text = refuses(log)
     assert str(log.segments()[1]) in text
     assert "offset 512" in text
-    assert "Restore this member from the others" in text
+    assert "Restore this member from the others only while they have a leader" in text
+    assert "move its data directory aside" in text
     assert "truncate" not in text
 
 

@@ -36,4 +36,7 @@ def read_members(path: Path) -> dict[str, MemberUrls]:
     except OSError as error:
         raise ValueError(f"{path}: {error.strerror}") from None
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise ValueError(f"{path} is no list of members: copy it from another member, or delete it") from None
+        raise ValueError(
+            f"{path} is no list of members: check the path, or copy it from another member. Move it aside only if this "
+            "node still has its data, because an empty node without this file founds a cluster of its own"
+        ) from None

@@ -66,8 +66,8 @@ ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
 REJOIN_REMEDY: Final = (
-    "remove this member from the cluster and add it again with an empty data directory "
-    "(a single node: restore a backup)"
+    "remove this member from the cluster and add it again, but only while the others have a leader (a single node: "
+    "restore a backup). Move its data directory aside and keep it, because it may be the last copy"
 )
 
 
@@ -372,8 +372,9 @@ def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool =
         if others:
             raise DamageError(
                 f"{path} holds {', '.join(others[:3])} but no {IDENTITY_NAME} file: it is not a whole data "
-                "directory; choose an empty one, and if this member had data, remove it from the cluster "
-                "and add it again"
+                f"directory; check --data-dir, and put {IDENTITY_NAME} back if it was moved. A new member needs an "
+                "empty directory. If this member has lost the file, move the directory aside, and while the others "
+                "have a leader, remove it from the cluster and add it again (a single node: restore a backup)"
             )
         return None
     found, *items = _read(disk, path / IDENTITY_NAME)

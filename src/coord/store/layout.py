@@ -39,7 +39,7 @@ _FORMAT: Final = Struct(">I")
 
 REMEDY: Final = (
     "this member's data is damaged: keep a copy of its data directory, then remove the member and add it "
-    "again with an empty one (a single node: restore a backup)"
+    "again with an empty one, but only while the others have a leader (a single node: restore a backup)"
 )
 
 

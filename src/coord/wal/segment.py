@@ -34,8 +34,8 @@ _SPARE_NAME: Final = re.compile(r"spare-([0-9a-f]{8})\.tmp")
 
 REMEDY: Final = (
     "Do not edit or remove files of the log: acknowledged writes would be lost. Restore this member from the "
-    "others (remove it from the cluster, empty its data directory, add it again), or, if it is the only one, "
-    "restore a backup."
+    "others only while they have a leader: remove it from the cluster, move its data directory aside, and add it "
+    "again. If it is the only one, move the directory aside and restore a backup."
 )
 
 

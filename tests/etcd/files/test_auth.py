@@ -60,6 +60,8 @@ def test_a_user_without_a_password_is_imported_without_one(tmp_path: Path) -> No
         ("authRoles", write("Role", [b"\xff", []]), "cannot have the user or role"),
         ("authRoles", b"\x0a\x05a", "damaged in its users and roles"),
         ("lease", write("Lease", [-5, 60, 0]), "cannot have the lease -5"),
+        ("lease", write("Lease", [-5, 60, 0]), "give its keys another lease in etcd, and only then revoke it"),
+        ("authRoles", write("Role", [b"\xff", []]), "create it under another name before you delete it"),
         ("lease", b"\x08", "damaged in its leases"),
     ],
 )

@@ -14,6 +14,7 @@ from coord.node.identity.hello_check import (
     bootstrap_id,
     check_hello,
     check_welcome,
+    clone_error,
     recheck_hello,
     refreshed,
 )
@@ -87,6 +88,13 @@ def test_valid_hellos_are_welcomed(hello: dict[str, Any], local: dict[str, Any])
 
 REFUSED = [
     pytest.param(
+        {"cluster_id": 7},
+        {},
+        RefusalCode.OTHER_CLUSTER,
+        "has the data that you need, move aside the",
+        id="which cluster",
+    ),
+    pytest.param(
         {"cluster_id": 7}, {}, RefusalCode.OTHER_CLUSTER, "cluster 7 and cluster c0ffee are two clusters", id="cluster"
     ),
     pytest.param(
@@ -102,12 +110,12 @@ REFUSED = [
         {"member": 9, "peer_urls": ("http://n9:7380",)},
         {},
         RefusalCode.REMOVED,
-        "empty its --data-dir and add it with",
+        "move its --data-dir aside and add it with",
         id="removed",
     ),
     pytest.param({"member": 9}, {}, RefusalCode.REMOVED, "with --initial-cluster-state existing", id="added again"),
     pytest.param(
-        {"member": 77, "cluster_id": 0}, {}, RefusalCode.UNKNOWN_MEMBER, "'coord member add' and start it", id="unknown"
+        {"member": 77, "cluster_id": 0}, {}, RefusalCode.UNKNOWN_MEMBER, "move its --data-dir aside", id="unknown"
     ),
     pytest.param(
         {"incarnation": 999}, {}, RefusalCode.OTHER_INCARNATION, "remove it with 'coord member remove 2'", id="wiped"
@@ -380,3 +388,8 @@ def test_a_probe_is_answered_for_a_clone_that_has_not_heard_of_the_cluster() -> 
     copy = evolve(HELLO, member=N1, incarnation=101, cluster_id=0, purpose=Purpose.PROBE)
     assert welcomed(copy, LOCAL).member == N1
     assert isinstance(check_hello(evolve(copy, to=0), LOCAL), Refusal), "it asks how to come in, and cannot"
+
+
+def test_a_copy_is_told_to_keep_its_data() -> None:
+    """The process that answers at the member's address may be the one with the older data."""
+    assert "move its --data-dir aside and add it" in clone_error(N2, Responder("http://n2:7380", (102, 3, 33)))

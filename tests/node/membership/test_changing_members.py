@@ -286,7 +286,7 @@ def test_a_wiped_member_is_refused_until_it_is_removed_and_added_again() -> None
         except* DataDirError as errors:
             texts = [str(error) for error in leaves(errors)]
         (text,) = texts
-        assert f"remove it with 'coord member remove {old:x}', empty its --data-dir, and add it again" in text
+        assert f"remove it with 'coord member remove {old:x}', move its --data-dir aside, and add it again" in text
         for name in ("n1", "n2"):
             assert [logged["code"] for logged in events(cluster, name, "peer.hello.refused")] == ["other-incarnation"]
 

@@ -388,7 +388,9 @@ def test_add_is_refused(arguments: list[Any], text: str) -> None:
 def test_a_learner_is_added_while_a_voter_is_missing_but_not_without_a_quorum() -> None:
     rig = Rig()
     rig.raft.inactive.update((N2, N3))
-    assert "unhealthy cluster: n2, n3 cannot" in rig.refused(ADD, ["http://n4:7380"], True)
+    refusal = rig.refused(ADD, ["http://n4:7380"], True)
+    assert "unhealthy cluster: n2, n3 cannot" in refusal
+    assert refusal.endswith("but wait for a member that will return")
     rig.raft.inactive.remove(N3)
     rig.change(ADD, ["http://n4:7380"], True)
     assert rig.configuration().learners == ids(50)

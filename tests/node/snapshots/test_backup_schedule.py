@@ -163,7 +163,10 @@ def fill(disk: SimDisk, patch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(
     ("harm", "remedy"),
-    [(forbid, f"runs as user {os.geteuid()}: let it write there"), (fill, "keep fewer backups")],
+    [
+        (forbid, f"runs as user {os.geteuid()}: let it write there. If files of the node belong to another user"),
+        (fill, "keep fewer backups"),
+    ],
 )
 def test_a_backup_that_fails_is_reported_and_made_later(
     harm: Callable[[SimDisk, pytest.MonkeyPatch], None], remedy: str

@@ -9,7 +9,10 @@ import trio
 from attrs import evolve
 
 from coord.errors import DataDirError
+from coord.node.startup.auto_rejoin import _describe, _why_not_joined
+from coord.protocol.entries import Member
 from coord.protocol.ops import Method
+from coord.protocol.peer.hello import Welcome
 from coord.protocol.release import Release
 from coord.store.data_directory import JoinMode
 from coord.testing.sim.node import peer_url
@@ -141,6 +144,8 @@ def test_the_backups_of_one_member_keep_all_from_founding_but_not_from_rejoining
         assert not cluster.nodes
         assert "all members are empty, and it founds no cluster beside its own backup /backups/" in why(cluster, "n1")
         assert "n1 is empty, but it founds no cluster" in why(cluster, "n2")
+        assert "mount its disk or correct --data-dir. To restore instead" in why(cluster, "n1")
+        assert "move its --data-dir aside" in why(cluster, "n1")
 
         cluster.hosts["n1"].backup = None
         await whole(cluster)
@@ -207,7 +212,7 @@ def test_the_former_disk_of_a_replaced_member_ends_its_node() -> None:
         host.roll_back(old)
         await cluster.start(name)
         await until(cluster.nodes[name].removed.is_set)
-        assert "empty its --data-dir and start it" in str(host.log.of("peer.link.refused")[-1]["reason"])
+        assert "move its --data-dir aside and start it" in str(host.log.of("peer.link.refused")[-1]["reason"])
         await cluster.client(leader).put(b"a", b"1")
         await lose(cluster, name)
         await whole(cluster)
@@ -284,3 +289,9 @@ def test_without_the_setting_an_added_member_is_told_to_join_the_existing_cluste
         await whole(cluster)
 
     play_on_cluster(scenario)
+
+
+def test_a_waiting_node_gives_no_advice_that_loses_data_unawares() -> None:
+    assert _why_not_joined([], ["http://n4:7380"]).endswith("this node, which may then found an empty cluster")
+    founder = Welcome(0, 2, 1, (Member(2, "n2", (), ()),), 2, 1, 1, 0)
+    assert _describe(founder).endswith("if it never gets one, move its --data-dir aside")

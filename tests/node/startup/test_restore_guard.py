@@ -29,3 +29,13 @@ def test_the_reason_for_waiting_describes_the_other_cluster(
     cluster_id: int, members: tuple[Member, ...], told: str
 ) -> None:
     assert why_waiting(OWN, {"n2": Welcome(cluster_id, 2, 1, members, 2, 1, 1, 0)}).startswith(told)
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "members", "condition"),
+    [(77, MEMBERS, "you need none of that cluster's data"), (restored_id(OLD, 1), ALONE, "If clients have written")],
+)
+def test_the_other_cluster_keeps_its_data(cluster_id: int, members: tuple[Member, ...], condition: str) -> None:
+    why = why_waiting(OWN, {"n2": Welcome(cluster_id, 2, 1, members, 2, 1, 1, 0)})
+    assert condition in why
+    assert "move their --data-dir aside" in why

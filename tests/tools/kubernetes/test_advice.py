@@ -18,7 +18,7 @@ SOURCE = Path(coord.__file__).parent
 ADVICE = Advice(Release("locks", "infra"), "locks-1", lambda: 5)
 FOR_HOSTS = re.compile(
     r"systemctl|ReadWritePaths|coord (recover|invite|renumber|init|member (add|remove|update)|snapshot restore)"
-    r"|empty (its|their|the) (--data-dir|data directory)|add it again"
+    r"|(empty|move|move aside) (its|their|the) (--data-dir|data directory)|add it again"
 )
 NOT_IN_A_POD = {
     "node/identity/keyring.py": "registered keys",

@@ -98,7 +98,15 @@ def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
         known = fields(RunRecord)
         if all(type(row[one.name]).__name__ == str(one.type) for row in rows for one in known):
             return [RunRecord(*(row[one.name] for one in known)) for row in rows]
-    raise ValueError(f"the key {found[0].key.decode()!r} holds no record of runs: delete it, or choose another name")
+    raise unreadable(found[0], "record of runs")
+
+
+def unreadable(found: KeyValue, expected: str) -> ValueError:
+    """Return the error for a key of a job that holds something else than the job has stored there."""
+    return ValueError(
+        f"the key {found.key.decode()!r} holds no {expected}: if another program owns it, choose another name. "
+        "Otherwise save its value, and delete it only if the job may repeat a run"
+    )
 
 
 def ended(run: RunRecord) -> RunRecord:

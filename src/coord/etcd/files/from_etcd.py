@@ -120,7 +120,8 @@ class EtcdView:
             for _, value in self._rows(b"lease"):
                 lease, ttl_s, _ = read("Lease", value)
                 if lease <= 0 or not 0 < ttl_s <= LEASE_TTL_S_MAX:
-                    raise self._refusal(f"cannot have the lease {lease:x} with a TTL of {ttl_s} s: revoke it in etcd")
+                    remedy = "give its keys another lease in etcd, and only then revoke it, which deletes its keys"
+                    raise self._refusal(f"cannot have the lease {lease:x} with a TTL of {ttl_s} s: {remedy}")
                 yield lease, ttl_s
 
     def auth(self) -> StoredAuth:
@@ -151,7 +152,8 @@ class EtcdView:
         if not 0 < len(name) <= USER_NAME_BYTES_MAX or not text.isprintable():
             shown = text[:USER_NAME_BYTES_MAX]
             why = f"a name has at most {USER_NAME_BYTES_MAX} bytes, all printable"
-            raise self._refusal(f"cannot have the user or role {shown!r}, as {why}: delete it in etcd")
+            remedy = "if it is in use, create it under another name before you delete it in etcd"
+            raise self._refusal(f"cannot have the user or role {shown!r}, as {why}: {remedy}")
         return text
 
     def _refusal(self, why: str) -> DataDirError:

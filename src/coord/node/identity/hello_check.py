@@ -24,8 +24,8 @@ BootId = tuple[int, int, int]
 ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
 _DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
 _REMEDY = (
-    "remove it with 'coord member remove {0:x}', empty its --data-dir, and add it again with 'coord member add'. "
-    "After 'coord init', use 'coord invite --replace' instead. "
+    "remove it with 'coord member remove {0:x}', move its --data-dir aside, and add it again with "
+    "'coord member add'. After 'coord init', use 'coord invite --replace' instead. "
     "If a majority have lost their data, use 'coord recover' on a member that still has its data"
 )
 _REJOINS = "it recovers by itself once the other members have a leader"
@@ -227,7 +227,7 @@ def clone_error(member: int, responder: Responder) -> str:
     """Return the error for a process that runs on a copy of a running member's data directory."""
     return (
         f"member {member:x} lives at {responder.url}, and this process runs on a copy of its data directory: stop it; "
-        "to make this host a member of its own, empty its --data-dir and add it with 'coord member add'; if the "
+        "to make this host a member of its own, move its --data-dir aside and add it with 'coord member add'; if the "
         f"member is to move here, stop the other one first and use 'coord member update {member:x} --peer-urls=…'; "
         f"leave the data at {responder.url} as it is"
     )
@@ -259,7 +259,8 @@ def _check_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal
         return Refusal(
             RefusalCode.OTHER_CLUSTER,
             f"cluster {cluster_id:x} and cluster {local.cluster_id:x} are two clusters: correct the peer URL that "
-            "leads to the other one, or empty the --data-dir of the member that should move there",
+            "leads to the other one, or, once you know which cluster has the data that you need, move aside the "
+            "--data-dir of a member that should leave the other",
         )
     return None
 
@@ -332,7 +333,7 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         return Refusal(
             RefusalCode.REMOVED,
             f"member {member:x} was removed from the cluster, and its id never returns: stop it; to use the host "
-            f"again, empty its --data-dir and {start}",
+            f"again, move its --data-dir aside and {start}",
         )
     # A member that lags does not know the members that were added since, and one of them may be its leader. The
     # cluster's id rules out a mistake. Only TLS keeps impostors out: see `check_certificate_names`.
@@ -341,7 +342,7 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
         return Refusal(
             RefusalCode.UNKNOWN_MEMBER,
             f"member {member:x} is not known here, which passes if it was just added: else add it with "
-            "'coord member add' and start it with an empty --data-dir and --initial-cluster-state existing",
+            "'coord member add', move its --data-dir aside, and start it with --initial-cluster-state existing",
         )
     boot_id = boot_id_of(hello)
     is_rejoining = hello.evidence is not None and hello.evidence.is_rejoining

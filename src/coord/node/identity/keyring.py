@@ -102,6 +102,7 @@ def unknown_key(who: str, key: bytes) -> Refusal:
     return Refusal(
         RefusalCode.UNKNOWN_KEY,
         f"{who or 'a member'} shows {shown}, which is not registered for it here. If it has joined lately, this passes "
-        "when a member that both know is up; else copy members.keys from it to this host, and restart this node. If it "
-        "has lost its key, replace it with 'coord invite --replace'. If it is no member, block its address",
+        "when a member that both know is up; else, only if you are sure that it is a member, copy members.keys from it "
+        "to this host, and restart this node. If it has lost its key, replace it with 'coord invite --replace'. If it "
+        "is no member, block its address",
     )

@@ -116,7 +116,8 @@ def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable
     missing = [voter for voter in view.voters if voter.id not in view.active]
     # A learner changes no quorum. Its promotion adds a voter that is heard, which costs no quorum either.
     if missing and (not is_learner or 2 * len(missing) >= len(view.voters)):
-        raise unhealthy(f"{_names(missing)} cannot be reached; remove a dead member before adding another")
+        remedy = "remove a dead member before adding another, but wait for a member that will return"
+        raise unhealthy(f"{_names(missing)} cannot be reached; {remedy}")
     _check_unused(membership, urls, 0)
     if sum(member.is_learner for member in membership.members) >= LEARNERS_MAX:
         raise FailedPrecondition("etcdserver: too many learner members in cluster")

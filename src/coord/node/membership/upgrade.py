@@ -121,7 +121,8 @@ class Upgrade(Part):
             done(_refused(version, f"this release knows {known}"))
         elif not USERS.is_on(version) and not self.machine.auth.is_empty:
             older = f"coord {RELEASES[version]} has no users, and would let everybody in"
-            done(_refused(version, f"{older}: run 'coord auth disable', and delete all users and roles"))
+            remedy = "only if you accept that, take a backup, run 'coord auth disable', and delete all users and roles"
+            done(_refused(version, f"{older}: {remedy}"))
         elif not self.machine.imports.fit(version):
             done(_refused(version, "an import is under way; try again when it has ended"))
         elif version > self.machine.version and not self._behind(version):

@@ -23,8 +23,8 @@ def unheard_warning(member: Member) -> str:
     return (
         f"the others do not reach {member.name or 'this member'} at {', '.join(member.peer_urls)}, where the cluster "
         f"knows it: if it has moved, use 'coord member update {member.id:x} --peer-urls=…' with its new URL, or "
-        "'coord renumber' on a host from 'coord init'; if it has done that, check the address and the firewall; "
-        "if this is a copy of its machine, stop it"
+        "'coord renumber' on a host from 'coord init'; if it has done that, check the address and the firewall. "
+        "But if this is a copy of its machine, stop it, and change no address: that would shut out the real member"
     )
 
 

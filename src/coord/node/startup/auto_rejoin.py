@@ -208,7 +208,8 @@ def _why_not_joined(answers: Collection[Answer], later_urls: Collection[str]) ->
         return refusals[RefusalCode.NOT_ADDED]
     if later_urls:
         return (
-            f"a cluster has called from {', '.join(later_urls)}: start it, or restart this node if it is gone for good"
+            f"a cluster has called from {', '.join(later_urls)}: start it. Only if its data is gone for good, restart "
+            "this node, which may then found an empty cluster"
         )
     return "no member of a cluster answers: start one"
 
@@ -234,4 +235,4 @@ def _describe(answer: Answer) -> str:
         return f"{answer.empty.name} is empty"
     if is_empty(answer, answer.member):
         return "is empty"
-    return "has begun to found a cluster; if it never gets one, empty its --data-dir"
+    return "has begun to found a cluster; if it never gets one, move its --data-dir aside"

@@ -29,7 +29,8 @@ class FoundingGuard:
 def why_not_beside(backup: Path) -> str:
     """Return what a member on a host says instead of founding."""
     return (
-        f"it founds no cluster beside its own backup {backup}. If other members have their data, start them. To "
-        "restore instead, stop one node, empty its --data-dir, and run 'coord snapshot restore FILE' with its "
-        "settings, or 'coord init --from FILE' after 'coord init'. To begin empty, move all members' backups away"
+        f"it founds no cluster beside its own backup {backup}. If other members have their data, start them. If "
+        "this member's data is elsewhere, mount its disk or correct --data-dir. To restore instead, stop one node, "
+        "move its --data-dir aside, and run 'coord snapshot restore FILE' with its settings, or "
+        "'coord init --from FILE' after 'coord init'. To begin empty, move all members' backups away"
     )

@@ -63,8 +63,8 @@ def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
     names = " and ".join(sorted(found))
     if any(_is_sibling(own, welcome) for welcome in found.values()):
         return (
-            f"one restored node is enough, but there is also {names}: keep one of them, stop the others, empty their "
-            "--data-dir, and start them again"
+            f"one restored node is enough, but there is also {names}: keep one of them, stop the others, move their "
+            "--data-dir aside, and start them again. If clients have written to one of them, keep that one"
         )
     if any(is_successor(welcome.cluster_id, own) for welcome in found.values()):
         return (
@@ -73,8 +73,9 @@ def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
             "node and use 'coord member remove' and 'coord member add'"
         )
     return (
-        f"{names} started before this restored node, and founded another cluster: stop them, empty their --data-dir, "
-        "and start them again; this node waits for that"
+        f"{names} started before this restored node, and founded another cluster: if these are the right hosts, and "
+        "you need none of that cluster's data, stop them, move their --data-dir aside, and start them again; "
+        "this node waits for that"
     )
 
 

@@ -171,7 +171,8 @@ class JoinService:
         node = self.node
         for member in node.machine.members.values():
             if member.id == token.replaces and (member.id == node.member_id or node.peers.is_reachable(member.id)):
-                raise RefusedError(409, f"{member.name} is running, and only a dead member is replaced: stop it first")
+                remedy = "stop it first, if the others are a majority without it"
+                raise RefusedError(409, f"{member.name} is running, and only a dead member is replaced: {remedy}")
             is_in_the_way = member.incarnation if str(url) in member.peer_urls else member.name == name
             if is_in_the_way and member.id != token.replaces:
                 remedy = f"choose another, or take a token from 'coord invite --replace {member.name}'"

@@ -31,7 +31,10 @@ def read_member_keys(config: ServeConfig) -> MemberKeys | None:
         return None
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else error
-        raise ConfigError(f"{path} cannot be used: {why}; copy it from another member, or delete it") from None
+        raise ConfigError(
+            f"{path} cannot be used: {why}; let this node read it, or copy it from another member. Move it aside only "
+            "if this node still has its data, because an empty node without this file trusts removed hosts"
+        ) from None
 
 
 async def record_member_keys(path: Path, node: Node) -> None:

@@ -109,7 +109,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
     restored = read_restored_log(_etcd_log(config))
     with database.open("rb") as file:
         if restored is None or (bolt := open_bolt(file, str(database))) is None:
-            raise DamageError(f"{data_dir / 'member'} is damaged: remove it, and restore the backup again")
+            remedy = f"move it out of {data_dir} and keep it, then restore the backup again"
+            raise DamageError(f"{data_dir / 'member'} is damaged: {remedy}")
         log("node.conversion.started", file=str(database))
         on_progress()
         snapshot = EtcdSnapshot(EtcdView(bolt, 0))

@@ -43,7 +43,8 @@ _DAMAGED: Final = (
 def translate(operation: str, error: lmdb.Error) -> NodeError:
     """Return coord's error for an error of LMDB."""
     if isinstance(error, _FULL) or any(text in str(error) for text in _EXHAUSTED):
-        return DiskFullError(f"store {operation}: {error}; free space on its file system, or compact and delete")
+        remedy = "free space on its file system, but keep the node's files; or compact and delete unneeded keys"
+        return DiskFullError(f"store {operation}: {error}; {remedy}")
     if isinstance(error, _DAMAGED):
         return DamageError(f"store {operation}: {error}; {REMEDY}")
     return DiskError(f"store {operation}: {error}")

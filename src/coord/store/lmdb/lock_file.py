@@ -38,7 +38,8 @@ def lock_store(directory: Path) -> RealLock:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT, FILE_MODE)
             undo.callback(os.close, descriptor)
             if not _try_lock(descriptor):
-                text = f"{directory} is open in another process: stop it, or choose another data directory"
+                remedy = "stop it, or choose another data directory if this is to be another node"
+                text = f"{directory} is open in another process: {remedy}"
                 raise DataDirError(Reason(text, ReasonCode.SECOND_PROCESS))
             # LMDB waits for this lock, and then trusts the table that it finds. An empty one makes it fail instead.
             os.ftruncate(descriptor, 0)

@@ -45,12 +45,11 @@ _REMEDIES: Final = {
     "stop it; to use the host again": "its pod moves that data aside by itself",
     "To rejoin, stop this node": f"To rejoin, {_EMPTY_OWN}",
     "Restore this member from the others": f"To replace this member, {_EMPTY_OWN}",
-    "keep a copy of its data directory, then remove|remove this member from the cluster and|choose an empty one, and": (
-        _EMPTY_OWN
-    ),
-    "remove it with 'coord member remove|empty (its|the) --data-dir|stop (it; to make this host|them, empty their)": (
-        _EMPTY_NAMED
-    ),
+    "keep a copy of its data directory, then remove|remove this member from the cluster and": _EMPTY_OWN,
+    "check --data-dir, and put": _EMPTY_OWN,
+    # Members of earlier releases say "empty", and their refusals are logged here too.
+    "remove it with 'coord member remove|(empty|move|move aside) (its|the) --data-dir": _EMPTY_NAMED,
+    "stop (it; to make this host|them, (empty|move) their)": _EMPTY_NAMED,
     "replace (it|the others), then run": (f"{_EMPTY_NAMED}. Then run '{{kubectl}} exec {{pod}} -- coord alarm disarm'"),
     "keep one of them, stop the others": f"keep one of them, and for the others {_EMPTY_NAMED}",
     "If none does, stop all its nodes": f"If none does, {_EMPTY_NAMED}",

@@ -159,12 +159,14 @@ def test_it_lists_possible_losses_and_asks_for_confirmation(
     error = capfd.readouterr().err
     assert "Missing is at least entry 99 of term 2: another member had it" in error
     assert "Writes that only n2 and n3 had are lost" in error
+    assert "start them instead, unless the disks were restored from snapshots: fencing tokens would" in error
     assert "The last 2 entries may never have been acknowledged" in error
     assert error.endswith("Error: nothing was changed\nadd --yes to go on\n")
     assert {**contents(path), "lock": b""} == {**before, "lock": b""}
     assert main(["recover", "--yes", f"--data-dir={path}"]) == 0
     said = capfd.readouterr().out
     assert "Recovered 6 keys" in said
+    assert "with empty data directories. Move their old ones aside" in said
     assert "Wait out the longest TTL" in said
 
 

@@ -64,7 +64,10 @@ def _recover(line: Parsed, settings: Settings) -> None:
         keys = survivor.keys
         words = [_recovered(survivor, revision), *notes]
     if names:
-        words.append(f"Start its node. When it is ready, start {names} with empty data directories.")
+        words.append(
+            f"Start its node. When it is ready, start {names} with empty data directories. Move their old ones aside, "
+            "because those may hold writes that this one lacks."
+        )
     summary = {"data_dir": str(path), "revision": revision, "totalKey": keys}
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
@@ -179,7 +182,8 @@ def _possible_losses(survivor: OfflineMember) -> Iterator[str]:
     if names:
         yield (
             f"Writes that only {names} had are lost. If enough of them can start again for a majority, start them "
-            "instead. 'coord recover --show' shows for each data directory how new it is"
+            "instead, unless the disks were restored from snapshots: fencing tokens would then repeat. "
+            "'coord recover --show' shows for each data directory how new it is"
         )
         yield (
             f"If {names} return and reach the new cluster, one of the two stops. Clusters that cannot reach each other "

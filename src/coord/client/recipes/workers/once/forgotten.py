@@ -13,6 +13,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
+from coord.client.layout.records import unreadable
 from coord.types import KeyValue
 
 PERIODS: Final = b"forgotten/periods"
@@ -35,7 +36,7 @@ def spans_in(found: Sequence[KeyValue]) -> list[Span]:
         return []
     with suppress(ValueError, TypeError, OverflowError, RecursionError):
         return [(int(first), int(last)) for first, last in json.loads(found[0].value)]
-    raise ValueError(f"the key {found[0].key.decode()!r} holds no periods: delete it, or choose another name")
+    raise unreadable(found[0], "periods")
 
 
 def encode(spans: Sequence[Span]) -> bytes:

@@ -460,7 +460,10 @@ class Caller(Work):
         if not has_mark and (is_old or forgotten.has_period(spans, ends[job.mark], now_s)):
             why = f"this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
             if not skew.behind_s:
-                why = f"it has forgotten such old periods. If a wrong date caused that, delete {key.decode()}"
+                why = (
+                    "it has forgotten such old periods. If a wrong date caused that, and old periods may run a second "
+                    f"time, delete {key.decode()}"
+                )
             raise RunFailed(f"{self.name} may have run for {job.id} already: {why}")
         writes = [op.put(key, forgotten.encode(spans))] if old else []
         early = sorted(starts.keys() - {*begun, job.mark})

@@ -18,7 +18,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from coord.client.layout.records import Due
+from coord.client.layout.records import Due, unreadable
 from coord.client.recipes.workers.once.periods import Cron, Schedule, firing_at, parse_schedule
 from coord.client.recipes.workers.once.zones import Zone, stored_zone
 from coord.types import KeyValue
@@ -183,8 +183,7 @@ def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
             for row in rows
         ]
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-        key = found[0].key.decode()
-        raise ValueError(f"the key {key!r} holds no schedules: delete it, or choose another name") from None
+        raise unreadable(found[0], "schedules") from None
     named = (one.schedule.zone.name for one, row in zip(every, rows, strict=True) if row.get("is_zone_named"))
     known = Versions(every, due, frozenset(named))
     if due is not None and all(str(one.schedule) != due.schedule for one in every):
