@@ -61,6 +61,14 @@ def test_no_other_backup_and_no_other_store_is_opened(backup: Path, tmp_path: Pa
     assert restored(backup) < AHEAD
 
 
+def test_a_restore_tells_to_keep_data_that_may_be_newer(backup: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    peers = "--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:2"
+    restored(backup, "--name=n1", "--initial-advertise-peer-urls=http://127.0.0.1:1", peers)
+    said = capfd.readouterr().out
+    assert "move this directory aside before you start its node" in said
+    assert "If those members have old data, move it aside and keep it" in said
+
+
 def test_a_scheduled_backup_counts_by_its_name(backup: Path, capfd: pytest.CaptureFixture[str]) -> None:
     backup.with_name(f"coord-{7:016x}-n-1-20270101T000000Z-{OF_0_6}.snapshot").touch()
     assert restored(backup) > OF_0_6

@@ -24,6 +24,7 @@ from tests.store.offline.test_restore import make_snapshot
         (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
         (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
         (b'{"key":"a","value":"b"}\n', "it has keys as text\ncoord import"),
+        (bytes(16) + b"\xde\xc0\xef\xbe", "it is the store of a data directory\ncoord recover --show DIR"),
         (b"hello", "it does not begin like a snapshot"),
         (b"", "it is empty"),
     ],

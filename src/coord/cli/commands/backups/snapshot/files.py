@@ -51,7 +51,7 @@ _FOREIGN: Final = (
     (0, b"\x1f\x8b", "it is compressed", "gunzip < {0} | coord snapshot verify -"),
     (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
     (0, b"{", "it has keys as text", "coord import {0}"),
-    (16, b"\xde\xc0\xef\xbe", "it is the store of a data directory", "coord recover --data-dir=DIR"),
+    (16, b"\xde\xc0\xef\xbe", "it is the store of a data directory", "coord recover --show DIR"),
 )
 """Files that are often taken for snapshots: where they have which bytes, what they are, and who takes them."""
 

@@ -204,7 +204,8 @@ def restore_file(
     if may_be_older and contents.restored_revision < LONG_REVISION_MIN:
         words.append(
             "If coord 0.6 has restored or recovered this cluster since the backup, its fencing tokens had 16 digits, "
-            "and the new ones are lower. In that case, restore again with --long-revisions."
+            "and the new ones are lower. In that case, move this directory aside before you start its node, and "
+            "restore again with --long-revisions."
         )
     return contents, words
 
@@ -230,6 +231,7 @@ def _restore(line: Parsed, settings: Settings) -> None:
     if others:
         names = ", ".join(member.name for member in others)
         words.append(f"Start {config.name}. When it is ready, start {names} with empty data directories.")
+        words.append("If those members have old data, move it aside and keep it: it may be newer than the backup.")
     summary: dict[str, Any] = {"data_dir": str(path), "revision": revision, "totalKey": contents.keys}
     show(printer.report(Report("restore", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
