@@ -107,11 +107,13 @@ def test_files_that_cannot_be_read_are_named(tmp_path: Path) -> None:
     (tmp_path / "a.gz").write_bytes(gzip.compress(TEXT.encode())[:-6])
     (tmp_path / "b.zip").write_bytes(b"PK\x03\x04")
     (tmp_path / "data").write_bytes(b"\1\0\2\n" + TEXT.encode())
+    (tmp_path / "c.journal").write_bytes(b"LPKSHHRH")
     reader, events = collector()
-    cut, zipped, binary = read_logs([str(tmp_path)], reader)
+    cut, zipped, journal, binary = read_logs([str(tmp_path)], reader)
     assert events == EVENTS
     assert cut.endswith("a.gz: it is cut off.")
     assert "unpack" in zipped
+    assert "-o json --all |" in journal
     assert binary.endswith("data.")
 
 
