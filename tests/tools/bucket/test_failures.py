@@ -75,6 +75,11 @@ def test_usual_endpoints_are_taken(endpoint: str) -> None:
     ("error", "message"),
     [
         ("Error performing PUT http://metadata/latest/api/token in 9s - HTTP error", "there are no credentials"),
+        (ANSWER.replace("/vault", "/latest/meta-data/") + "404 Not Found: no role", "(https://host: 404: no role)"),
+        ("Error performing PUT https://host/ in 1s - HTTP error: error sending", "does not answer (error sending)"),
+        ("HTTP error\n\nDebug source:\nError {\n  source: TimedOut,\n}", "the server does not answer (TimedOut)"),
+        ("DeleteObjects request failed for key a: why (code: Busy)", "the server has answered with 200 Busy: why"),
+        (ANSWER.replace("GET", "PUT").replace("sig", "uploadId") + "400 Bad Request", "has answered with 400"),
         ("Generic S3 error: Missing SecretAccessKey", "there are no credentials"),
         (f"{ANSWER}400 Bad Request: <Code>ExpiredToken</Code><Token-0>SECRET</Token-0>", "refuses the credentials"),
         (f"{ANSWER}400 Bad Request: <Code>PermanentRedirect</Code><Message>region</Message>", "set AWS_REGION"),
@@ -147,12 +152,14 @@ def test_any_body_becomes_one_short_line(body: str, said: str) -> None:
     [
         *("key/hush+1", "key%2Fhush%2B1", "sas+hush", "proxy@hush", "http://me:hush@proxy", "/a?x=hush"),
         *("Signature=hush", "sig=hush", "x-amz-security-token:hush", "Token: hush1", "Bearer Hush.hush", "eyJhush.a"),
-        f"hush{'0a' * 18}",
+        *(f"hush{'0a' * 18}", "inlonghushwordin", "a +hush+ b"),
     ],
 )
 def test_a_secret_that_the_server_repeats_is_hidden(secret: str) -> None:
     environ = {
         "AWS_ACCESS_KEY_ID": "key",
+        "AWS_SESSION_TOKEN": "longhushword",
+        "AZURE_CLIENT_SECRET": "+hush+",
         "AWS_SECRET_ACCESS_KEY": "key/hush+1",
         "AZURE_STORAGE_SAS_TOKEN": "sv=1&sig=sas%2Bhush&sp=w",
         "https_proxy": "http://me:proxy%40hush@proxy:3128",

@@ -113,6 +113,12 @@ def test_an_upload_counts_if_only_its_confirmation_was_lost(denied: str, is_name
     assert (bucket.seen.count("complete"), bucket.objects[URL.key] == LARGE) == (2, True)
 
 
+def test_a_denied_cleanup_does_not_hide_that_an_upload_has_arrived(bucket: FakeS3) -> None:
+    bucket.faults = {"complete": [done_but_failed], "abort": [refuses(403, "AccessDenied")]}
+    write(LARGE)
+    assert "abort" in bucket.seen
+
+
 def test_a_repeated_write_counts_where_objects_cannot_be_replaced(bucket: FakeS3) -> None:
     bucket.faults = {"put": [done_but_failed, refuses(403, "AccessDenied")]}
     write(b"small")
@@ -168,6 +174,13 @@ def test_a_refusal_without_a_body_gets_its_reason(bucket: FakeS3) -> None:
         Storage.of(URL).version(URL)
 
 
+def test_a_refusal_stands_if_asking_for_its_reason_succeeds(bucket: FakeS3) -> None:
+    bucket.objects[URL.key] = b"there"
+    bucket.faults = {"head": [refuses(403, "")]}
+    with pytest.raises(DeniedError, match=r"no permission for that \(403\)$"):
+        Storage.of(URL).version(URL)
+
+
 def failure_of_list(monkeypatch: pytest.MonkeyPatch, **variables: str) -> str:
     """Return the error of a list that is not repeated."""
     from_url = storage.from_url
@@ -218,4 +231,5 @@ def test_a_refused_certificate_has_its_reason(
     with fake_s3(monkeypatch, tls):
         assert first in failure_of_list(monkeypatch)
         said = failure_of_list(monkeypatch, SSL_CERT_FILE=str(file))
+    assert ("marked as a CA" in said) == is_ca
     assert (second in said, "although SSL_CERT_FILE is set" in said, "name its CA" in said) == (True, True, False)

@@ -63,7 +63,7 @@ def test_a_folder_that_cannot_be_listed_is_not_called_empty(bucket: FakeS3, tmp_
     assert [run("snapshot", "list", *words)[0] for words in ([], [""], ["a", "b"])] == [128] * 3
 
 
-@pytest.mark.parametrize("data", [b"coord-snapshot\r\n\0\0", b"{ overwritten"], ids=["cut", "overwritten"])
+@pytest.mark.parametrize("data", [b"coord-snapshot\r\n\0\0", b"{ overwritten", b""], ids=["cut", "text", "empty"])
 @pytest.mark.parametrize(
     "line",
     [
@@ -90,6 +90,12 @@ def test_a_directory_of_backups_and_a_damaged_file_in_it_point_to_the_list(tmp_p
     ):
         assert run(*map(str, words))[1].endswith(f"coord snapshot list '{folder}'\n")
     assert "snapshot list" not in run("snapshot", "verify", str(folder / "by-hand"))[1]
+
+
+def test_an_empty_file_of_keys_is_no_damaged_backup(bucket: FakeS3) -> None:
+    bucket.objects["coord/keys.jsonl"] = b""
+    with Stored.find(f"{FOLDER}keys.jsonl").copy() as file:
+        assert file.read() == b""
 
 
 def test_a_failure_of_this_host_does_not_point_to_the_list() -> None:

@@ -94,6 +94,9 @@ class Stored:
     def copy(self) -> Iterator[BinaryIO]:
         """Yield the content as a file without a name, for those who do not read it in order."""
         with pointing_to_list(str(self.version.url.beside(""))), tempfile.TemporaryFile() as file:
+            # An empty text is a valid file to import, but an empty backup is a damaged one.
+            if not self.version.size_bytes and backups_among([self.version.url.key.rpartition("/")[2]]):
+                raise DamageError(f"{self} is not a complete snapshot: it is empty")
             with self._download() as pipe:
                 shutil.copyfileobj(pipe, file)
             file.seek(0)
