@@ -128,7 +128,9 @@ def test_a_repeated_write_counts_where_objects_cannot_be_replaced(bucket: FakeS3
 @pytest.mark.parametrize("fault", [refuses(409, "OperationAborted"), refuses(400, "InvalidBlockList")])
 def test_two_hosts_may_write_the_same_name(fault: Fault, bucket: FakeS3) -> None:
     bucket.objects[URL.key] = b"of the other host"
-    bucket.faults = {"put": [fault, fault]}
+    bucket.faults = {"put": [fault] * 3}
+    write(b"of this host", is_name_new=True)
+    bucket.faults["list"] = [refuses(403, "AccessDenied")]
     write(b"of this host", is_name_new=True)
     with pytest.raises(CommandError, match="has answered with 40"):
         write(b"of this host")

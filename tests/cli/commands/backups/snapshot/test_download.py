@@ -155,13 +155,23 @@ def test_the_hint_of_a_failed_save_fits_its_cause(error: ApiError, serializable:
 
 @frozen
 class BusyNode(SlowNode):
-    """Serves other backups until the command has paused twice."""
+    """Serves other backups until the command has paused three times."""
 
     def snapshot(self, backup: int = 0, offset: int = 0, **_: object) -> SnapshotResponse:
-        if len(self.polls) < 2:
+        if len(self.polls) < 3:
             with cluster_errors():
                 raise ResourceExhausted("it serves 2 backups already")
         return SnapshotResponse(Header(1, 1, 1, 1), 7, len(self.data), self.data[offset:])
+
+
+@frozen
+class FirstIsBusy(BusyNode):
+    def client(self):
+        return BusyNode(self.data, polls=[0.0] * 3 * (self.endpoints != ("n1",))).client()
+
+
+def test_a_save_asks_the_next_node_before_it_waits(data: bytes) -> None:
+    assert b"".join(fetch(cast(Settings, FirstIsBusy(data, ("n1", "n2"))), serializable=False)) == data
 
 
 def test_a_save_can_wait_for_its_turn(data: bytes, monkeypatch: pytest.MonkeyPatch, capsys) -> None:

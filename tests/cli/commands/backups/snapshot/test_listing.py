@@ -93,7 +93,9 @@ def test_a_directory_of_backups_and_a_damaged_file_in_it_point_to_the_list(tmp_p
 
 
 def test_an_empty_file_of_keys_is_no_damaged_backup(bucket: FakeS3) -> None:
-    bucket.objects["coord/keys.jsonl"] = b""
+    bucket.objects |= {"coord/keys.jsonl": b"", f"coord/{NEW}": b"whole"}
+    with Stored.find(FOLDER).copy() as file:
+        assert file.read() == b"whole"
     with Stored.find(f"{FOLDER}keys.jsonl").copy() as file:
         assert file.read() == b""
 
