@@ -120,7 +120,9 @@ _CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {
     ),
     ConnectionCause.FORBIDDEN: "the node, or a proxy before it, must allow this client",
     ConnectionCause.OTHER_PROTOCOL: "that is no client port of coord: name one with --endpoints; the default is 7379",
-    ConnectionCause.OTHER_CLUSTER: "name only members of one cluster with --endpoints",
+    ConnectionCause.OTHER_CLUSTER: (
+        "name only members of one cluster with --endpoints; if a node has lost its data, bring the data back"
+    ),
 }
 """If endpoints differ, the first of these counts: it will not pass by itself."""
 _ABSENT_HINT: Final = (
