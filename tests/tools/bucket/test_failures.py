@@ -134,6 +134,7 @@ def test_each_refusal_has_the_code_and_the_message(status: int, code: str, actio
     [
         ('{"error": "invalid_grant", "error_description": "No such account"}', "400 invalid_grant: No such account"),
         ("<html><title>Blocked by policy</title>Authorization: x</html>", "400: Blocked by policy"),
+        ("<html><body><h1>Blocked by policy 7</h1></body></html>", "400: Blocked by policy 7"),
         (
             "Client sent an HTTP request to an HTTPS server.\nmore",
             "400: Client sent an HTTP request to an HTTPS server.",
@@ -141,7 +142,7 @@ def test_each_refusal_has_the_code_and_the_message(status: int, code: str, actio
         ("<Message>a\x1b[2Jb</Message>", "400: a\\x1b[2Jb"),
         (f"<Message>{'long ' * 9_000}</Message>", f"400: {'long ' * 99}…"),
     ],
-    ids=["json", "html", "text", "escape", "long"],
+    ids=["json", "html", "no title", "text", "escape", "long"],
 )
 def test_any_body_becomes_one_short_line(body: str, said: str) -> None:
     assert explain(f"{ANSWER}400 Bad Request: {body}", "list", URL, VARIABLES).text.endswith(f"with {said}")

@@ -120,7 +120,8 @@ def _read_body(body: str) -> tuple[str, str]:
     if body.lstrip().startswith("{"):
         message = _first(r'"(?:[Mm]essage|error_description)": *"((?:[^"\\]|\\.)*)"', body)
         return _first(r'"(?:[Cc]ode|error)": *"([^"]*)"', body), message.replace("\\/", "/")
-    return "", _element("title", body) if body.lstrip().startswith("<") else body.strip().partition("\n")[0]
+    text = _element("title", body) or html.unescape(re.sub(r"<[^<>]*>", " ", body[:_SEARCHED_MAX]))
+    return "", (text if body.lstrip().startswith("<") else body).strip().partition("\n")[0]
 
 
 def _element(name: str, body: str) -> str:
