@@ -108,6 +108,30 @@ def test_a_program_goes_on_after_a_recovery_and_after_the_loss_of_all(
         assert is_refused(three, one)
 
 
+def test_a_volume_is_recovered_on_a_host_with_another_name_address_and_key(hosts: list[Host]) -> None:  # noqa: F811
+    one, two, new, joiner = hosts
+    one.start("init")
+    two.start("join", one.tokens()[0])
+    two.wait_for("one of 2 voters")
+    assert two.run("put", "a", "on the volume") == 0
+    one.close()
+    two.close()
+    new.start("init", f"--ca={one.dir}")
+    new.tokens()
+    new.close()
+    shutil.rmtree(new.dir / "data")
+    shutil.copytree(two.dir / "data", new.dir / "data")
+
+    new.spawn("-m", "coord", "recover", f"--dir={new.dir}", "--yes")
+    (token,) = new.tokens()
+    joiner.start("join", token)
+    joiner.wait_for("one of 2 voters")
+    assert joiner.voters() == ["n1", "n2"]
+    with joiner.client() as client:
+        assert client.get("a").value == b"on the volume"
+    assert is_refused(new, two)
+
+
 def test_a_host_that_is_set_up_goes_back_to_a_backup(hosts: list[Host], capsys: Capture) -> None:  # noqa: F811
     one, two, three, _ = hosts
     backup = one.place / "backup"

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from coord.disk import Disk
 from coord.errors import DataDirError
-from coord.protocol.entries import Membership
+from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
 from coord.store.data_directory import (
     LINEAGE_NAME,
@@ -42,6 +42,7 @@ def force_new_cluster(
     random64: Callable[[], int],
     *,
     policy: Policy = BY_HAND,
+    on_this_host: Callable[[Member], Member] = lambda member: member,
     wall_clock: Callable[[], float] = time.time,
 ) -> tuple[int, list[str]]:
     """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
@@ -57,7 +58,7 @@ def force_new_cluster(
     try:
         writer = NewClusterWriter.begin(stage, random64, policy, wall_clock())
         copy_pairs(survivor, writer)
-        index = writer.finish(_membership(survivor, policy.keeps_others), index, term)
+        index = writer.finish(_membership(survivor, policy.keeps_others, on_this_host), index, term)
     finally:
         stage.close()
     wal, log = recover_log(
@@ -79,7 +80,7 @@ def force_new_cluster(
     return writer.revision, writer.notes
 
 
-def _membership(survivor: OfflineMember, keeps_others: bool) -> Membership:
+def _membership(survivor: OfflineMember, keeps_others: bool, on_this_host: Callable[[Member], Member]) -> Membership:
     """Return the members.
 
     S1: no incarnation is known, so that the others can come with empty data directories. S52: their keys end.
@@ -87,7 +88,8 @@ def _membership(survivor: OfflineMember, keeps_others: bool) -> Membership:
     members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
     return Membership(
         tuple(
-            evolve(member, is_learner=False, becomes_voter=False)
+            # The data may have come from another host, with another name, address and key.
+            evolve(on_this_host(member), is_learner=False, becomes_voter=False)
             if member.id == survivor.identity.member
             else evolve(
                 member,

@@ -15,8 +15,10 @@ from coord.config.addresses import parse_url
 from coord.disk import RealDisk
 from coord.errors import ApiError, ConnectionFailed, DeadlineExceeded, NodeError, Unavailable
 from coord.helpers.members_file import MemberUrls, read_members
+from coord.protocol.entries import Member
 from coord.protocol.invites import Token
 from coord.store.offline.reader import OfflineMember, open_member
+from coord.tools.certs.cluster_ca import fingerprint_of
 from coord.tools.errors import CommandError
 from coord.tools.recovery_check import TO_GIVE_UP
 from coord.tools.setup import exchange, keys, membership
@@ -89,6 +91,20 @@ class Recovery(Host):
                 raise
             self.start(lambda: self._invite(show))
 
+    def on_this_host(self, member: Member) -> Member:
+        """Return the surviving member with this host's name, peer URLs and key.
+
+        They differ if the data volume was moved to a new host, or if the host was renumbered without a quorum. New
+        members would then dial the old address, and refuse this host's key.
+        """
+        urls = self.config.initial_advertise_peer_urls
+        if (peer_urls := tuple(map(str, urls))) != member.peer_urls:
+            member = evolve(member, peer_urls=peer_urls, given_urls=())
+        # A member without a registered key registers its own, once the cluster version allows that.
+        if member.key and (files := self.config.host_files) is not None:
+            member = evolve(member, key=fingerprint_of(files.key))
+        return evolve(member, name=self.config.name)
+
     def _recover_data(self, confirm: Callable[[OfflineMember], None], force: Callable[[OfflineMember], None]) -> None:
         with open_member(RealDisk(), Path(self.config.data_dir)) as survivor:
             # An interrupted run may have dropped the lost members, and its new cluster may have served since.
@@ -98,9 +114,12 @@ class Recovery(Host):
                 return
             confirm(survivor)
             machine = survivor.machine
-            gone = survivor.machine.removed | {survivor.identity.member}
             # The new cluster does not list them, so a repeated command would not know their names.
-            lost = {one.name for one in machine.members.values() if one.name and one.id not in gone}
+            lost = {one.name for one in machine.members.values() if one.name and one.id not in machine.removed}
+            # If this host has the name of a lost member, the survivor's former name is the one that is free.
+            lost.discard(
+                self.config.name if self.config.name in lost else machine.members[survivor.identity.member].name
+            )
             self._save(lost=sorted(lost | set(self._progress().lost)))
             force(survivor)
 

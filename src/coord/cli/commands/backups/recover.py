@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from attrs import evolve, frozen
@@ -21,6 +21,7 @@ from coord.config import ServeConfig, load, read_file
 from coord.disk import ReadOnlyDisk, RealDisk
 from coord.helpers.printable import join_lines
 from coord.mvcc.revisions.revision_floor import LONG_REVISION_MIN
+from coord.protocol.entries import Member
 from coord.protocol.features import RESTORE_TIMES
 from coord.store.member_folder import data_path
 from coord.store.offline.policy import BY_HAND, RECOVER_HOST, WAIT_FOR_HOLDERS, Policy
@@ -72,10 +73,18 @@ def _recover(line: Parsed, settings: Settings) -> None:
     show(printer.report(Report("recover", (), (), summary, [*words, WAIT_FOR_HOLDERS])))
 
 
-def _force(survivor: OfflineMember, line: Parsed, config: ServeConfig, policy: Policy) -> tuple[int, list[str]]:
+def _force(
+    survivor: OfflineMember,
+    line: Parsed,
+    config: ServeConfig,
+    policy: Policy,
+    on_this_host: Callable[[Member], Member] = lambda member: member,
+) -> tuple[int, list[str]]:
     policy = evolve(policy, has_long_revisions=line.on("long-revisions"))
     traces = Traces.around(config)
-    revision, notes = force_new_cluster(RealDisk(), survivor, _random64, policy=traces.inform(policy))
+    revision, notes = force_new_cluster(
+        RealDisk(), survivor, _random64, policy=traces.inform(policy), on_this_host=on_this_host
+    )
     return revision, [*notes, *traces.remember(revision)]
 
 
@@ -103,7 +112,7 @@ def _recover_host(line: Parsed) -> None:
         _confirm(survivor, line)
 
     def force(survivor: OfflineMember) -> None:
-        revision, notes = _force(survivor, line, host.config, RECOVER_HOST)
+        revision, notes = _force(survivor, line, host.config, RECOVER_HOST, host.on_this_host)
         for text in (_recovered(survivor, revision), *notes, WAIT_FOR_HOLDERS):
             show_message(text)
 

@@ -168,7 +168,7 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
     """Return the host that `coord init` or `coord join` has set up. The command has `HOST_FLAGS`."""
     layout = layout_of(line)
     if not _has_settings(layout):
-        hint = "if they had --dir, give the same here"
+        hint = "if they had --dir, give the same here; for a lone volume, see the manual's 'A volume on a new host'"
         raise CommandError(f"neither 'coord init' nor 'coord join' has set up a node in {layout.home}", hint=hint)
     host = host_of(line, kind, read_file(str(layout.settings)))
     if host.systemd:
