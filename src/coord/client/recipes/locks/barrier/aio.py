@@ -68,7 +68,8 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
         session = self._session
         session.check()
         party = self._party.clone(session.lease_deadline)
-        # Two tasks of one session could never be in the barrier together, so the second one is refused.
+        # Reserve the party's key within the session. A session is a single party, so a second task of the same session
+        # is refused: the two could never be in the barrier together.
         await session.claim(party, party, task=self._thread)
         self._party = party
         self._scope = session.driver.loop.scope()
@@ -91,7 +92,7 @@ class DoubleBarrier(AbstractAsyncContextManager["DoubleBarrier"]):
     ) -> None:
         await self._session.leave(self._party)
         if kind is None:
-            # A party that failed leaves at once, and does not wait for the others.
+            # Only a party whose block succeeded waits for the others to finish. After an exception, it leaves at once.
             await run(self._session.driver, self._party.await_others())
 
     def end(self, why: str) -> None:

@@ -1,9 +1,11 @@
-"""The steps of a barrier, which one program holds, and of a double barrier, which parties pass together. Pure.
+"""The protocols of the barrier and the double barrier, as generators that do no I/O themselves.
 
-In a double barrier, each party has a key, `name/party/` + the id of its lease. One more key, `name/party/round`, lists
-the parties that have come together, as a JSON object from lease ids to create revisions. It tells a slow party that all
-were there, even if a fast one has left again. A round is over when none of its parties has its key any more, so the
-remains of a crash delay nobody.
+A barrier is a single key, which one program holds up while others wait.
+
+In a double barrier, each party has a key, `name/party/` + the id of its lease. A round is one group of parties that
+pass the barrier together. The key `name/party/round` lists them, as a JSON object from lease ids to create revisions.
+From this list a slow party learns that everyone had arrived, even if a fast party has already left. A round is over
+when all of its parties' keys are gone, so a list that was left behind by a crash delays nobody.
 """
 
 from __future__ import annotations
@@ -53,31 +55,34 @@ def await_release(key: bytes) -> Steps[None]:
 
 @define(eq=False)
 class Party:
-    """One of the parties that enter and leave together."""
+    """One participant in a double barrier, with the steps by which it enters and leaves."""
 
     lease_deadline: LeaseDeadline
     name: str
-    """Its kind and name, for messages."""
+    """The barrier as error messages name it, such as `double barrier 'load'`."""
     prefix: bytes
     parties: int
-    """How many parties make a round."""
+    """How many parties must arrive before the barrier lets them in."""
     create_revision: int = field(default=0, init=False)
     outage: CoordError | None = field(default=None, init=False)
     _gathered: dict[bytes, int] = field(factory=dict, init=False)
-    """The keys of all parties of its round, with their create revisions."""
+    """The keys of all parties that entered the barrier together with this party, mapped to their create revisions."""
     advice: ClassVar[str] = "a session is one party, so use a session for each task"
 
     def clone(self, lease_deadline: LeaseDeadline) -> Party:
-        """Return a new party like this one, under the current lease of its session."""
+        """Return a fresh party for the same barrier, whose key uses the given lease."""
         return Party(lease_deadline, self.name, self.prefix, self.parties)
 
     @property
     def key(self) -> bytes:
-        """Its key."""
+        """The key that announces this party: the barrier's prefix plus the session's lease id."""
         return contender_key(self.prefix, self.lease_deadline.lease)
 
     def enter(self) -> Steps[None]:
-        """Return once it is part of a full round. Raises `SessionLost`. In any case, `leave` removes the key."""
+        """Put this party's key, and wait until enough parties have arrived.
+
+        Raises `SessionLost`. Whether this succeeds or fails, the caller must run `leave` to remove the key.
+        """
         put = op.put(self.key, b"", lease=self.lease_deadline.lease)
         try:
             yield from call_until_lost(self, requests.txn([create_revision(self.key) == 0], [put], []))
@@ -89,8 +94,8 @@ class Party:
             revision, present, last_round = yield from self._read(self.lease_deadline.check)
             self.lease_deadline.check()
             self.create_revision = self.create_revision or present.get(self.key, 0)
-            # S20: the answer to the put may be a recorded one, and the key deleted since. Only the read shows who is
-            # there.
+            # S20: if the put was retried, its response may be a replay of the first attempt's, and the key may have
+            # been deleted since. So only the read above shows whether this party is still present.
             if not self.create_revision or present.get(self.key) != self.create_revision:
                 raise SessionLost(f"{self.name} cannot be entered: the key of this party was deleted while it waited")
             gathered = _decode_round(self.prefix, last_round)
@@ -98,7 +103,8 @@ class Party:
                 self._gathered = gathered
                 return
             chosen = sorted(present, key=lambda key: present[key])[: self.parties]
-            # The last party that is needed writes the round. If it leaves first, another one becomes the last.
+            # The party whose arrival completes the group writes the `round` key, which lets them all in. If that party
+            # leaves before it writes the key, the next party to complete the group does so.
             writes_round = len(chosen) == self.parties and chosen[-1] == self.key
             if writes_round and not _is_any_present(gathered, present):
                 yield from self._write_round({key: present[key] for key in chosen}, last_round)
@@ -106,13 +112,13 @@ class Party:
                 yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix))
 
     def leave(self) -> Steps[None]:
-        """Remove its key, without waiting for the others."""
+        """Delete this party's key without waiting for the other parties, and clean up the round if it is over."""
         if (yield from remove_key(self.key, self.lease_deadline.lease)):
             _, present, last_round = yield from self._read()
             yield from self._delete_ended_round(present, last_round)
 
     def await_others(self) -> Steps[None]:
-        """Return once all parties of its round have left, or are gone."""
+        """Wait until the keys of all parties that entered together with this party are gone."""
         while True:
             revision, present, last_round = yield from self._read()
             if not _is_any_present(self._gathered, present):
@@ -121,7 +127,7 @@ class Party:
         yield from self._delete_ended_round(present, last_round)
 
     def _delete_ended_round(self, present: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
-        """Remove a round that has no party left."""
+        """Delete the `round` key if none of the parties that it lists is still present."""
         if last_round is not None and not _is_any_present(_decode_round(self.prefix, last_round), present):
             is_same = mod_revision(last_round.key) == last_round.mod_revision
             yield from read_with_retry(requests.txn([is_same], [op.delete(last_round.key)], []))
@@ -137,7 +143,10 @@ class Party:
     def _read(
         self, check: Callable[[], None] = lambda: None
     ) -> Steps[tuple[Revision, dict[bytes, int], KeyValue | None]]:
-        """Read the revision, the parties that are there with their create revisions, and the last round."""
+        """Read the barrier's keys, retrying through outages.
+
+        Return the revision of the read, the create revision of each party's key, and the `round` key if it exists.
+        """
         found = yield from read_with_retry(requests.range_(self.prefix, {"prefix": True}, 0), check)
         present = {kv.key: int(kv.create_revision) for kv in found.kvs if is_contender(self.prefix, kv)}
         rounds = [kv for kv in found.kvs if kv.key == self.prefix + _ROUND]
@@ -149,7 +158,7 @@ def _is_any_present(gathered: dict[bytes, int], present: dict[bytes, int]) -> bo
 
 
 def _decode_round(prefix: bytes, kv: KeyValue | None) -> dict[bytes, int]:
-    # Anything else that was written there is not a round, and gets overwritten.
+    # A value that is not a JSON object is treated as a round without parties, so the next round overwrites it.
     with suppress(ValueError, AttributeError, RecursionError):
         return (
             {} if kv is None else {prefix + lease.encode(): created for lease, created in json.loads(kv.value).items()}
@@ -158,7 +167,7 @@ def _decode_round(prefix: bytes, kv: KeyValue | None) -> dict[bytes, int]:
 
 
 def party_of(lease_deadline: LeaseDeadline, name: Key, parties: int) -> Party:
-    """Return a party of a double barrier."""
+    """Return a `Party` for the double barrier `name`. Raises `ValueError` if `parties` is out of range."""
     if not 1 <= integer(parties) <= PARTIES_MAX:
         raise ValueError(f"a double barrier has 1 to {PARTIES_MAX} parties, not {parties}")
     barrier = key_bytes(name)

@@ -1,4 +1,4 @@
-"""Runs a function on one process of many: in whichever leads an election. For both clients."""
+"""The `@elected` decorator, which runs a function only in the process that leads an election. For both clients."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ class BlockingLeadership(BlockingOwnership):
 
     @property
     def value(self) -> bytes:
-        """The value that others see: the last one proclaimed, at first that of `lead`."""
+        """The value that observers see: the last one proclaimed, or else the one that was passed to `lead`."""
         return self._contender.value
 
     def proclaim(self, value: bytes) -> Revision:
@@ -29,7 +29,8 @@ class BlockingLeadership(BlockingOwnership):
             return run_steps(self._driver, self._contender.proclaim(value))
         except FenceLost:
             self.end("its key was deleted")
-            # S24: the error gives the reason that was noticed first.
+            # S24: raise `LeadershipLost` instead of `FenceLost`. If the lease was lost before the key was found
+            # deleted, the error reports that earlier reason.
             self.check()
             raise
 

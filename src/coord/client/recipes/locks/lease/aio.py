@@ -1,4 +1,4 @@
-"""Holds the lease of a session on an event loop."""
+"""The async core of a session: grants and revokes its lease, and deletes the keys that its tasks have used."""
 
 from __future__ import annotations
 
@@ -35,19 +35,25 @@ from coord.runtime.loop import Loop, Nursery
 from coord.types import LEASE_ID_MAX, LeaseId
 
 Holders = dict[tuple[object, bytes], dict[Any, Any]]
-"""For each task and name, the locks by which the task holds the name: see `lock/reentry.py`."""
+"""Maps a task and a lock name to the locks that the task holds under that name. `lock/reentry.py` uses it to detect a
+task that asks for a lock that it already holds."""
 _CLOSING_PASSES: Final = 3
-"""The passes of asyncio's event loop until the blocks of a dropped generator have begun to end."""
+"""How many iterations of asyncio's event loop it takes until a dropped async generator has started to exit its `with`
+blocks."""
 
 
 async def let_generators_close(loop: Loop) -> None:
-    """Wait before a task is refused. The holder may be a dropped generator, which asyncio is about to close."""
+    """Yield to the event loop a few times, so that asyncio can close async generators that were dropped.
+
+    Call this before refusing a task because a lock is already held: the holder may be such a generator, which is about
+    to release the lock.
+    """
     for _ in range(_CLOSING_PASSES):
         await loop.checkpoint()
 
 
 class LeaseHolder(LeaseState):
-    """What recipes need of a session: a lease that is granted, renewed and revoked, and the keys claimed under it."""
+    """The core of a session: a lease that is granted, renewed and revoked, and the keys that tasks use under it."""
 
     def __init__(self, driver: Driver, nursery: Nursery, keepalive: KeepAlive, clock: Clock, ttl_s: int) -> None:
         super().__init__(clock, ttl_s, "async with")
@@ -55,11 +61,12 @@ class LeaseHolder(LeaseState):
         self._loop = driver.loop
         self.nursery = nursery
         self.dependents: dict[Dependent, None] = {}
-        """What ends with the session: locks, leaderships and waits."""
+        """The locks, leaderships and waits to notify when the session is lost or closed, as an ordered set."""
         self._keepalive = keepalive
         self._is_closed = False
         self._waits_at_limit = True
-        """False if its owner tries again by itself, and needs to know of each refusal."""
+        """Whether the lease grant is retried when a per-user limit rejects it. The session pool sets this to False,
+        because it retries by itself and needs to see each rejection."""
         self._ended = self._loop.event()
         self._claims = Claims()
         self._holders: Holders = {}
@@ -71,7 +78,8 @@ class LeaseHolder(LeaseState):
         self.driver.require_own_run()
         self._note_entry()
         self._require_open_client()
-        # The client chooses the id. So a retry asks for the same lease, and a grant without an answer can be revoked.
+        # The client chooses the lease id. That way a retry asks for the same lease, and the lease can be revoked even
+        # if the response to the grant never arrives.
         lease = LeaseId(self.driver.core.rotation.random.randint(1, LEASE_ID_MAX))
         lease_deadline = LeaseDeadline(self._clock, lease, stalls=Stalls(self._clock))
         sent_at = self._clock()
@@ -87,7 +95,8 @@ class LeaseHolder(LeaseState):
             self.lease_deadline = lease_deadline
             self._keepalive.add(self)
         except BaseException as error:
-            # After a clear refusal there is no lease. After any other error there may be one.
+            # If the cluster definitely rejected the grant, there is no lease. After an unknown outcome, a cancellation
+            # or the closing of the client, the lease may exist, so revoke it.
             if isinstance(error, OutcomeUnknown | ClientClosed) or not isinstance(error, CoordError):
                 self._keepalive.discard(self)
                 await self._revoke(lease)
@@ -116,14 +125,22 @@ class LeaseHolder(LeaseState):
         await self._revoke(self.lease_deadline.lease)
 
     def _give_up(self, why: str) -> None:
-        """Tell all that depends on the session. This has to come before the revocation."""
+        """Stop renewing the lease, mark the session as lost, and notify its locks and waits.
+
+        This must happen before the lease is revoked, so that the holders know before another client can take their
+        locks.
+        """
         self._keepalive.discard(self)
         self._report_if_lost()
         self.lease_deadline.lose(why)
         self.end()
 
     def _report_if_lost(self) -> None:
-        """Tell the cluster of a loss, once. After a stall, a holder may leave before `end`, so it calls this first."""
+        """Report to the cluster, at most once, that the session was lost and which keys it held.
+
+        `end` calls this, and so does the release of a key. After a stall, a holder may release its lock before `end`
+        runs, and its key would then be missing from the report.
+        """
         if self._is_reported or not self.is_lost or self.lease_deadline.cause is None:
             return
         self._is_reported = True
@@ -132,9 +149,11 @@ class LeaseHolder(LeaseState):
             self._keepalive.reports.add(self.lease_deadline, keys)
 
     async def _revoke_when_unused(self) -> None:
-        """Revoke a lost lease, which the cluster may keep for a further TTL, with keys that stand in the client's way.
+        """Revoke the lease of a lost session, once no task uses its keys any more.
 
-        S24: this waits for the blocks of its locks, which need the margin before the lease's end to stop.
+        The cluster may otherwise keep the lease for another TTL, and its keys would block this client's new attempts.
+        S24: the revocation waits until the blocks of the session's locks have exited, because they rely on the safety
+        margin before the lease's real expiry to stop their work.
         """
         if self._claims:
             is_unused = self._loop.event()
@@ -158,7 +177,7 @@ class LeaseHolder(LeaseState):
         self.driver.require_own_run()
         await self._ended.wait()
 
-    # -- for recipes
+    # -- methods that recipes use
 
     @property
     def was_closed(self) -> bool:
@@ -166,11 +185,11 @@ class LeaseHolder(LeaseState):
         return self._is_closed
 
     def clone(self) -> LeaseHolder:
-        """Return a new holder with the same TTL. It gets a lease of its own when it is entered."""
+        """Return a new session with the same TTL. It gets a lease of its own when it is entered."""
         return LeaseHolder(self.driver, self.nursery, self._keepalive, self._clock, self._requested_ttl_s)
 
     def end(self) -> None:
-        """Cancel what depends on the session, because its lease is lost."""
+        """Notify the session's locks and waits that its lease is lost or closed, which cancels them."""
         self._report_if_lost()
         self._ended.set()
         self._report_end()
@@ -179,10 +198,12 @@ class LeaseHolder(LeaseState):
         self._claims.wake_all()
 
     async def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf, task: object = None) -> None:
-        """Claim a key until `leave`, for this task or for `task`, which is a thread of a blocking client.
+        """Reserve the claimant's key within this session until `leave` is called. This sends no request.
 
-        While another task has the key, or it is still to be removed (S26), this waits. Raises `LockTimeout` at the
-        deadline, and `ValueError` if the key was claimed through another object than `shared`.
+        The claim belongs to the current task, or to `task` if given, which identifies a thread of a blocking client. If
+        another task has the key, or its delete is still pending (S26), this waits. Raises `LockTimeout` at the
+        deadline, and `ValueError` if this task has already claimed the key, or another task did with a different
+        `shared` object.
         """
         self.driver.require_own_run()
         claim = Claim(claimant, shared, task or weak_task(self._loop.task()))
@@ -209,9 +230,10 @@ class LeaseHolder(LeaseState):
             raise
 
     async def leave(self, claimant: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
-        """Remove a claimant's key, and return whether the cluster has done it in time (S26).
+        """Delete the claimant's key, and return whether the cluster confirmed that in time.
 
-        `when_sent` is called once the request was sent, if one is needed.
+        If it did not, the delete is retried in the background (S26). `when_sent` is called right after the request is
+        sent, if a request is needed.
         """
         return await self._leave_all([claimant], when_sent)
 
@@ -219,11 +241,12 @@ class LeaseHolder(LeaseState):
         self, claimants: Sequence[Claimant], when_sent: Callable[[], object] | None, timeout_s: float = 0.0
     ) -> bool:
         claimants = list(filter(self._claims.has_key, claimants))
-        is_removed = not claimants or self.is_lost  # a key is deleted with its lease
+        is_removed = not claimants or self.is_lost  # the keys of a lost session are deleted with its lease
         if is_removed:
             self._report_if_lost()
         for claimant in claimants:
-            self._claims.leave(claimant, pending_delete=True)  # from now on, any claim may wait for the key
+            # Mark the key as being deleted. From now on, any new claim waits for it instead of being refused.
+            self._claims.leave(claimant, pending_delete=True)
         try:
             if not is_removed:
                 await run(self.driver, remove_keys(claimants), timeout_s or self.driver.cleanup_timeout_s, when_sent)
@@ -239,11 +262,17 @@ class LeaseHolder(LeaseState):
         return is_removed
 
     def unclaim(self, claimant: Claimant) -> None:
-        """Let the next task have a key at once. The caller sees to its delete."""
+        """Drop the claim at once, so that the next task can use the key.
+
+        The caller must delete the key if it exists.
+        """
         self._claims.leave(claimant)
 
     def _release_in_background(self, claimant: Claimant, delete: Request[None]) -> None:
-        """Send the fenced delete of a key, and do not wait for it. It needs a task only if it fails."""
+        """Send the fenced delete of a key without waiting for the response, and drop the claim on the key.
+
+        A background task is started only if the delete fails and has to be retried.
+        """
 
         def on_error(error: Exception) -> None:
             if not isinstance(error, FenceLost | ClientClosed):
@@ -254,14 +283,21 @@ class LeaseHolder(LeaseState):
         self.unclaim(claimant)
 
     async def _retry_delete(self, claimant: Claimant) -> None:
-        """Remove a key that could not be removed in time. Until then, the session cannot queue there again."""
+        """Keep retrying a delete that failed or timed out, and then drop the claim on the key.
+
+        Until then, no other task of the session can use that key.
+        """
         await self._retry(claimant.leave)
         self._claims.leave(claimant)
 
     async def _retry(self, removal: Callable[[], Steps[object]]) -> None:
-        """S26: whatever fails, the key must go. Otherwise it would hold its name for as long as the session lives."""
+        """Run the steps that delete a key again and again, until they succeed or the session is lost.
+
+        S26: a key that was left behind would block the lock for as long as the session lives.
+        """
         while not self.is_lost:
-            # After `FenceLost` the key is gone, or is a newer one. No other error may end the client.
+            # `FenceLost` counts as success, because the key is already gone or was replaced by a newer one. Any other
+            # error is retried: if it escaped from this background task, it would take down the client.
             with suppress(Exception):
                 with suppress(FenceLost):
                     await run(self.driver, removal())

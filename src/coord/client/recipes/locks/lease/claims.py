@@ -1,8 +1,9 @@
-"""Which task of a session has which key, and which tasks wait for it. Pure.
+"""Tracks which task of a session is using each of its keys, and which tasks are waiting. This module does no I/O.
 
-S25: if two tasks shared a key, both would count as its owner. So one task at a time has it. Tasks that want an
-exclusive lock, or enter the same object, wait here for each other in the order of their arrival. Any other task is
-refused: it expects to hold the name beside the first one, but a session is one contender.
+S25: a session has only one key per lock name, and if two tasks shared that key, both would count as the holder. So a
+task must first claim the key here. Tasks that want an exclusive lock, or that enter the same lock object, wait for each
+other in order of arrival. Any other task, such as a second reader, is refused: it expects to hold the lock together
+with the first task, which one session cannot do.
 """
 
 from __future__ import annotations
@@ -19,36 +20,37 @@ from coord.client.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
 
 TAKES_TURNS: Final = object()
-"""The `shared` of all claims that wait for each other, through whichever objects they come."""
+"""A sentinel for `Claim.shared`. Claims that use it always wait for each other, even if they come from different lock
+objects. Exclusive locks use it."""
 HELD_HERE: Final = "another task or thread of this process holds or awaits it"
 
 
 class Claimant(Protocol):
-    """Something that has a key of a session for one task or thread, such as a contender or an instance."""
+    """An object that uses one of a session's keys for a task or thread, such as a lock contender or a barrier party."""
 
     @property
     def key(self) -> bytes:
-        """The key."""
+        """The key in the store that this claimant puts, and needs exclusive use of within the session."""
 
     @property
     def name(self) -> str:
-        """Its kind and name, for messages."""
+        """The kind and the name, as messages show them, such as `lock 'report'`."""
 
     @property
     def advice(self) -> str:
-        """What a program should do if several tasks of a session want the key through separate objects."""
+        """The advice in the error message when two tasks of a session ask for the key through different objects."""
 
     def leave(self) -> Steps[object]:
-        """Remove the key."""
+        """Return the steps that delete the claimant's key from the store."""
 
 
 def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool]:
-    """Remove a claimant's key. Return False if there is none, because the user may not write it."""
+    """Delete a claimant's key and return True, or return False if the user lacks permission and the key is absent."""
     try:
         yield CallCluster(requests.delete_key(key, fence))
     except PermissionDenied:
-        # S26: the permission may have been revoked after the put, and then the key must still be deleted. Only the
-        # lease shows that, because the user may not read the key either.
+        # S26: the permission may have been revoked after the put, and then the key still exists and must be deleted.
+        # The user may not read the key either, so check the lease's list of attached keys instead.
         reply = yield from call(requests.lease_time_to_live(lease, True))
         if key in reply.answer.keys:
             raise
@@ -57,14 +59,14 @@ def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool
 
 
 def remove_keys(claimants: Sequence[Claimant]) -> Steps[object]:
-    """Remove the keys of one claimant, or those of several locks in one write."""
+    """Return the steps that delete the key of one claimant, or the keys of several locks in a single write."""
     if len(claimants) == 1:
         return claimants[0].leave()
     return call(requests.delete_keys([claimant.key for claimant in claimants]))
 
 
 class Dependent(Protocol):
-    """Something that ends with a session."""
+    """An object that must be notified when its session is lost or closed, such as a held lock."""
 
     def end(self, why: str) -> None:
         """React to the loss of the session."""
@@ -76,37 +78,43 @@ def _nobody_waits() -> None:
 
 @define(eq=False)
 class Claim:
-    """The claim of a task or thread to a key."""
+    """A task's or thread's place in the local queue for one of the session's keys."""
 
     claimant: Claimant
     shared: object
-    """The object that was entered. Claims through the same object wait for their turn."""
+    """Identifies the lock object that the task entered, or is `TAKES_TURNS`. A claim waits behind another only if both
+    have the same value here, and is refused otherwise."""
     task: object
-    """The task or thread that entered it."""
+    """The task or thread that made this claim."""
     wake: Callable[[], object] = _nobody_waits
-    """Called when it may have its turn, or when the session is lost."""
+    """Called to wake the waiting task when this claim may have reached the front of the queue, or the session is
+    lost."""
     is_pending_delete: bool = False
-    """The task has left, but the key is still to be removed (S26)."""
+    """True if the task is done with the key, but the cluster has not yet confirmed the key's delete (S26)."""
 
 
 @define(eq=False)
 class Claims:
-    """The claims of a session: a queue for each key, whose first claim has the key.
+    """The claims of a session: a FIFO queue for each key, in which the first claim has the use of the key.
 
-    No step visits a whole queue: thousands of tasks may join one at once, and must not block the event loop.
+    Joining and leaving never scan a queue, because thousands of tasks may join at once and must not stall the event
+    loop.
     """
 
     _queues: dict[bytes, OrderedDict[int, Claim]] = field(factory=dict)
-    """The claims of each key, by the `id` of their claimants."""
+    """The queue of claims for each key. Each queue is indexed by `id(claimant)`, so that leaving it is fast."""
     _by_task: dict[tuple[bytes, object], Claim] = field(factory=dict)
     on_empty: Callable[[], object] = _nobody_waits
-    """Called when the last claim has left."""
+    """Called when the last claim of the whole session has been removed."""
 
     def __bool__(self) -> bool:
         return bool(self._queues)
 
     def join(self, claim: Claim) -> bool:
-        """Queue for a key, and return whether the claim has it at once. Raises `ValueError` if it must not wait."""
+        """Add a claim to the queue for its key, and return whether it is first and so can use the key at once.
+
+        Raises `ValueError` if the same task already has a claim on the key, or if the claim ahead has another `shared`.
+        """
         claimant = claim.claimant
         queue = self._queues.get(claimant.key) or OrderedDict()
         if queue:
@@ -122,7 +130,7 @@ class Claims:
         return len(queue) == 1
 
     def join_if_free(self, claimants: Sequence[Claimant], task: object) -> bool:
-        """Claim the keys of several locks if no task has any of them, and return whether it did."""
+        """Claim the keys of all `claimants` for `task` and return True, or claim none if any is already claimed."""
         if any(claimant.key in self._queues for claimant in claimants):
             return False
         for claimant in claimants:
@@ -130,12 +138,12 @@ class Claims:
         return True
 
     def first(self, key: bytes) -> Claim | None:
-        """Return the claim that has a key."""
+        """Return the claim at the front of the queue for `key`, which has the use of the key, or None."""
         queue = self._queues.get(key)
         return next(iter(queue.values())) if queue else None
 
     def claimants(self) -> list[Claimant]:
-        """Return those that have their keys, and have not left."""
+        """Return the claimants that are currently using their keys, without waiters and keys that are being deleted."""
         firsts = (next(iter(queue.values())) for queue in self._queues.values())
         return [claim.claimant for claim in firsts if not claim.is_pending_delete]
 
@@ -144,23 +152,27 @@ class Claims:
         return self.first(claim.claimant.key) is claim
 
     def has_key(self, claimant: Claimant) -> bool:
-        """Return whether `claimant` has its key and has not left. One that only waits must not remove the key."""
+        """Return whether `claimant` is first in the queue for its key, and has not begun to delete it.
+
+        Only such a claimant may delete the key. A waiting claimant would delete it from under another task.
+        """
         first = self.first(claimant.key)
         return first is not None and first.claimant is claimant and not first.is_pending_delete
 
     def has_pending_delete(self, key: bytes) -> bool:
-        """Return whether a key is still to be removed after its task has left."""
+        """Return whether the last user of `key` is done with it, but the key's delete is not confirmed yet."""
         first = self.first(key)
         return first is not None and first.is_pending_delete
 
     def is_being_freed(self, key: bytes) -> bool:
-        """Return whether nothing but a pending delete stands before the next claim."""
+        """Return whether `key` is being deleted and no task is waiting, so that a new claim would be next in line."""
         return self.has_pending_delete(key) and len(self._queues[key]) == 1
 
     def leave(self, claimant: Claimant, *, pending_delete: bool = False) -> None:
-        """Give up a key, or a place in its queue. With `pending_delete`, the next claim waits for the delete.
+        """Remove the claimant from the queue for its key, and wake the first claim that remains.
 
-        Does nothing if the claimant has left before.
+        With `pending_delete`, the claim is only marked, and keeps the next claim waiting until `leave` is called again
+        after the delete. Calling this for a claimant that has already left is harmless.
         """
         key = claimant.key
         if (queue := self._queues.get(key)) is None:
@@ -187,10 +199,10 @@ class Claims:
 
 
 def claim_timeout_cause(claims: Claims, claimant: Claimant) -> str:
-    """Say why a claim had no turn in time."""
+    """Return the reason, for an error message, why the claimant did not reach the front of the queue in time."""
     return "the key of an earlier try is not removed yet" if claims.has_pending_delete(claimant.key) else HELD_HERE
 
 
 def reentry_error(name: str, advice: str = "") -> ValueError:
-    """Return the error for a task that would wait for itself."""
+    """Return the error for a task that asks for a lock that it already holds or awaits, which would deadlock."""
     return ValueError(f"this task already holds or awaits {name}: leave that block first{advice}")

@@ -1,4 +1,4 @@
-"""How long a client can rely on a lease. Pure: the clock is an argument."""
+"""Tracks how long a client can rely on a lease. This module does no I/O, and gets its clock as an argument."""
 
 from __future__ import annotations
 
@@ -19,28 +19,29 @@ from coord.runtime import forks
 from coord.types import LeaseId
 
 RENEWALS: Final = 3
-"""How often a lease is renewed per TTL."""
+"""A lease is renewed this many times per TTL."""
 MARGIN_DIVISOR: Final = 10
 MARGIN_S_MIN: Final = 0.3
-"""The client counts a lease as lost before the cluster may end it: by a tenth of the TTL, and at least by this time.
-Clocks run at different rates, and a cancelled block takes a moment to stop.
-"""
+"""The client counts a lease as lost a little before the cluster may expire it. This safety margin is a tenth of the
+TTL, and at least this many seconds. It is needed because clocks run at slightly different rates, and a cancelled block
+takes a moment to stop."""
 _OVERTIME_S: Final = 1.0
-"""A call may give up shortly before its timeout, because a node refuses it then."""
+"""A request under a session gets a timeout this much longer than the lease has left. A node may reject a request
+shortly before its timeout, and without the extra time it would fail before the session counts as lost."""
 
 
 def margin_s(ttl_s: float) -> float:
-    """Return how long before a lease's end its client counts it as lost."""
+    """Return the safety margin: how many seconds before a lease expires its client already counts it as lost."""
     return max(ttl_s / MARGIN_DIVISOR, MARGIN_S_MIN)
 
 
 @define(eq=False)
 class LeaseDeadline:
-    """A lease with its local deadline (S24).
+    """A lease, and the local deadline until which the client can rely on it (S24).
 
-    The cluster counts from the arrival of a grant or a renewal, and the client from the first sending, which is never
-    later. The cluster acknowledges no renewal of a lease that it has ended. So the lease lives until `expires_at`,
-    unless somebody revokes it. A lost lease stays lost.
+    The cluster counts the TTL from when a grant or renewal arrives. The client counts from when it first sent that
+    request, which is never later. The cluster never acknowledges the renewal of a lease that it has ended. So the lease
+    is certain to exist until `expires_at`, unless somebody revokes it. Once it counts as lost, it stays lost.
     """
 
     clock: Clock
@@ -48,30 +49,35 @@ class LeaseDeadline:
     ttl_s: int = 0
     """The granted TTL, which may be more than requested."""
     expires_at: float = math.inf
-    """A time on `clock`; after it the lease counts as lost."""
+    """The time on `clock` from which the lease counts as lost, unless a renewal is acknowledged first."""
     why_lost: str = ""
     has_released_early: bool = False
-    """True once a release under this lease did not wait. Its key may still be there (S26)."""
+    """True once a lock under this lease was released in the background. From then on, a put may find an old key whose
+    delete is still in flight (S26)."""
     _forks: int = field(factory=forks.count)
     stalls: Stalls | None = field(default=None, kw_only=True)
-    """When the program kept the client from renewing it."""
+    """The record of when the renewal task could not run. It is used to explain why the lease was lost."""
     refusal: str = field(default="", init=False)
-    """Why the cluster has refused a renewal, until it acknowledges one."""
+    """The error with which the cluster last rejected a renewal. It is cleared when a renewal is acknowledged."""
     cause: LossCause | None = field(default=None, init=False)
-    """None unless it was lost in a way that the cluster is told of."""
+    """The cause of the loss, as it is reported to the cluster. It is None while the lease is alive, and after a loss
+    that is not reported, such as a normal close."""
     lost_at: float = field(default=math.inf, init=False)
 
     def acknowledged(self, sent_at: float, ttl_s: int) -> None:
-        """Note the acknowledgement of a grant or a renewal that was first sent at `sent_at`."""
+        """Extend the deadline after the cluster acknowledged a grant or renewal that was first sent at `sent_at`."""
         if self.is_lost:
-            # The process may have been paused while this answer waited. It must not revive a lost lease.
+            # The process may have been paused past the deadline before it handled this response. A lease that counts as
+            # lost must never come back.
             return
         if ttl_s <= 0:
             self.note_ended()
             return
         if self.stalls is not None and not self.ttl_s:
-            self.stalls.note_run()  # a stall may begin before the client's thread has heard of this lease
-        # S20: count from the first sending. A late acknowledgement must not shorten what a newer one gave.
+            # Start measuring stalls at the grant, because one may begin before the renewal task knows of this lease.
+            self.stalls.note_run()
+        # S20: count the TTL from when the request was first sent. A late response to an older renewal must not move the
+        # deadline backwards.
         deadline = sent_at + ttl_s - margin_s(ttl_s)
         self.expires_at = max(self.expires_at, deadline) if self.ttl_s else deadline
         self.ttl_s = ttl_s
@@ -83,14 +89,18 @@ class LeaseDeadline:
         return self.expires_at - self.ttl_s + margin_s(self.ttl_s)
 
     def explain_delay(self) -> str:
-        """Return the end of a sentence about an overdue renewal. It is empty without a stall or a refusal."""
+        """Return a clause to append to a message about an overdue renewal, such as ", because ...".
+
+        It is empty unless the process stalled, or the cluster rejected a renewal.
+        """
         return self._diagnose()[1]
 
     def _diagnose(self) -> tuple[LossCause, str]:
         cause, text = self._diagnose_stalls()
         if not self.refusal:
             return cause, text
-        # Without the stall, more renewals would have been refused. So the refusal is the cause.
+        # A rejection takes precedence over a stall as the cause. Without the stall, the further renewals would have
+        # been rejected too.
         return LossCause.REFUSED, f"{text}{'; and' if text else ', because'} its renewals were refused: {self.refusal}"
 
     def _diagnose_stalls(self) -> tuple[LossCause, str]:
@@ -101,68 +111,75 @@ class LeaseDeadline:
         return self.stalls.explain(due_at, until, self.ttl_s / KEEP_ALIVE_ATTEMPTS_PER_TTL)
 
     def lose(self, why: str, cause: LossCause | None = None) -> None:
-        """Mark it as lost, unless it is lost already."""
+        """Mark the lease as lost for the reason `why`. If it is already marked, the first reason is kept."""
         if not self.why_lost:
             self.cause = cause
             self.lost_at = min(self.clock(), self.expires_at)
-            self.why_lost = why  # last, because another thread reads the others as soon as it sees this
+            # Set `why_lost` last, because another thread reads `cause` and `lost_at` as soon as it sees this field set.
+            self.why_lost = why
 
     def note_ended(self) -> None:
-        """Mark it as lost, because the cluster says that the lease is gone."""
+        """Mark the lease as lost, because the cluster has reported that it no longer exists."""
         if not self.is_lost:
             self.lose("the cluster has ended its lease", LossCause.ENDED)
 
     @property
     def is_lost(self) -> bool:
-        """True once it is lost."""
+        """True once the lease is lost.
+
+        Reading this also checks the deadline and detects a fork, and records either loss.
+        """
         if not self.why_lost:
             if self.clock() >= self.expires_at:
                 cause, text = self._diagnose()
                 self.lose(f"no renewal of its lease was acknowledged in time (TTL {self.ttl_s} s){text}", cause)
             elif self.is_inherited:
-                # S21: the parent keeps it, and two processes must not both be the owner.
+                # S21: after a fork, the lease stays with the parent. Parent and child must not both hold its locks.
                 self.why_lost = "it belongs to the process that this one was forked from"
         return bool(self.why_lost)
 
     @property
     def is_inherited(self) -> bool:
-        """True in a process that was forked from the one that made it."""
+        """True in a child process that was forked after this lease was created."""
         return self._forks != forks.count()
 
     @property
     def remaining_s(self) -> float:
-        """Seconds until it is lost if no further renewal is acknowledged; 0 once it is lost."""
+        """Seconds until the lease is lost if no further renewal is acknowledged; 0 once it is lost."""
         return 0.0 if self.is_lost else self.expires_at - self.clock()
 
     def check(self) -> None:
-        """Raise `SessionLost` if it is lost."""
+        """Raise `SessionLost` if the lease is lost."""
         if self.is_lost:
             raise SessionLost(f"session {self.lease:x} is lost: {self.why_lost}")
 
 
 def _is_session_of_other_user(error: CoordError, lease: LeaseId) -> bool:
-    # A kind of its own would hide this error from programs that ask for `PERMISSION_DENIED`.
+    # This case is recognized by the text of the error. It has no error kind of its own, because programs that check for
+    # `PERMISSION_DENIED` would then miss it.
     return isinstance(error, PermissionDenied) and f": lease {lease:x} is a session of another user" in error.text
 
 
 def call_with_lease(
     lease_deadline: LeaseDeadline, request: Request[Answer], *, waits_out_outage: bool = True
 ) -> Steps[Reply[Answer]]:
-    """Call the cluster for a session. With `waits_out_outage`, the call has the time that the lease has left.
+    """Send a request on behalf of a session, and raise `SessionLost` if the session is lost before or after it.
 
-    Raises `SessionLost` once the session is lost, whatever the result of the call.
+    With `waits_out_outage`, the request may take as long as the lease has left. Otherwise the client's normal timeout
+    applies.
     """
-    # S24: there is no await between this check and the sending. An answer that comes after the session's end is not
-    # used.
+    # S24: check the lease right before sending, with no await in between. It is checked again afterwards, so that a
+    # response that arrives after the session's loss is not used.
     remaining_s = lease_deadline.remaining_s
     if remaining_s <= 0:
         lease_deadline.check()
     try:
-        # The timeout is longer than the session, so that a call without an answer ends with `SessionLost`.
+        # The timeout ends after the lease's deadline, so that an unanswered request raises `SessionLost`.
         reply: Reply[Answer] = yield CallCluster(request, remaining_s + _OVERTIME_S if waits_out_outage else None)
     except CoordError as error:
-        # After a profile has named another user, the session works only while it has keys. So it holds nothing now,
-        # and each recipe that opens a new session after a loss goes on.
+        # The client's profile has switched to another user, who may use this lease only while keys are attached to it.
+        # So after this error the session holds nothing, and can safely be marked as lost. Recipes that open a new
+        # session after a loss then recover by themselves.
         if _is_session_of_other_user(error, lease_deadline.lease):
             lease_deadline.lose("the client has changed its user")
         lease_deadline.check()
@@ -172,16 +189,19 @@ def call_with_lease(
 
 
 class Waiter(Protocol):
-    """Something that waits under a session, such as a contender."""
+    """An object that retries requests for as long as its session lives, such as a lock contender or a barrier party."""
 
     lease_deadline: LeaseDeadline
     name: str
     outage: CoordError | None
-    """Why its last call has failed, while it tries again."""
+    """The error of the last request while that request is being retried; None after a success."""
 
 
 def call_until_lost(waiter: Waiter, request: Request[Answer]) -> Steps[Reply[Answer]]:
-    """Repeat a call through any outage, while the session lives (S45). It must do no harm if it is applied twice."""
+    """Send a request, and retry it through any outage until it succeeds or the session is lost (S45).
+
+    The request must be safe to apply twice.
+    """
     while True:
         try:
             reply = yield from call_with_lease(waiter.lease_deadline, request)

@@ -1,4 +1,7 @@
-"""Keeps the leases of a client's sessions alive. `Renewals` is the pure schedule; `KeepAlive` sends the requests."""
+"""Keeps the leases of a client's sessions alive.
+
+`Renewals` decides when each lease is due, without doing I/O, and `KeepAlive` sends the requests.
+"""
 
 from __future__ import annotations
 
@@ -26,20 +29,23 @@ from coord.runtime.loop import Nursery
 
 CLIENT_CLOSED: Final = "the client was closed"
 BATCH_DIVISOR: Final = 12
-"""A request also renews the leases that are due within their TTL divided by this."""
+"""When one lease is due for renewal, others that are due within TTL / BATCH_DIVISOR are renewed in the same request."""
 STALL_DIVISOR: Final = 5
-"""A stall is logged if it lasts for the TTL divided by this. One that is three times as long can lose the lease."""
+"""A stall of the renewal task is logged if it lasts at least TTL / STALL_DIVISOR. A stall three times that long can
+lose the lease."""
 LEASES_PER_REQUEST: Final = 1_000
 RETRY_S_MIN: Final = 0.05
-"""A renewal that fails at once must not cause a busy loop."""
+"""The minimum pause before a failed renewal is retried, so that immediate failures do not cause a busy loop."""
 POLL_S: Final = 1.0
-"""The deadlines are checked at least this often (S24). While the machine is suspended, a program's timers may
-stop, but the clock for leases goes on.
-"""
+"""Lease deadlines are checked at least this often (S24). A single long sleep would not do: while the machine is
+suspended, the event loop's timers may stop, but the lease clock keeps running."""
 
 
 def is_renewal_due(sent_at: float, ttl_s: int, now: float) -> bool:
-    """Return whether a grant took so long that its session must begin with a renewal, or it could begin as lost."""
+    """Return whether a grant that was sent at `sent_at` took so long that the first renewal is already due.
+
+    The session then renews the lease before it starts, because it might otherwise count as lost from the beginning.
+    """
     return now >= sent_at + ttl_s / RENEWALS
 
 
@@ -84,7 +90,7 @@ class Renewals:
             session.lease_deadline.lose(why)
 
     def lost(self) -> list[LeaseState]:
-        """Return the sessions that are lost; the caller notifies them, and discards them."""
+        """Log and return the sessions that are lost. The caller must notify them, and `discard` them."""
         lost = [session for session in self._due if session.lease_deadline.is_lost]
         for session in lost:
             self.counters.sessions_lost += 1
@@ -92,7 +98,7 @@ class Renewals:
         return lost
 
     def pop_due(self) -> list[list[LeaseState]]:
-        """Return the leases to renew now, in a list for each request."""
+        """Return the sessions to renew now, in one list per request, and schedule their next renewal."""
         now = self.clock()
         if not any(due <= now for due in self._due.values()):
             return []
@@ -104,12 +110,12 @@ class Renewals:
                 self.counters.sessions_in_danger += 1
                 cause = session.lease_deadline.explain_delay()
                 LOG.warning("session %x is in danger: lost in %.1f s%s", session.lease, session.remaining_s, cause)
-            # The next renewal is sent on time, even if this one gets stuck.
+            # Schedule the next renewal now, so that it is sent on time even if this request hangs.
             self._due[session] = now + session.lease_deadline.ttl_s / RENEWALS
         return [batch[start : start + LEASES_PER_REQUEST] for start in range(0, len(batch), LEASES_PER_REQUEST)]
 
     def answered(self, sessions: Collection[LeaseState], sent_at: float, answer: Iterable[tuple[int, int]]) -> None:
-        """Record the answer to a renewal. Leases that are not in it are due again soon."""
+        """Record the response to a renewal request. Leases that are missing from the response are retried soon."""
         granted = dict(answer)
         for session in sessions:
             if (ttl_s := granted.get(session.lease_deadline.lease)) is not None:
@@ -118,7 +124,7 @@ class Renewals:
             self.failed(left)
 
     def failed(self, sessions: Collection[LeaseState]) -> None:
-        """Record that a request failed: its leases are due again soon."""
+        """Record that a renewal request failed, and schedule an early retry for its leases."""
         pause_s = min(session.lease_deadline.ttl_s for session in sessions) / RENEWALS / BATCH_DIVISOR
         again = self.clock() + max(pause_s, RETRY_S_MIN)
         for session in sessions:
@@ -131,25 +137,26 @@ class Renewals:
         return [session for session in self._due if session.lease_deadline.expires_at - now < session.ttl_s / 2]
 
     def remaining_s(self) -> float:
-        """Seconds until the first lease is lost, unless it is renewed."""
+        """Return the seconds until the first of the leases would be lost, if none were renewed."""
         return min((session.remaining_s for session in self._due), default=math.inf)
 
     def long_stall_s(self) -> float:
-        """The length from which a stall is logged."""
+        """Return how many seconds a stall must last to be logged, which depends on the shortest TTL."""
         return min((session.ttl_s for session in self._due), default=math.inf) / STALL_DIVISOR
 
     def pause_s(self) -> float:
-        """Seconds until there is something to do."""
+        """Return how long the renewal task can sleep: until the next renewal or expiry, but at most `POLL_S`."""
         first = min((min(due, session.lease_deadline.expires_at) for session, due in self._due.items()), default=0.0)
-        # At least a millisecond, so that rounding cannot cause a busy loop.
+        # Sleep for at least a millisecond, so that rounding cannot cause a busy loop.
         return min(max(first - self.clock(), 0.001), POLL_S)
 
 
 class KeepAlive:
     """Renews the leases of all sessions of a client. Renewals that are due at about the same time share a request.
 
-    Its task runs while there are leases to renew. A block that never yields to other tasks learns of a loss only from
-    its own calls. `shares_loop` says that the program's code runs on the same event loop.
+    A background task runs while there are leases to renew, and notifies the sessions that are lost. Code that never
+    yields to the event loop keeps that task from running, and finds out about a loss only when it calls the client.
+    `shares_loop` is True if the program's own code runs on the same event loop, as with the async client.
     """
 
     def __init__(self, driver: Driver, nursery: Nursery, clock: Clock, *, shares_loop: bool = True) -> None:
@@ -161,10 +168,11 @@ class KeepAlive:
         self._wakeup = self._loop.event()
         self._is_running = False
         self.is_closed = False
-        """True once the client is ending its sessions."""
+        """True once the client has begun to close its sessions. No new session may be opened then."""
         self.reports = LossReports(driver, nursery, has_thread=not shares_loop)
         self._stalls = Stalls(clock)
-        # A thread cannot follow a simulated clock.
+        # The watchdog is needed only if the program can block this event loop. It is a real thread that sleeps in real
+        # time, so it is also left out under a simulated clock.
         self._watchdog = (
             Watchdog(self._stalls, self._loop.closed_check()) if shares_loop and clock is boot_time else None
         )
@@ -185,7 +193,9 @@ class KeepAlive:
 
     def discard(self, session: LeaseState) -> None:
         """Stop renewing a lease."""
-        self._note_run()  # a block may end right after its stall, before the task runs
+        # Record any stall now. The program may close the session right after blocking the loop, before the renewal task
+        # gets to run and notice.
+        self._note_run()
         self._renewals.discard(session)
         self._wakeup.set()
 
@@ -203,13 +213,18 @@ class KeepAlive:
             self._watchdog.watch(self._renewals.long_stall_s())
 
     def _lose_all(self, why: str) -> None:
-        # S38: a backup has the keys of its moment. A session would renew a lock that it has released since, and take
-        # it again with the old fence.
+        # S38: the cluster was restored to an earlier state, which may contain the keys of locks that were released
+        # since. A surviving session would keep such a key alive, and could take the lock again with the old fencing
+        # token. So all sessions end.
         self._renewals.lose_all(why)
         self._wakeup.set()
 
     def _find_refusals(self) -> None:
-        """Note the refusals that end no renewal in time, because the client goes on logging in or connecting."""
+        """Record why the cluster is rejecting this client, on the sessions that are close to expiry.
+
+        While the client retries a refused login or connection, its renewals wait instead of failing. The refusal is
+        recorded now, so that `SessionLost` can name it.
+        """
         if not (sessions := self._renewals.in_danger()):
             return
         core = self._driver.core
@@ -238,14 +253,14 @@ class KeepAlive:
                     with self._loop.within(pause_s):
                         await self._wakeup.wait()
                 except Exception:
-                    # Nobody else renews the leases, so no error may end this task, not even a lack of memory.
+                    # Nothing else renews the leases, so this task must survive any error, even a `MemoryError`.
                     await self._loop.sleep(RETRY_S_MIN)
         finally:
             self._is_running = False
             if self._watchdog is not None:
                 self._watchdog.stop()
             self._note_run(math.inf)
-            # There are leases left only if the client was closed before its sessions.
+            # Leases remain here only if the client was closed while sessions were still open. End those sessions.
             for session in self._renewals.pop_all():
                 session.lease_deadline.lose(CLIENT_CLOSED)
                 session.end()
@@ -257,7 +272,8 @@ class KeepAlive:
             reply = await run(self._driver, call(request, timeout=ttl_s))
             self._renewals.answered(sessions, sent_at, reply.answer)
         except Exception as error:
-            # Without a valid answer, the leases live until their deadlines.
+            # A failed renewal does not lose a session: its lease stays valid until its deadline, and the renewal is
+            # retried. If the cluster rejected the request, record why, for sessions without a newer renewal.
             _note_refusal([session for session in sessions if session.lease_deadline.renewed_at < sent_at], error)
             self._renewals.failed(sessions)
         self._wakeup.set()

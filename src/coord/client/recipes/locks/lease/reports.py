@@ -1,6 +1,7 @@
-"""Tells the cluster why sessions were lost, so that its logs have the holder's side too (S57).
+"""Reports to the cluster why a session was lost, so that the nodes' logs show the holder's view too (S57).
 
-A report is no call. It must not wait behind calls, count among them, or make a connection look bad.
+Reports bypass the client's normal request path. They must not queue behind the program's requests, be counted with
+them, or make a connection look unhealthy.
 """
 
 from __future__ import annotations
@@ -24,16 +25,19 @@ from coord.runtime import forks
 from coord.runtime.loop import Nursery
 
 REPORTS_MAX: Final = 256
-"""Of the reports that no node has taken yet, the newest are kept."""
+"""At most this many undelivered reports are kept. Beyond that, the oldest are dropped."""
 RESEND_S: Final = 0.5
-"""After this time without an answer, another member gets a report too. A closing client waits twice as long."""
+"""If a report gets no response for this many seconds, it is also sent to another member. A closing client waits twice
+this long."""
 _BACKLOGS: Final[dict[threading.Event, int]] = {}
-"""For each blocking client with reports: an event that is set when it has none, and its process's count of forks."""
+"""One entry for each blocking client that has undelivered reports. The key is an event that is set once they are
+delivered. The value is the process's fork count, so that a forked child does not wait for its parent's reports."""
 
 
 @atexit.register
 def _await_backlogs() -> None:
-    # A program often ends with its `LockLost`, and does not close its client. That may have to connect again first.
+    # A program often exits on `LockLost` without closing its client. Delay the exit briefly so that the reports get
+    # out, because the client may have to reconnect first.
     deadline = time.monotonic() + CLEANUP_TIMEOUT_S_MIN
     for is_empty, fork_count in _BACKLOGS.copy().items():
         if fork_count == forks.count():
@@ -42,10 +46,10 @@ def _await_backlogs() -> None:
 
 @runtime_checkable
 class Holder(Protocol):
-    """Something that can own keys under a session."""
+    """An object that can hold keys under a session, such as a lock contender. Loss reports list those keys."""
 
     def held_keys(self) -> list[bytes]:
-        """Return the keys that it owns. A waiter has none."""
+        """Return the keys that this object currently holds. The list is empty while it is still waiting for a lock."""
 
 
 class _Report:
@@ -54,18 +58,21 @@ class _Report:
         self.keys = keys
         self.sent_at = -math.inf
         self.awaited: list[Connection] = []
-        """The connections that have it, and have not answered."""
+        """The connections on which this report was sent, and that have not responded yet."""
 
     def arguments(self) -> list[Any]:
         lost = self.lease_deadline
-        # The name of a file may have bytes that are no UTF-8.
+        # The reason may contain a file name that is not valid UTF-8, so escape what cannot be encoded.
         reason = lost.why_lost.encode(errors="backslashreplace").decode()[:REASON_CHARACTERS_MAX]
         ago_ms = max(round((lost.clock() - lost.lost_at) * 1000), 0)
         return [lost.lease, str(lost.cause), reason, ago_ms, lost.ttl_s, self.keys]
 
 
 class LossReports:
-    """The reports of a client, until a node has taken them. `has_thread` is True for a blocking client."""
+    """Queues a client's reports of lost sessions, and resends each until a node has received it.
+
+    `has_thread` is True for a blocking client, whose pending reports briefly delay the exit of the interpreter.
+    """
 
     def __init__(self, driver: Driver, nursery: Nursery, *, has_thread: bool) -> None:
         self._driver = driver
@@ -86,7 +93,8 @@ class LossReports:
         if self._has_thread and self._is_empty is None:
             self._is_empty = threading.Event()
             _BACKLOGS[self._is_empty] = forks.count()
-        # At once, so that it leaves before the revoke that a closing client waits for.
+        # Send the report now and not from the background task, so that it goes out before the lease revocation, which
+        # is all that a closing client waits for.
         self._send(report)
         if not self._is_running:
             self._is_running = True
@@ -112,7 +120,8 @@ class LossReports:
         if driver.is_closed or driver.now() < report.sent_at + RESEND_S:
             return
         usable = [one for one in core.connections if not one.is_leaving]
-        # An older node would count an unknown request against the limits of its user, and could warn of that.
+        # Use only nodes that support this request. An older node would count the unknown request against the user's
+        # limits, and might log a warning about that.
         able = [one for one in usable if one.hello is not None and knows(one.hello, Method.SESSION_LOST)]
         if untried := [one for one in able if one not in report.awaited]:
             chosen = min(untried, key=lambda one: (one.is_degraded, one is not core.active))

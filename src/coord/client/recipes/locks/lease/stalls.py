@@ -1,4 +1,7 @@
-"""Measures when the task that renews leases could not run, so that a loss is not blamed on the cluster."""
+"""Measures stalls: times when the task that renews leases could not run, as in a blocked loop or a paused process.
+
+This lets the error for a lost session name the real cause, instead of blaming the cluster.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,20 @@ from coord.client.clock import Clock, boot_time
 from coord.protocol.lost_sessions import LossCause
 
 STALL_S_MIN: Final = 0.5
-"""A busy machine delays a timer by less."""
+"""The renewal task must wake up at least this late for it to count as a stall. Shorter delays are normal on a busy
+machine."""
 STALLS_KEPT: Final = 64
 _BUSY_SHARE: Final = 0.1
-"""A process that has used this share of a processor was not paused. It may have to share that processor."""
+"""If the process used at least this fraction of one CPU during a stall, it was busy and not paused. The threshold is
+low, because the process may have had to share the CPU."""
 
 
 @define(eq=False)
 class Sleep:
-    """The time between two runs of the task. If it ends late, a stall has begun between `began_at` and `due_at`."""
+    """One interval between two runs of the task that renews leases.
+
+    If the task wakes up late, a stall began at some unknown time between `began_at` and `due_at`.
+    """
 
     began_at: float
     due_at: float
@@ -28,24 +36,28 @@ class Sleep:
     ended_at: float = math.inf
     cpu_at_end_s: float = math.inf
     watched_s: float = 0.0
-    """How long the watchdog's thread has run after `due_at`."""
+    """For how long the watchdog thread kept running while the renewal task was overdue. If this is a large part of the
+    stall, the event loop was blocked, and the process as a whole was not paused."""
     place: str = ""
-    """Where the watchdog has found the event loop."""
+    """The source line that the watchdog found the blocked event loop executing."""
 
     def late_s(self, now: float) -> float:
-        """Return how long the task was overdue until `now`."""
+        """Return how many seconds late the renewal task woke up, or how late it is at `now` if it is still asleep."""
         return min(self.ended_at, now) - self.due_at
 
 
 @define(eq=False)
 class Stalls:
-    """The last sleeps that ended late, and the current one. Any thread may read them."""
+    """The recent stalls of the task that renews leases, followed by its current sleep. Any thread may read them."""
 
     clock: Clock
     sleeps: tuple[Sleep, ...] = ()
 
     def note_run(self, pause_s: float = 0.0) -> Sleep | None:
-        """Note that the task runs, and is due again after `pause_s`. Return the sleep that ends, if it was a stall."""
+        """Record that the renewal task is running now, and should run again after `pause_s` seconds.
+
+        Return the sleep that has just ended if it ended late enough to be a stall, or else None.
+        """
         now = self.clock()
         new = Sleep(now, now + pause_s, self._cpu_s())
         if not self.sleeps or self.sleeps[-1].late_s(now) < STALL_S_MIN:
@@ -58,9 +70,10 @@ class Stalls:
         return stall
 
     def explain(self, since: float, until: float, needed_s: float) -> tuple[LossCause, str]:
-        """Return why nothing was renewed in this time, and the end of a sentence that is empty without a stall.
+        """Return why no renewal succeeded between `since` and `until`, as a cause and a clause for the error message.
 
-        Stalls are called the cause only if they have left the cluster less than `needed_s` to answer.
+        The clause is empty if there was no stall. Stalls are given as the cause only if they left the cluster less than
+        `needed_s` to respond. Otherwise they are only mentioned.
         """
         now = self.clock()
         stalls = [
@@ -75,7 +88,7 @@ class Stalls:
         return LossCause.UNANSWERED, f"; meanwhile, {text}"
 
     def describe(self, *stalls: Sleep) -> str:
-        """Say how long these stalls were together, and what has caused the longest."""
+        """Return a text that gives the total duration of these stalls, and the likely cause of the longest."""
         return self._diagnose(*stalls)[1]
 
     def _diagnose(self, *stalls: Sleep) -> tuple[LossCause, str]:
@@ -93,5 +106,6 @@ class Stalls:
         return LossCause.PAUSED, f"this process was paused {duration}, or a call blocked all its threads"
 
     def _cpu_s(self) -> float:
-        # Real processor time says nothing about a simulated stall, and would make its text differ from run to run.
+        # Under a simulated clock, report no CPU time. Real CPU time says nothing about a simulated stall, and would
+        # make the diagnosis differ from run to run.
         return time.process_time() if self.clock is boot_time else 0.0

@@ -1,4 +1,4 @@
-"""What the sessions of both clients know about their lease. Pure."""
+"""The lease properties that the sessions of the async and the blocking client share. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from coord.types import LeaseId
 
 
 class LeaseState(Unpicklable, ABC):
-    """The lease of a session. It counts as lost until the session is entered by the statement `keyword`."""
+    """The base class of both kinds of session, with the state of the lease.
+
+    A session counts as lost until it is entered. `keyword` is "with" or "async with", for the error that says so.
+    """
 
     def __init__(self, clock: Clock, ttl_s: int, keyword: str) -> None:
         self._clock = clock
@@ -22,14 +25,14 @@ class LeaseState(Unpicklable, ABC):
         self._was_entered = False
 
     def _note_entry(self) -> None:
-        """Raise `ValueError` the second time."""
+        """Record that the session is being entered. Raises `ValueError` if it was entered before."""
         if self._was_entered:
             raise ValueError("a session can only be entered once: make another one with client.session()")
         self._was_entered = True
 
     @property
     def lease(self) -> LeaseId:
-        """The lease. A key that is put with `lease=session.lease` is deleted with the session."""
+        """The id of the session's lease. A key that is put with `lease=session.lease` is deleted with the session."""
         return self.lease_deadline.lease
 
     @property
@@ -58,4 +61,4 @@ class LeaseState(Unpicklable, ABC):
 
     @abstractmethod
     def end(self) -> None:
-        """End what depends on the session, because its lease is lost."""
+        """Notify the locks and waits that depend on the session that its lease is lost."""

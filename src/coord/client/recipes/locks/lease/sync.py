@@ -1,4 +1,4 @@
-"""The lease of a blocking session, which the client's thread holds."""
+"""The lease of a blocking session. The real `LeaseHolder` lives on the client's background thread."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from coord.client.sync.portal import Portal
 
 
 class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
-    """The blocking form of a `LeaseHolder`."""
+    """Wraps a `LeaseHolder` that runs on the client's background thread, for use by the program's threads."""
 
     def __init__(self, driver: BlockingDriver, ttl_s: int) -> None:
         super().__init__(driver.clock, ttl_s, "with")
         self.driver = driver
         self.dependents: set[Dependent] = set()
-        """What the program wants to end with the session."""
+        """Objects whose `end` method is called, each in a new thread, when the session is lost or closed."""
         self._lost = threads.event()
         self._inner: LeaseHolder | None = None
 
@@ -43,17 +43,23 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
         self.lease_deadline = value.lease_deadline
 
     def _holder_on(self, portal: Portal) -> LeaseHolder:
-        """Return the session for a recipe. Raises `SessionLost`."""
+        """Return the underlying `LeaseHolder`, for a recipe that runs on the event loop of `portal`.
+
+        Raises `SessionLost`, or `RuntimeError` if the session lives on another event loop, which can happen in a
+        destructor.
+        """
         self.check()
         if self._inner is None or self._inner.driver is not portal.driver:
             raise RuntimeError("a destructor cannot use this session here: open a session in the program's own code")
         return self._inner
 
     def _begin(self, terms: Terms, asker: Asker, portal: Portal) -> Acquisition[Ownership]:
-        """Return an acquisition under this session."""
+        """Create the `Acquisition` that takes a lock under this session. This runs on the event loop of `portal`."""
         if self._inner is not None and self._inner.driver is portal.driver:
             return SessionAcquisition(self._inner, pool_of(portal).key_watchers, Ownership, terms, asker)
-        # A destructor keeps the client's thread from serving this session. Any other lease holds a lock as well.
+        # The caller is a destructor that runs on a temporary event loop, because the client's thread cannot serve it.
+        # This session is not usable from there, so take the lock under a pooled session, which excludes others just as
+        # well.
         self.check()
         return begin_pooled(self.ttl_s, terms, asker, portal)
 
@@ -67,7 +73,7 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
     @property
     def lost(self) -> threading.Event:
         """An event that is set once the session is lost or closed. Threads can wait for it."""
-        if self.is_lost:  # the clock may know it first
+        if self.is_lost:  # the deadline may have passed before the client's thread has noticed
             self._lost.set()
         return self._lost
 
@@ -78,11 +84,14 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
 
     @property
     def claims(self) -> object:
-        """Which thread has which key. Only the client's thread may change it."""
+        """The session's table of which thread is using which key. Only the client's thread may change it."""
         return self._inner and self._inner._claims
 
     def end(self) -> None:
-        """Report that the lease is lost. The client's thread calls this, and must not run the program's code."""
+        """Set the `lost` event, and notify the session's dependents.
+
+        This runs on the client's thread, which must not run the program's code, so each dependent gets a new thread.
+        """
         self._lost.set()
         for dependent in tuple(self.dependents):
             threads.start(dependent.end, self.why_lost)

@@ -1,4 +1,4 @@
-"""A thread that warns while a program blocks the event loop that renews its leases, and finds the line that does."""
+"""A thread that warns when the program blocks the event loop that renews its leases, and names the blocking line."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ _LIBRARIES: Final = (threading.__file__.removesuffix("threading.py"), f"-package
 
 @define(eq=False)
 class Watchdog:
-    """It renews nothing: a program that hangs must lose its locks."""
+    """A thread that notices when the lease renewal task is overdue, and records where the event loop is stuck.
+
+    It deliberately does not renew leases itself, because a program that hangs must lose its locks.
+    """
 
     stalls: Stalls
     _is_loop_closed: Callable[[], bool]
@@ -34,8 +37,8 @@ class Watchdog:
     _warned: Sleep | None = None
 
     def watch(self, warn_after_s: float) -> None:
-        """Warn of each stall that reaches this length, until `stop`."""
-        # Sessions must also work in a process that can start no more threads.
+        """Start the thread if needed, and warn about each stall that lasts `warn_after_s`, until `stop` is called."""
+        # Ignore a failure to start the thread. The watchdog is only a diagnostic, and sessions must work without it.
         with self._lock, suppress(RuntimeError, MemoryError):
             self._warn_after_s = warn_after_s
             if not self._has_thread:
@@ -43,7 +46,10 @@ class Watchdog:
                 self._has_thread = True
 
     def stop(self) -> None:
-        """Let the thread end at its next tick. So short sessions that follow each other share one thread."""
+        """Ask the thread to exit at its next tick.
+
+        If `watch` is called before then, the thread keeps running, so a series of short sessions shares one thread.
+        """
         self._warn_after_s = None
 
     def _run(self) -> None:
@@ -53,7 +59,8 @@ class Watchdog:
                 if (warn_after_s := self._warn_after_s) is None:
                     self._has_thread = False
                     return
-            # A client that ends in order stops the watchdog before its event loop is closed.
+            # A client that is closed cleanly stops the watchdog before its event loop closes. So a closed loop with an
+            # active watchdog means that the program never closed the client.
             if self._is_loop_closed() and self._warn_after_s is not None:
                 warn("an event loop was closed before its client, whose locks and waits now end with their TTL")
                 return
@@ -64,7 +71,8 @@ class Watchdog:
             return
         if sleep is not self._warned:
             sleep.place = place_of(sys._current_frames().get(self._loop_thread))
-        # Ticks are counted, not time. After a pause of the whole process, this thread may run before the loop does.
+        # Count this thread's ticks, not elapsed time. After a pause of the whole process, this thread may wake before
+        # the event loop does, and the pause must not be mistaken for a blocked loop.
         sleep.watched_s += TICK_S
         if sleep.watched_s >= warn_after_s and sleep is not self._warned:
             self._warned = sleep
@@ -72,7 +80,11 @@ class Watchdog:
 
 
 def place_of(innermost: FrameType | None) -> str:
-    """Return the innermost line of the running task that is not in a library, or else the line of its coroutine."""
+    """Return the file, line and function to blame for blocking the event loop, given its innermost stack frame.
+
+    That is the innermost frame that either belongs to a coroutine, or is outside the standard library and installed
+    packages.
+    """
     frame = innermost
     while frame is not None:
         code = frame.f_code

@@ -1,4 +1,45 @@
-"""Takes and releases a lock or a leadership. Both clients run this on their event loop."""
+"""Takes and releases a lock or a leadership. Both clients run this code on their event loop.
+
+This is the life of one blocking lock, `with client.lock("report") as lock:`. Two threads take part. The *caller's
+thread* runs the `with` statement. The *client's thread*, named "coord client", runs the blocking client's private event
+loop, and does all the network I/O.
+
+1. Caller's thread: `BlockingClient.lock` sends nothing. It describes the key in a template `Contender`, collects that
+   and options such as `wait` in `Terms`, and returns an `AcquirableLock`. That is a `Reusable`: a context manager that
+   can be entered many times.
+2. Caller's thread: `AcquirableLock.__enter__` records who is asking in an `Asker`, and creates an `Entered`, which
+   stands for an `async with` block on the client's thread. `Entered.enter` passes the work to that thread through the
+   `Portal`, and blocks.
+3. Client's thread: `Entered` creates a `PooledAcquisition`, a subclass of `Acquisition`, and enters it.
+   `Acquisition.acquire` first checks whether the `Asker` already holds this lock (`reentry.py`).
+4. Client's thread: the `SessionPool` provides a session, which is a `LeaseHolder`. The first use grants its lease. From
+   then on `KeepAlive` renews the lease in a background task, and a `LeaseDeadline` tracks how long the client can rely
+   on it.
+5. Client's thread: the template is cloned into a `Contender` with the key `report/<lease id>`. All threads that use the
+   session would share that key, so the acquisition queues a `Claim` in the session's `Claims`, and waits until no other
+   thread is using the key.
+6. Client's thread: the acquisition creates an `Ownership`, whose `BlockScope` cancels the wait if the session is lost.
+   `Contender.enter` puts the key, and the node responds once no older contender is left. If `wait` runs out first, the
+   key is deleted again, and an `OwnerQuestion` finds out who holds the lock, for the error message.
+7. Client's thread: the `Ownership` is marked as held. If it is still held a moment later, `KeyWatchers` starts a task
+   that watches its key.
+8. Caller's thread: `Entered.enter` returns the `Ownership`. `AcquirableLock` wraps it in a `BlockingLock`, which the
+   program receives as `lock`, and records this use in a `Block`. The body of the `with` statement runs.
+9. Client's thread, only if the lock is lost: `KeepAlive` finds the lease expired, or the watch finds the key deleted,
+   and `Ownership.end` is called. The caller's thread cannot be cancelled, so `lock.lost` is set, and `lock.check()`
+   raises from then on. `BlockingLock` also checks the `LeaseDeadline` itself, on the caller's thread, in case the
+   client's thread is late.
+10. Caller's thread: `AcquirableLock.__exit__` finds its `Block`, marks the `BlockingLock` as released, and blocks in
+    `Entered.leave`.
+11. Client's thread: `Acquisition.release` marks the `Ownership` as released. The `LeaseHolder` deletes the key, and
+    then drops the `Claim`, which lets the next thread go ahead. If the delete fails, it is retried in the background
+    (S26). The session stays open for the next lock.
+12. Caller's thread: `__exit__` returns. If the lock was lost while the body ran, it raises `LockLost`, unless the body
+    raised an unrelated exception.
+
+The async client needs no second thread. Its `LockContext` calls `Acquisition.acquire` and `Acquisition.release` in the
+caller's task, the program receives the `Ownership` itself (as a `Lock`), and a loss cancels the body.
+"""
 
 from __future__ import annotations
 
@@ -37,13 +78,18 @@ from coord.types import LeaseId
 
 Kind = Callable[[LeaseHolder, Sequence[Contender]], Owned]
 REFUSED_S: Final = 1.2
-"""A single try ends after this time if every endpoint refuses. A node that restarts may be back by then."""
+"""With `wait=0`, the attempt fails after this many seconds if connecting has failed for every endpoint. The delay gives
+a restarting node time to come back."""
 WITHDRAW_S: Final = 0.3
-"""S26: a wait that has ended gives the cluster this time to remove its key, and to say who has the lock."""
+"""S26: after a wait for a lock has timed out or failed, the cluster gets this many seconds to delete the waiter's key,
+and to report who holds the lock."""
 
 
 class OwnerQuestion:
-    """Asks who has a name. It is a read, which a slow disk does not delay, and runs beside the removal of a key."""
+    """A background read that finds out who holds a lock, after a wait for that lock has timed out.
+
+    It runs concurrently with the delete of the waiter's key. Unlike that delete, a read is not delayed by a slow disk.
+    """
 
     def __init__(self, driver: Driver, nursery: Nursery, contender: Contender, tries_once: bool) -> None:
         self._driver = driver
@@ -60,15 +106,19 @@ class OwnerQuestion:
             self._has_ended.set()
 
     async def answer(self) -> str | None:
-        """Return who has the name, an empty string if nobody is in the way, or None without an answer."""
+        """Wait for the read, and return a description of the lock's holder.
+
+        Return an empty string if nobody is ahead of the contender, or None if the read failed or timed out.
+        """
         await self._has_ended.wait()
         return self._owner
 
 
 class Acquisition(ABC, Generic[Owned]):
-    """One use of a lock by a task or a thread, from its first wait to its release.
+    """One use of a lock by a task or a thread, from the start of the wait to the release.
 
-    To save time, the block's scope is entered while the contender's key is on its way, and left while the removal is.
+    To save time, local work overlaps with the round trips. The cancel scope around the program's block is entered while
+    the put of the key is in flight, and exited while the delete is in flight.
     """
 
     def __init__(
@@ -82,7 +132,8 @@ class Acquisition(ABC, Generic[Owned]):
         self.asker = asker
         self.held: Owned | None = None
         self._contender = terms.templates[0]
-        """The one that was awaited last."""
+        """The contender that this acquisition is waiting for, or waited for last. Timeout errors describe it. It is
+        only a template until a session is chosen."""
         self._last_error: CoordError | None = None
         self._claims_as = asker.task
         self._is_released = False
@@ -93,12 +144,13 @@ class Acquisition(ABC, Generic[Owned]):
         self._has_tried: Event | None = None
         self._is_refused = False
         self._has_waited_here = False
-        """True once another task of this process was ahead."""
-        # A campaign or a claim may wait all day, and would hide the locks among the figures.
+        """True once this acquisition has had to queue behind another task or thread of this process."""
+        # Only locks and semaphores count in the client's lock metrics. An election candidate or a queue consumer may
+        # wait all day, which would distort the figures, so those get a throwaway `Counters`.
         self._counters = driver.core.counters if self._contender.given_name else Counters()
 
     async def acquire(self) -> Owned:
-        """Wait for the lock, and enter the scope that its loss cancels."""
+        """Wait for the lock, and enter the cancel scope that is cancelled if the lock is lost."""
         if self._holders and (outer := await self._outer_block()) is not None:
             self.held = reenter(outer, self._kind, self.terms)
             return self.held
@@ -106,7 +158,8 @@ class Acquisition(ABC, Generic[Owned]):
             held = self.held = await self._acquire()
         except BaseException as error:
             self._finish()
-            # To a claim or a run, a `LockTimeout` of a single try means that there is nothing to do.
+            # Queues and jobs take `LockTimeout` to mean "no work is available". `LockUnreachable` is a subclass of it,
+            # so only plain contenders (locks, semaphores and elections) may report an outage that way.
             if isinstance(error, CoordError) and is_outage(error) and type(self._contender) is Contender:
                 self._counters.lock_timeouts += 1
                 warn_of_unreachable(error)
@@ -126,7 +179,7 @@ class Acquisition(ABC, Generic[Owned]):
         return held
 
     async def release(self) -> None:
-        """Release the lock, also if the caller is cancelled. A second call does nothing."""
+        """Release the lock, even if the caller is cancelled. A second call does nothing."""
         if self.held is not None and not self._is_released:
             self._is_released = True
             try:
@@ -135,7 +188,11 @@ class Acquisition(ABC, Generic[Owned]):
                 self._finish()
 
     async def __aenter__(self) -> Owned:
-        """Acquire it for a block that runs in another thread, and so has no use for the scope."""
+        """Acquire the lock for the blocking client.
+
+        The program's block runs in another thread, which cannot be cancelled from here, so the cancel scope is exited
+        again at once.
+        """
         owned = await self.acquire()
         owned._scope.leave()
         return owned
@@ -145,28 +202,35 @@ class Acquisition(ABC, Generic[Owned]):
 
     @property
     def is_in_outage(self) -> bool:
-        """True if its last call has failed."""
+        """True if a request of this acquisition has failed, because of an outage or a lost session, and is retried."""
         return (self._contender.outage or self._last_error) is not None
 
     @abstractmethod
     def _acquire(self) -> Awaitable[Owned]:
-        """Choose a session, and call `_acquire_in`."""
+        """Choose the session to use, and acquire the lock under it by calling `_acquire_in`."""
 
     def _finish(self) -> None:
-        """Clean up after a block that has ended, or has not got its lock. It can be repeated."""
+        """Drop the bookkeeping for this acquisition, after a release or a failed wait. This is idempotent."""
         if self.held is not None:
             remove_holder(self._holders, self.asker, self.held)
 
     async def _outer_block(self) -> Ownership | None:
-        """Return the lock that the task enters again, if any. Raises `ValueError` if it would wait for itself."""
+        """Return the lock that the caller already holds and may re-enter, or None if it must acquire normally.
+
+        Raises `ValueError` if the caller would deadlock by waiting for a lock that it holds itself.
+        """
         if not (holdings := holdings_of(self._holders, self.asker, self.terms)):
             return None
         if any(one.asker != self.asker for one in holdings):
-            self._driver.check_event_loops()  # the holder may be a task of a loop that this thread has just closed
+            # The holder may be a task of an event loop that this thread has just closed. Check for closed loops now, so
+            # that their locks are given up and do not look like a deadlock.
+            self._driver.check_event_loops()
         await let_generators_close(self._driver.loop)
         holdings = holdings_of(self._holders, self.asker, self.terms)
         for acquired in (one.held for one in holdings if one.asker.is_acquire):
-            self._claims_as = self  # another thread may have the lock by now, so this one waits like any other
+            # A lock taken by `acquire()` may have been handed to another thread, which will release it. So queue under
+            # a new identity, to wait like any other thread instead of being refused as the holder.
+            self._claims_as = self
             await acquired._confirm(WITHDRAW_S)
         return block_to_reenter(holdings, self.asker, self.terms)
 
@@ -176,17 +240,19 @@ class Acquisition(ABC, Generic[Owned]):
         self._counters.lock_held_s += self._driver.now() - self._began_at
         self._counters.locks_lost += not (held._is_released or held._is_resigned)
         if self.asker.is_acquire and not self._is_released:
-            # It has no block whose end would let the next thread have the name.
+            # A lock taken by `acquire()` has no `with` block whose exit would clean up after a loss. Release it here,
+            # or other threads of this process could wait for it forever.
             self._finish()
             held._session.nursery.start_soon(self._release_lost, held._session)
 
     async def _release_lost(self, session: LeaseHolder) -> None:
         if session.is_lost:
-            # S24: the release may revoke the lease, and the lock's thread needs this margin to stop.
+            # S24: the release may lead to the revocation of the lease, which frees the lock for others. Wait out the
+            # lease's safety margin first, so that the thread that held the lock has time to stop.
             await self._driver.loop.sleep(margin_s(session.ttl_s))
         await self.release()
 
-    # -- waiting
+    # -- waiting for the lock
 
     async def _acquire_in(self, session: LeaseHolder, shared: object) -> Owned:
         session.check()
@@ -218,10 +284,12 @@ class Acquisition(ABC, Generic[Owned]):
         return owned
 
     async def _claim(self, session: LeaseHolder, shared: object) -> bool:
-        """Wait for the session's other tasks. Return False at the deadline."""
+        """Wait until no other task of the session uses the contender's key. Return False if the wait times out."""
         deadline = self._deadline
         if self._tries_once and session._claims.is_being_freed(self._contender.key):
-            deadline = self._driver.now() + self._driver.cleanup_timeout_s  # nobody here has the lock
+            # Only the delete of the previous user's key is still pending, and no task of this session holds the lock.
+            # So even `wait=0` waits for that delete.
+            deadline = self._driver.now() + self._driver.cleanup_timeout_s
         if (first := session._claims.first(self._contender.key)) is not None and first.task != self._claims_as:
             self._has_waited_here = True
         try:
@@ -239,14 +307,19 @@ class Acquisition(ABC, Generic[Owned]):
         return self._contend_for_several(owned)
 
     async def _contend_for_several(self, owned: Owned) -> bool:
-        """Take several names, of which the task has claimed the first."""
+        """Acquire a lock with several names. Return False if a name is not obtained in time.
+
+        The caller has already claimed the first name within the session. If all names are free, one transaction takes
+        them. Otherwise they are taken one by one, in order.
+        """
         session = owned._session
         driver = self._driver
         first, *others = owned._contenders
         if session._claims.join_if_free(others, self._claims_as):
             if await run(driver, enter_if_free(owned._contenders, self._tries_once)):
                 return True
-            # A claim keeps this process's other tasks out. So claims too must follow the order of the names.
+            # The names must now be taken one by one. Give up the claims on the later names first: a claim blocks the
+            # session's other tasks, so holding one out of order could cause a deadlock.
             for contender in others:
                 session.unclaim(contender)
         for contender in owned._contenders:
@@ -259,7 +332,11 @@ class Acquisition(ABC, Generic[Owned]):
         return True
 
     def _wait_for_cluster(self, session: LeaseHolder) -> Scope:
-        """Return a scope that ends with `wait`. A single try lasts as a plain call does, unless it is refused."""
+        """Return a cancel scope that limits a wait for the cluster to the caller's `wait`.
+
+        With `wait=0` the scope has no deadline, so the single attempt gets the normal request timeout. It is cancelled
+        early only if no endpoint accepts a connection.
+        """
         is_open = self._tries_once and not self._is_refused
         if is_open and self._has_tried is None:
             self._has_tried = self._driver.loop.event()
@@ -284,25 +361,33 @@ class Acquisition(ABC, Generic[Owned]):
             raise self._no_endpoint_reached()
 
     def _no_endpoint_reached(self) -> CoordError:
-        # A wait that is longer than one call may have had a connection at first.
+        # Cap the duration in the error message at the client's timeout. A longer wait may have been connected at first,
+        # so it would be wrong to say that no endpoint was reachable for all of it.
         waited_s = min(round(self._driver.now() - self._began_at, 2), self._driver.timeout)
         return unreachable(waited_s, self._driver.core.rotation)
 
-    # -- telling a taken lock from an outage
+    # -- after a timeout: deciding whether the lock was taken or the cluster was unreachable
 
     @property
     def _withdraw_s(self) -> float:
-        # An item or a run may have been taken just now. It counts as failed if the session ends before its return.
+        # A queue item or a job run may have been claimed just as the wait ended. If the session ends before it is
+        # handed back, it counts as a failed attempt. So these get the longer cleanup timeout, provided that the client
+        # is connected.
         is_work = type(self._contender) is not Contender and self._driver.core.active is not None
         return self._driver.cleanup_timeout_s if is_work else WITHDRAW_S
 
     async def _withdraw(self, owned: Owned, *, was_behind: bool) -> CoordError:
-        """Remove the keys of a wait that has ended, and return its error. `was_behind` is the answer to a try."""
+        """Delete the keys of a wait that did not get the lock, and return the error to raise.
+
+        `was_behind` is True if the attempt itself reported failure, normally because others were ahead. It is False if
+        the wait was cancelled, as at its deadline.
+        """
         session = owned._session
         contender = self._contender
         core = self._driver.core
         has_turn = session._claims.has_key(contender)
-        # In a long queue, its turn often comes just before the deadline. Nobody is ahead then, but somebody was.
+        # With many local waiters, a task often reaches the front just before its deadline, and then finds nobody ahead.
+        # Remember that it did wait for others, so that the timeout is reported as contention and not as an outage.
         has_waited = self._has_waited_here or any(one.has_waited for one in owned._contenders)
         question = (
             OwnerQuestion(self._driver, session.nursery, contender, self._tries_once)
@@ -315,14 +400,15 @@ class Acquisition(ABC, Generic[Owned]):
         owner = None if question is None else await question.answer()
         session._require_open_client()
         session.check()
-        # A cluster that is far away cannot confirm in time what it has said before.
+        # The cluster counts as responsive if it confirmed the delete in time. It also does if the round trip is so long
+        # that a confirmation within `WITHDRAW_S` could not be expected.
         answers = core.active is not None and (is_removed or 2 * core.round_trip_s > WITHDRAW_S)
         if was_behind or owner or (answers and (has_waited or contender.taken is LockTimeout) and not contender.outage):
             return self._timeout(contender.taken, contender.outage or owner)
         return self._timeout(LockUnreachable, contender.outage or why_unanswered(core))
 
     async def _timeout_behind(self, session: LeaseHolder) -> LockTimeout:
-        """Return the error of a wait that has ended behind another task of the session."""
+        """Return the error for a wait that timed out while it was queued behind another task of the same session."""
         cause = claim_timeout_cause(session._claims, self._contender)
         first = session._claims.first(self._contender.key)
         ahead = self._contender if first is None else cast("Contender", first.claimant)
@@ -333,18 +419,25 @@ class Acquisition(ABC, Generic[Owned]):
         def withdraws() -> bool:
             return is_leaving and not ahead.is_owner and session._claims.first(self._contender.key) is first
 
-        # Behind the removal of its own earlier key, it has waited for the cluster alone.
+        # If no other task was ever ahead, the caller was only waiting for the delete of its own earlier key. Then the
+        # cluster caused the timeout, and not contention.
         is_stuck = ahead.outage is not None or not self._has_waited_here
         return await self._timeout_behind_waiter(session.nursery, cause, withdraws, is_stuck=is_stuck)
 
     async def _timeout_behind_waiter(
         self, nursery: Nursery, cause: str, withdraws: Callable[[], bool] = bool, *, is_stuck: bool
     ) -> LockTimeout:
-        """Return the error of a wait behind tasks that wait themselves, for a holder or else for the cluster."""
+        """Return the error for a wait that timed out behind local tasks that do not hold the lock either.
+
+        Those tasks wait either for a holder elsewhere (`LockTaken`) or for an unresponsive cluster (`LockUnreachable`).
+        A read of the current holder decides which. `is_stuck` says that the cluster is already suspected, and
+        `withdraws` returns whether the task ahead is still deleting its key.
+        """
         bystander = self._contender.clone(LeaseDeadline(boot_time, LeaseId(0)))
         ends_at = self._driver.now() + WITHDRAW_S
         owner = await OwnerQuestion(self._driver, nursery, bystander, self._tries_once).answer()
-        # A read is faster than the removal of a key that the task ahead has just begun.
+        # The task ahead has given up too, and is deleting its key. That write takes longer than the read above, so give
+        # it a moment before concluding that the cluster is unresponsive.
         while owner == "" and withdraws() and self._driver.now() < ends_at:
             await self._driver.loop.sleep(WITHDRAW_S / 30)
         if owner or (owner is not None and not is_stuck and not withdraws()):
@@ -360,7 +453,7 @@ class Acquisition(ABC, Generic[Owned]):
 
 
 class SessionAcquisition(Acquisition[Owned]):
-    """Holds a lock or a leadership under a session of the program."""
+    """Acquires a lock or a leadership under a session that the program opened itself, rather than a pooled one."""
 
     def __init__(
         self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind[Owned], terms: Terms, asker: Asker

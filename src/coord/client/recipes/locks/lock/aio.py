@@ -25,10 +25,11 @@ class Lock(Ownership, HeldLock):
 
 
 class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
-    """Holds a lock or a leadership while the block runs. `begin` returns the acquisition for a task.
+    """The async context manager that holds a lock or a leadership while its block runs.
 
     Entering raises `LockTimeout` after `wait` seconds, and `SessionLost` if the session is lost. Several tasks may
-    enter it, again and again, and wait for each other. Each block has its own contender, fence and scope.
+    enter the same object, any number of times, and they wait for each other. Each entry gets its own contender, fencing
+    token and cancel scope, from the `Acquisition` that `begin` creates for it.
     """
 
     def __init__(self, driver: Driver, begin: Callable[[Terms, Asker], Acquisition[Owned]], terms: Terms) -> None:
@@ -59,6 +60,6 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
 
 
 class ClientLockContext(LockContext[Lock], EnteredAsync):
-    """Holds a lock of the client itself."""
+    """The context manager that `Client.lock` and similar methods return. It uses a session of the client's pool."""
 
     usage = "async with client.lock(…) as lock:"

@@ -1,6 +1,7 @@
-"""How a contender waits at a node before 0.3, which cannot tell it when its turn has come. Pure.
+"""The fallback for waiting for a lock on nodes older than 0.3, which cannot notify a waiter when it gets the lock.
 
-Each contender watches one other, and then reads again.
+As in etcd's own recipe, each waiter watches the key ahead of it, and reads the queue again after a change. The steps
+are generators that do no I/O themselves.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _NEAREST_FIRST: Final[RangeOptions] = {"sort_target": SortTarget.CREATE, "sort_o
 
 
 class _Contender(Protocol):
-    """What these steps use of a `Contender`."""
+    """The part of `Contender` that `WaitByWatches` needs. It is a protocol to avoid a circular import."""
 
     lease_deadline: LeaseDeadline
     prefix: bytes
@@ -44,39 +45,51 @@ class _Contender(Protocol):
 
 @frozen
 class WaitByWatches:
-    """One wait of a contender. `enter` and `until_owned` return the revision at which it owned the name, or 0."""
+    """Waits for a lock on the client side, by watching the keys of the contenders ahead.
+
+    `enter` and `until_owned` return a revision at which the contender owned the lock. They return 0 if only one attempt
+    was allowed, and others were ahead.
+    """
 
     _own: _Contender
     _tries_once: bool
 
     @property
     def _ahead_needed(self) -> int:
-        """How many contenders ahead it must know to choose what to wait for."""
+        """How many of the contenders ahead must be read in order to decide which keys to watch."""
         return 1 if self._own.permits == 1 else self._own.permits + 1
 
     def enter(self) -> Steps[int]:
-        """Put the key, and wait."""
+        """Put the contender's key, and wait for the lock.
+
+        Return the revision of ownership, or 0 for a failed attempt.
+        """
         own = self._own
         reply = yield from self._enqueue()
         may_be_released = own.lease_deadline.has_released_early
         while may_be_released and reply is not None and own.create_revision < reply.answer.header.revision:
-            # S26: the put has found a key, and the delete of that may still be on its way.
+            # S26: the put found the key already there. It may belong to an earlier lock that was released in the
+            # background, and whose delete is still in flight. Delete that old key, and put a new one.
             yield from own.remove_up_to(own.create_revision, self._tries_once)
             reply = yield from self._enqueue()
-        # S20: the answer to a repeated write may be a recorded one. It says that nobody was ahead at that time. Since
-        # then the key may have been deleted, and others may have come.
+        # S20: trust "nobody is ahead" only if the write was sent once. A retried write may get a replay of its first
+        # response, and since then the key may have been deleted and others may have taken the lock.
         if reply is not None and reply.answer.succeeded and reply.was_sent_once:
             return own.create_revision
         if reply is not None and not reply.answer.succeeded and not self._tries_once:
-            # Even a recorded answer can say whom to wait for, because the watch shows what has happened since. It
-            # cannot say that nobody is ahead: keys that are no contenders may have filled it.
+            # Even a replayed response is good enough to choose which key to watch, because the watch starts right after
+            # its revision. It cannot prove that nobody is ahead, because unrelated keys under the prefix may have used
+            # up the read's limit.
             ahead = self._ahead_in(reply.answer)
             if len(ahead) >= own.permits:
                 yield self._change_to_await(ahead, reply.answer.header.revision + 1)
         return (yield from self.until_owned())
 
     def until_owned(self) -> Steps[int]:
-        """Wait with a key that exists."""
+        """Wait until the contender, whose key already exists, owns the lock, and return the revision of that read.
+
+        If only one attempt is allowed, return 0 instead of waiting.
+        """
         while True:
             revision, ahead = yield from self._read_ahead()
             if len(ahead) < self._own.permits:
@@ -88,16 +101,18 @@ class WaitByWatches:
 
     def _enqueue(self) -> Steps[Reply[TxnResponse] | None]:
         own = self._own
-        # Usually nobody contends, and this takes one round trip without a scan. Otherwise the answer shows who is
-        # ahead.
+        # Usually the lock is free, and this transaction takes it in one round trip, without a range scan. Otherwise its
+        # response lists the contenders that are ahead.
         request = requests.contend(
             own.key, own.value, own.lease_deadline.lease, map(interval_of, own.rivals), self._ahead_needed
         )
         try:
             reply = yield from own.put(request, self._tries_once)
         except AnswerGone as error:
-            # The write was repeated, and its answer was not kept because the name is longer than a kilobyte.
-            # S26: if an older key may be a released one, only a key of this write counts.
+            # The write was retried, and the cluster had not kept its response, because the lock's name is longer than a
+            # kilobyte. The key's create revision is therefore unknown, and 0 makes `_read_ahead` look it up. S26: after
+            # a background release, an older key may be about to be deleted. Then accept only a key that was created at
+            # this write's revision.
             own.create_revision = error.details[0] if own.lease_deadline.has_released_early else 0
             return None
         put = reply.answer.responses[-1]
@@ -113,22 +128,24 @@ class WaitByWatches:
                 kv
                 for prefix, page in zip(self._own.rivals, pages, strict=True)
                 for kv in page.kvs
-                # The own key may be left over from an earlier try, and so be ahead of some of these.
+                # This contender's key may be left over from an earlier attempt, and so be older than some of the listed
+                # keys. Those are behind it, not ahead.
                 if is_contender(prefix, kv) and kv.create_revision < self._own.create_revision
             ]
         )
 
     def _read_ahead(self) -> Steps[tuple[int, list[KeyValue]]]:
-        """Return the revision of a read, and the contenders that were ahead then, nearest first.
+        """Read the contenders ahead, and return the revision of the read and those contenders, nearest first.
 
-        S20: the read is linearizable, and also proves that the own key exists. Without it, the wait is useless.
+        S20: the read is linearizable, and also checks that this contender's own key still exists. If that key is gone,
+        there is no point in waiting, and `LockLost` or `LeadershipLost` is raised.
         """
         own = self._own
         if not own.create_revision:
             reply = yield from own.send(requests.range_(own.key, {"keys_only": True}, 0), self._tries_once)
             if reply.answer.kvs:
                 own.create_revision = reply.answer.kvs[0].create_revision
-        # S25: only keys that were created before the own key are ahead.
+        # S25: only keys that were created before this contender's key are ahead of it.
         options: RangeOptions = {**_NEAREST_FIRST, "max_create_revision": max(own.create_revision - 1, 1)}
         revision, found, ahead = yield from own.read_contenders(
             options, self._ahead_needed, keys_only=True, tries_once=self._tries_once
@@ -143,10 +160,11 @@ class WaitByWatches:
         return sorted(ahead, key=lambda kv: kv.create_revision, reverse=True)[: self._ahead_needed]
 
     def _change_to_await(self, ahead: list[KeyValue], since: int) -> AwaitChange:
-        """Return what to wait for. Each contender that leaves wakes one waiter at most.
+        """Return the watch step to wait on, chosen so that a contender that leaves wakes at most one waiter.
 
-        For a semaphore, the first waiter waits until any owner leaves. Each other one waits until its predecessor
-        leaves or becomes an owner. The predecessor shows the latter by touching its key.
+        For a lock, a waiter waits for the delete of the key just ahead. For a semaphore, the first waiter waits until
+        any owner leaves. Every other waiter waits until its predecessor leaves or becomes an owner, which the
+        predecessor signals by rewriting its key.
         """
         if self._own.permits == 1:
             return AwaitChange(ahead[0].key, since, only_deletes=True)

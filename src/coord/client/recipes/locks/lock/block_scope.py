@@ -1,4 +1,4 @@
-"""The cancel scope of a lock's block."""
+"""The cancel scope that interrupts the body of an `async with` statement when its lock is lost."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ from coord.runtime.current import weak_task
 from coord.runtime.loop import Loop
 
 _innermost: ContextVar[BlockScope | None] = ContextVar("innermost", default=None)
-"""The innermost such block of this task. A task that was started inside one inherits it, and must check whose it is."""
+"""The innermost `BlockScope` that the current task has entered. A child task inherits the value from its parent, so
+code that reads it must check which task the scope belongs to."""
 
 
 class BlockScope:
-    """Cancels a block when its lock is lost.
+    """Cancels the body of an `async with` statement when its lock is lost.
 
-    Trio's cancel scopes must be left in reverse order, but locks need not be: a program may take the next lock before
-    it releases the last one. If such a scope ends too early, it stays open without effect until the scopes inside it
-    have ended. Under asyncio it is left at once, because a suspended generator may keep a scope inside it open.
+    Trio's cancel scopes must be exited in reverse order, but locks can be released in any order: a program may take the
+    next lock before it releases the previous one. So under Trio, the scope of a lock that is released early stays open,
+    and is never cancelled, until the scopes inside it have ended. Under asyncio it is exited at once, because a
+    suspended generator could keep an inner scope open indefinitely.
     """
 
     __slots__ = ("_has_ended", "_is_open", "_loop", "_outer", "_task", "misuse", "scope")
@@ -29,20 +31,25 @@ class BlockScope:
         self.scope = loop.scope()
         self._loop = loop
         self.misuse: RuntimeError | None = None
-        """The event loop's error if the program did not leave one of its own scopes or nurseries before."""
+        """The error that the event loop raised when this scope was exited, because the program still had one of its own
+        cancel scopes or nurseries open inside it. The release re-raises it."""
         self._task = weak_task(loop.task())
         self._outer: BlockScope | None = None
         self._has_ended = self._is_open = False
 
     def cancel(self) -> None:
-        """Cancel the block, unless it has ended."""
+        """Cancel the body of the lock's `async with` statement, unless it has already ended."""
         if not self._has_ended:
             self.scope.cancel()
 
     async def end_block(
         self, held: Held, error: BaseException | None, release: Callable[[], Awaitable[object]]
     ) -> bool:
-        """Do the work of `__aexit__`: release the lock, and raise its loss unless `error` says more."""
+        """Do the work of `__aexit__`: release the lock, and return whether no exception is left to propagate.
+
+        If the lock was lost, raise the error for that loss, unless the block raised an unrelated `error`, which takes
+        precedence.
+        """
         left = held._error_of_block(None if error is None else self.leave_with(error))
         await release()
         if left is not None and left is not error:
@@ -50,15 +57,19 @@ class BlockScope:
         return left is None
 
     def require_own_task(self, name: str) -> None:
-        """Raise `RuntimeError` if another task runs the block. A task that ended without leaving it does not count."""
+        """Raise `RuntimeError` if a task tries to exit a lock's block that another, still running task has entered.
+
+        Async generators are exempt, because they can move between tasks.
+        """
         if (task := self._task()) is None or task is self._loop.task() or self._loop.has_ended(task):
             return
-        # asyncio closes a dropped generator in a task of its own.
+        # An async generator may exit the block in another task: asyncio closes a dropped generator in a new task.
         if not is_in_async_generator():
             holder = self._loop.name_of(task)
             raise RuntimeError(f"{name} is held by {holder}: the task that entered it has to leave it")
         self._has_ended = True
-        # Trio refuses this. It does not allow a generator to yield inside a scope either.
+        # Trio raises `RuntimeError` if another task exits a scope. That is ignored, because Trio does not support
+        # generators that yield inside a cancel scope anyway.
         with suppress(RuntimeError):
             self._exit()
 
@@ -71,7 +82,10 @@ class BlockScope:
             _innermost.set(self)
 
     def leave(self) -> None:
-        """Leave the scope after its block has ended, if it is still entered."""
+        """Mark the block as ended, and exit its cancel scope if that is still open.
+
+        Under Trio, the exit is deferred until the scopes of all locks that were taken inside this block have ended too.
+        """
         self._has_ended = True
         if not self._loop.nests_scopes:
             self._exit()
@@ -83,7 +97,11 @@ class BlockScope:
                 self.misuse = error
 
     def leave_with(self, error: BaseException) -> BaseException | None:
-        """Leave the scope with an error, and return what remains of the error."""
+        """Exit the cancel scope with the exception `error`, and return the exception that should still propagate.
+
+        The scope swallows its own cancellation, and then the result is None. If the scope cannot be exited here,
+        `error` is returned unchanged.
+        """
         if not self._is_open or self._task() is not self._loop.task():
             return error
         if self._loop.nests_scopes:
@@ -106,7 +124,10 @@ class BlockScope:
 
 
 def is_in_async_generator() -> bool:
-    """Return whether an async generator is among the callers. Its blocks move with it from task to task."""
+    """Return whether an async generator is on the call stack.
+
+    A generator can be resumed by different tasks, so it may exit a `with` block in another task than it entered it in.
+    """
     frame = inspect.currentframe()
     while frame is not None and not frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
         frame = frame.f_back

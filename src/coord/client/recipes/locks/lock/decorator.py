@@ -1,4 +1,7 @@
-"""Holds a lock during each call of a function. The lock's names are made from the arguments. For both clients."""
+"""Lets a lock decorate a function, so that each call holds the lock. For both clients.
+
+The lock's names are format strings, which are filled in from the arguments of each call.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,14 @@ from coord.client.txn import Key
 Function = TypeVar("Function", bound=Callable[..., Any])
 _current: Final[ContextVar[Any]] = ContextVar("lock")
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+>")
-"""As in the default text of an object."""
+"""Matches the memory address in Python's default `repr`, as in `<Account object at 0x7f...>`."""
 _PLACE: Final = "write the lock directly above `def`, below other decorators"
 _FUNCTIONS: Final = FunctionType, BuiltinFunctionType, MethodType, partial
 _VARIADIC: Final = frozenset((inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD))
 
 
 class CurrentLock(Fence, Protocol):
-    """What the locks of both clients have in common."""
+    """The type that `current_lock()` returns: what the held locks of the async and the blocking client share."""
 
     @property
     def fences(self) -> dict[str | bytes, int]:
@@ -36,28 +39,32 @@ class CurrentLock(Fence, Protocol):
 
     @property
     def is_lost(self) -> bool:
-        """True once it is lost, or may be lost."""
+        """True once the lock is lost, or may be lost."""
 
     def export(self) -> str:
-        """Return its fence as text for another process."""
+        """Return the lock's fence as text, which another process can pass to its writes as `fence=`."""
 
 
 def current_lock() -> CurrentLock:
-    """Return the lock of the innermost running function that a lock decorates, for `fence=`."""
+    """Return the lock held by the innermost running function that is decorated with a lock, for use as `fence=`."""
     if (lock := _current.get(None)) is None:
         raise RuntimeError("current_lock() works only inside a function with @client.lock(…), and in its thread")
     return cast("CurrentLock", lock)
 
 
 class Locks:
-    """Makes the lock of each call. Unlike a lock, it can be pickled with a function, as joblib and Dask need."""
+    """A factory that creates the lock for each call of a decorated function, from the formatted names.
+
+    Unlike a lock, it can be pickled together with the function, which joblib and Dask need.
+    """
 
     def __init__(self, named: Callable[[Sequence[str]], Any], remake: Callable[[], Any] | None = None) -> None:
         self.named = named
         self._remake = remake
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # The lock is made anew by the copy of its client. The function may use that client too, and enter again.
+        # If possible, unpickling creates the lock anew from the unpickled copy of its client. The decorated function
+        # may use that same client to take the lock again, and re-entry only works within one client.
         return (_locks_from, (self._remake,)) if self._remake else (Locks, (self.named,))
 
 
@@ -66,14 +73,15 @@ def _locks_from(remake: Callable[[], Any]) -> Locks:
 
 
 def decorate(function: Function, names: Sequence[Key], locks: Locks) -> Function:
-    """Return a function that holds the lock of the formatted names around `function`."""
+    """Return a wrapper that formats `names` with each call's arguments, and holds that lock while `function` runs."""
     _require_function(function)
     formats = [name if isinstance(name, str) else name.decode() for name in names]
     fields = [(text, field) for text in formats for field in _fields_of(text, text)]
     signature = _signature_of(function) if fields else None
     instance = _hidden_instance(function)
-    # Django's `method_decorator` first tries a decorator on a function that takes anything, and then decorates the
-    # method at each call. Only that call's arguments can show a wrong field.
+    # Check the format fields now, except under Django's `method_decorator`. That first applies the decorator to a dummy
+    # `(*args, **kwargs)` function, and then decorates the real method on every call. There, a wrong field can only be
+    # detected from the arguments of a call.
     if signature and not instance and not {one.kind for one in signature.parameters.values()} >= _VARIADIC:
         _check_fields(fields, signature.parameters)
     is_async = inspect.iscoroutinefunction(function)
@@ -111,14 +119,16 @@ def _as_current(lock: object) -> Iterator[None]:
     try:
         yield
     finally:
-        # The garbage collector destroys an abandoned coroutine in another context.
+        # `reset` raises `ValueError` if it runs in another context than `set`, which happens when the garbage collector
+        # closes an abandoned coroutine.
         with suppress(ValueError):
             _current.reset(token)
 
 
 def _require_function(function: object) -> None:
-    # A worker of Celery calls the function inside its task object, and would pass a lock around that object by.
-    # Cython's functions have a class of their own, with `__code__`.
+    # Refuse callable objects such as Celery tasks. A Celery worker calls the function inside the task object directly,
+    # and would bypass a lock that wraps the object. Cython functions have a type of their own, and are recognized by
+    # `__code__`.
     if not (isinstance(function, _FUNCTIONS) or hasattr(type(function), "__code__")):
         raise TypeError(f"a lock decorates a function, not {function!r:.60}: {_PLACE}")
     inner = inspect.unwrap(cast("Any", function))
@@ -127,7 +137,7 @@ def _require_function(function: object) -> None:
 
 
 def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the parameters without their annotations, which may name classes that do not exist yet."""
+    """Return the function's signature without annotations, which may refer to classes that are not defined yet."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
@@ -138,7 +148,11 @@ def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def _hidden_instance(function: Callable[..., Any]) -> tuple[object, ...]:
-    """Return `self` under Django's `method_decorator`, which passes a bound method with the unbound one's signature."""
+    """Return `(self,)` if `function` comes from Django's `method_decorator`, and otherwise an empty tuple.
+
+    Django passes a bound method that has the signature of the unbound one, so `self` must be supplied when the
+    arguments are bound to that signature.
+    """
     inner = inspect.unwrap(function, stop=lambda one: isinstance(one, partial))
     method = inner.func if isinstance(inner, partial) else None
     if inspect.ismethod(method) and method.__func__ is getattr(inner, "__wrapped__", None):
@@ -147,7 +161,10 @@ def _hidden_instance(function: Callable[..., Any]) -> tuple[object, ...]:
 
 
 def _fields_of(name: str, text: str) -> Iterator[str]:
-    """Yield the fields in `text`, which is the name or a format specification in it."""
+    """Yield the replacement fields of the format string `text`, including those nested in format specifications.
+
+    `name` is the whole lock name, for the `ValueError` that a malformed format string raises.
+    """
     try:
         parts = list(Formatter().parse(text))
         for *_, conversion in parts:
@@ -161,7 +178,7 @@ def _fields_of(name: str, text: str) -> Iterator[str]:
 
 
 def _check_fields(fields: Sequence[tuple[str, str]], parameters: Collection[str]) -> None:
-    """Raise `ValueError` unless each field begins with a parameter."""
+    """Raise `ValueError` unless each format field, such as `user.id`, starts with the name of a parameter."""
     for name, field in fields:
         if re.split(r"[.\[]", field)[0] not in parameters:
             known = ", ".join(parameters) or "it has none"
@@ -176,13 +193,15 @@ class _Formatter(Formatter):
         value, key = super().get_field(field_name, args, kwargs)
         if isinstance(value, bytes):
             return value.decode(errors="backslashreplace"), key
-        # Each process would take another lock, and nothing would tell.
+        # Refuse values whose text differs between processes, such as sets and objects that print their address. Each
+        # process would silently lock a different name.
         if isinstance(value, set | frozenset):
             raise TypeError(f"{{{field_name}}} is a set, whose order differs between processes: sort it")
         if not isinstance(value, str) and _ADDRESS.search(format(value)):
             kind = type(value).__name__
             raise TypeError(f"{{{field_name}}} is of the class {kind}, which has no text for a lock's name: use its id")
-        # Not refused, and not sorted: processes of earlier releases must take the same lock.
+        # The text of a dict, or of a nested set, depends on the order of its items, but this only warns. Refusing or
+        # sorting the value would stop this process from taking the same lock as processes that run earlier releases.
         if _shows_dict_or_set(value, set()):
             _warn_once(self._name, field_name)
         return value, key
@@ -205,7 +224,10 @@ def _shows_dict_or_set(value: object, seen: set[int]) -> bool:
 
 @lru_cache(maxsize=1024)
 def _warn_once(name: str, field: str) -> None:
-    """Warn once for a process, and not for a function: Django's `method_decorator` decorates anew for each call."""
+    """Warn that a field of a lock's name contains a dict or a set, once per process for each name and field.
+
+    Once per decorated function would be too often, because Django's `method_decorator` decorates again on every call.
+    """
     warn(
         f"{{{field}}} in the lock's name {name!r} has a dict or a set in it, "
         "so equal values in another order take another lock: use single items of it, or sort it"

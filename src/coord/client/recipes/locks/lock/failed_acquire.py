@@ -1,6 +1,7 @@
-"""Tells whether a `release` comes from the `finally` or the `except` of the caller's own failed `acquire`.
+"""Detects a `release()` in the `finally` or `except` clause that handles the same thread's failed `acquire()`.
 
-The error itself carries that fact, so nothing remembers the failure once the program has handled it.
+Such a call would otherwise release the lock that another thread holds. The failure is recorded on the exception object,
+so no state is left once the program has handled the exception.
 """
 
 from __future__ import annotations
@@ -14,12 +15,18 @@ _MARKS: Final = "_failed_acquires"
 
 
 def mark_failure(error: BaseException, lock: object) -> None:
-    """Note on an error that this thread's `acquire` of `lock` raises it. Several threads may get the same error."""
+    """Record on `error` that it was raised by this thread's `acquire()` of `lock`.
+
+    The marks form a set, because several threads may receive the same exception object.
+    """
     vars(error).setdefault(_MARKS, set()).add(_mark(lock))
 
 
 def handles_failure(lock: object) -> bool:
-    """Return whether this thread raises or handles such an error, or another error that is chained to it."""
+    """Return whether this thread is handling an exception from its own failed `acquire()` of `lock`.
+
+    Chained exceptions and the members of exception groups count too.
+    """
     errors = [sys.exception()]
     seen = set[int]()
     while errors:
@@ -35,5 +42,6 @@ def handles_failure(lock: object) -> bool:
 
 
 def _mark(lock: object) -> tuple[int, int, int]:
-    # Only numbers, because programs pickle errors. The error's traceback keeps the lock alive, and so its id unique.
+    # The mark consists of numbers, so that the exception can still be pickled. The lock's `id` cannot be reused,
+    # because the exception's traceback keeps the lock alive.
     return os.getpid(), threading.get_ident(), id(lock)

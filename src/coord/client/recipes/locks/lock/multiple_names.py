@@ -1,4 +1,4 @@
-"""The steps that take several locks for one block. Pure."""
+"""The steps that take several locks together, as in `client.lock("a", "b")`. They do no I/O themselves."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ def locks_of(lease_deadline: LeaseDeadline, names: Sequence[Key], value: bytes) 
 
 
 def in_order(contenders: Iterable[Contender]) -> list[Contender]:
-    """Return one contender for each name, in byte order. All programs take that order, so they cannot deadlock."""
+    """Return the contenders sorted by name, without duplicates.
+
+    Every client takes locks in this byte order, so they cannot deadlock. Raises `ValueError` if there are too many.
+    """
     by_name = {contender.prefix[:-1]: contender for contender in contenders}
     if len(by_name) > FENCES_MAX:
         raise ValueError(f"a lock has at most {FENCES_MAX} names, not {len(by_name)}: use one name for a group of them")
@@ -37,7 +40,10 @@ def in_order(contenders: Iterable[Contender]) -> list[Contender]:
 
 
 def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bool]:
-    """Take all names in one write. If that returns False, none of the keys exists, and the caller takes them singly."""
+    """Try to take all the locks in one transaction, which succeeds only if all of them are free.
+
+    If this returns False, it has left no key behind, and the caller takes the locks one by one.
+    """
     first = contenders[0]
     are_free = []
     for one in contenders:
@@ -45,7 +51,9 @@ def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bo
             return False
         intervals = [interval_of(one.prefix + side) for side in (b"", READ, WRITE)]
         if len(intervals) * len(contenders) > MAX_TXN_OPS_DEFAULT:
-            # One compare for both sides also fails for keys like `name/state`, but it fits into the transaction.
+            # Three compares per name would exceed the limit on a transaction's operations, so check `name/read/` and
+            # `name/write/` as one range. An unrelated key between them, such as `name/state`, then makes the lock look
+            # taken, which only costs the fast path.
             intervals[1:] = [(intervals[1][0], intervals[2][1])]
         are_free += [create_revision(start, range_end=end) == 0 for start, end in intervals]
     puts = [op.put(one.key, one.value, lease=first.lease_deadline.lease) for one in contenders]
@@ -56,7 +64,8 @@ def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bo
         if tries_once and is_outage(error):
             raise
         if isinstance(error, OutcomeUnknown | AnswerGone):
-            # The keys may exist. The caller would then hold a later name while it waits for an earlier one.
+            # The transaction may have been applied, so delete its keys. Otherwise the caller could hold a later name
+            # while it waits for an earlier one, which can deadlock.
             yield from call_until_lost(first, requests.delete_keys([one.key for one in contenders]))
         return False
     if not reply.answer.succeeded:
@@ -64,12 +73,16 @@ def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bo
     for one in contenders:
         one.create_revision = reply.answer.header.revision
     if not reply.was_sent_once:
-        yield from confirm(contenders, tries_once)  # S20: the answer may be a recorded one
+        # S20: a retried write may get a replay of its first response, so check that the keys still exist.
+        yield from confirm(contenders, tries_once)
     return True
 
 
 def confirm(contenders: Sequence[Contender], tries_once: bool) -> Steps[None]:
-    """Raise `LockLost` unless all keys still exist. Nobody has watched the first ones during the wait for the last."""
+    """Raise `LockLost` unless the keys of all contenders still exist, with the same create revisions.
+
+    When locks are taken one by one, nothing watches the earlier keys during the wait for the later ones.
+    """
     request = requests.txn([create_revision(one.key) == one.create_revision for one in contenders], [], [])
     if not (yield from contenders[0].send(request, tries_once)).answer.succeeded:
         raise LockLost("the key of one lock was deleted during the wait for another")

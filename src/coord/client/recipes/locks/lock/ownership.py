@@ -1,4 +1,4 @@
-"""A lock or a leadership on the event loop, and the watch on its key."""
+"""A held lock or leadership as the client's event loop sees it, and the watch that detects the deletion of its key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from coord.errors import ClientClosed, CoordError, LockLost
 from coord.runtime.loop import Event, Loop, Nursery, Scope
 
 WATCH_DELAY_S: Final = 0.02
-"""A watch costs two more requests, which a shorter block is not worth. It begins in the past, so it misses nothing."""
+"""A lock's key is watched only if the lock is still held after up to this many seconds. A watch costs two extra
+requests, which is not worth it for a short block. The watch starts from the key's creation, so it misses nothing."""
 
 
 class Ownership(Held):
@@ -36,9 +37,10 @@ class Ownership(Held):
         self._scope = BlockScope(self._loop)
         self._watching: Scope | None = None
         self._left: Event | None = None
-        """Set when its block has ended. It is made only if a task waits for that."""
+        """Set when the `with` block that holds the lock has exited. It is created only when `_resign` waits for
+        that."""
         self._outer: Ownership | None = None
-        """The lock of a block around its own, if its keys belong to that block."""
+        """For a re-entered lock: the `Ownership` of the enclosing block, which owns the keys and will delete them."""
 
     def _mark_held(self) -> None:
         super()._mark_held()
@@ -46,7 +48,7 @@ class Ownership(Held):
             contender.is_owner = True
 
     def _mark_reentered(self, outer: Ownership) -> None:
-        """Hold it with the keys of a block around its own, and lose it with that block's lock."""
+        """Mark this as a re-entry of the lock `outer`: it shares the keys of `outer`, and is lost when `outer` is."""
         self._outer = outer
         self._mark_held()
         outer._add_end_callback(self._end_with_outer)
@@ -57,16 +59,19 @@ class Ownership(Held):
 
     @property
     def has_failed(self) -> bool:
-        """True if it is lost, and the program did not resign it."""
+        """True if the lock is no longer held, and the program did not resign it on purpose."""
         return self._has_failed
 
     def end(self, why: str) -> None:
-        """Mark it as lost, and cancel its block."""
+        """Mark the lock as lost, and cancel the `async with` block that holds it."""
         super().end(why)
         self._scope.scope.cancel()
 
     async def _confirm(self, timeout_s: float) -> None:
-        """End it if its key is gone. The program may have learned that from `FenceLost`, sooner than the watch."""
+        """Check with the cluster that the lock's keys still exist, and mark the lock as lost if they do not.
+
+        The program may already know of the loss from a `FenceLost` error, before the watch on the key has reported it.
+        """
         with self._loop.within(timeout_s), suppress(CoordError):
             try:
                 await run(self._session.driver, confirm(self._contenders, tries_once=True))
@@ -75,24 +80,32 @@ class Ownership(Held):
                 await self._loop.checkpoint()
 
     async def _resign(self, why: str) -> None:
-        """End it without an error, and return when its block has ended."""
+        """Cancel the lock's block in such a way that it raises no error, and wait until the block has exited."""
         self._left = self._loop.event()
         self._mark_resigned(why)
         await self._left.wait()
 
     async def _remove_keys(self, why: str) -> bool:
-        """End it without an error, and let the next one have it although its block goes on."""
+        """Give up the lock while its block is still running, and delete its keys so that the next waiter gets it.
+
+        The block raises no error for this. Return whether the keys are gone, which is never so for a re-entered lock.
+        """
         self._mark_resigned(why)
         return self._outer is None and await self._session._leave_all(self._contenders, None)
 
     def _deletion(self) -> Request[Any]:
-        """Return the request that releases it where no event loop runs any more."""
+        """Return the request that deletes the lock's keys. It is used at interpreter exit, when no event loop runs."""
         return requests.delete_keys([one.owner_key for one in self._contenders if self._outer is None])
 
     async def _release(self, in_background: bool = False, timeout_s: float = 0.0) -> bool:
-        """End its block or its wait, and return whether the cluster has removed its keys."""
+        """Release the lock, or withdraw from the wait for it, and exit the cancel scope.
+
+        Return whether the keys are known to be gone. That is False after a background release, and for a re-entered
+        lock.
+        """
         session = self._session
-        # Code that kept the object must see it as released before anybody else can hold the lock.
+        # Mark the lock as released before deleting its keys. Code that still has this object must not see it as held
+        # once another client can acquire the lock.
         self.mark_released()
         if self._outer is not None:
             self._outer._remove_end_callback(self._end_with_outer)
@@ -115,13 +128,13 @@ class Ownership(Held):
         return is_removed
 
     def mark_released(self) -> None:
-        """Mark it as released, because its block has ended."""
+        """Mark the lock as released, and stop watching its key. Unlike `end`, this does not cancel the block."""
         super().end(RELEASED)
         if self._watching is not None:
             self._watching.cancel()
 
     async def watch_key(self) -> None:
-        """Watch its key while it is held, and end it if the key is no longer its own."""
+        """Watch the lock's keys while it is held, and mark it as lost if a key is deleted or loses its lease."""
         with self._loop.scope() as self._watching:
             if len(self._contenders) == 1:
                 await self._watch(self._contender)
@@ -131,14 +144,16 @@ class Ownership(Held):
                     nursery.start_soon(self._watch, contender)
 
     async def _watch(self, contender: Contender) -> None:
-        # It may be released before this task first runs, and then nobody cancels the task.
+        # Check before the first watch too. If the lock was released before this task started, there was no scope to
+        # cancel yet, and nothing else would stop the task.
         while not self._is_over:
             try:
                 why = await run(self._session.driver, contender.watch_key())
             except ClientClosed:
                 return
             except Exception:
-                # The key could not be read. Until it can, the lease's deadline and the fence protect the owner's work.
+                # The key could not be read, so retry. Meanwhile, the lease's deadline and the fencing token still
+                # protect the holder's work.
                 await self._loop.sleep(RETRY_S)
             else:
                 self.end(why)
@@ -149,9 +164,10 @@ Owned = TypeVar("Owned", bound=Ownership)
 
 
 class KeyWatchers(Unpicklable):
-    """Starts a task that watches the key of each lock that is still held after `WATCH_DELAY_S` at most.
+    """Starts a task that watches the key of each held lock, after a delay of at most `WATCH_DELAY_S`.
 
-    Many blocks have ended by then, and need no watch. All locks of that time share one timer.
+    Many locks are released within that delay, and never need a watch. All locks that are acquired during the delay
+    share one timer.
     """
 
     def __init__(self, loop: Loop, nursery: Nursery) -> None:
@@ -162,7 +178,7 @@ class KeyWatchers(Unpicklable):
         self._is_running = False
 
     def add(self, owned: Ownership) -> None:
-        """Watch the key of `owned` if it is still held in a moment."""
+        """Start watching the key of the lock `owned` after a short delay, if it is still held then."""
         self._acquired.append(owned)
         if not self._is_running:
             self._is_running = True

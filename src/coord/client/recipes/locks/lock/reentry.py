@@ -1,7 +1,7 @@
-"""What happens if a task asks for a name that it holds: it enters again, waits, or is refused.
+"""Decides what happens when a task asks for a lock that it already holds: it re-enters, waits, or gets an error.
 
-A session has its own table of holders, and so have the locks of the client itself. Separate sessions stay separate
-holders.
+The decision uses a table of which task holds which lock. Each session that the program opens has its own table, and the
+locks of `client.lock(...)` share another. A task that uses two sessions therefore counts as two holders.
 """
 
 from __future__ import annotations
@@ -19,18 +19,21 @@ from coord.protocol.locks import SIDES, name_of, prefix_of
 
 
 class TakenByCaller(LockTaken, ValueError):
-    """The caller has acquired the lock itself. Programs for 0.6 expect a `ValueError` then."""
+    """A wait timed out on a lock that the calling thread itself took with `acquire()`.
+
+    This is also a `ValueError`, because programs that were written for 0.6 expect one in this case.
+    """
 
 
 class Holding(NamedTuple):
-    """A lock with the one who has asked for it."""
+    """A held lock, together with the task or thread that acquired it."""
 
     asker: Asker
     held: Ownership
 
     @property
     def is_held(self) -> bool:
-        """False once it is lost."""
+        """False once the lock is lost or released."""
         return not self.held._is_over
 
 
@@ -39,7 +42,10 @@ def _name_of(contender: Contender) -> bytes:
 
 
 def _root_of(contender: Contender) -> bytes:
-    """Return what all contenders have in common that can wait for each other."""
+    """Return the contender's key prefix without any trailing `read/` or `write/` parts.
+
+    All contenders that can block each other have the same root, so it serves as the key in the table of holders.
+    """
     root = contender.prefix
     while root.endswith(SIDES):
         root = prefix_of(root[:-1])
@@ -47,31 +53,36 @@ def _root_of(contender: Contender) -> bytes:
 
 
 def _waits_for(asked: Contender, held: Contender) -> bool:
-    # The lock `x/write` has its keys among those of the writers of `x`.
+    # Different names can conflict too: a plain lock named `x/write` puts its keys under the same prefix as the write
+    # lock `x`.
     return _name_of(asked) == _name_of(held) or held.prefix in asked.rivals
 
 
 def _keys_of(asker: Asker, held: Ownership) -> list[tuple[object, bytes]]:
-    # A session may hold many claims of one queue. They, and the runs of jobs, are of subclasses.
+    # Leave out queue claims and job runs, which use subclasses of `Contender`. They are not subject to re-entry checks:
+    # for example, a session may hold many claims on one queue.
     roots = [_root_of(one) for one in held._contenders if type(one) is Contender]
     return [(task, root) for task in (asker.task, asker.beside) if task is not None for root in roots]
 
 
 def add_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
-    """Note that a task has got a lock."""
+    """Record in `holders` that the task or thread `asker` now holds the lock `held`."""
     for key in _keys_of(asker, held):
         holders.setdefault(key, {})[held] = asker
 
 
 def remove_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
-    """Note that a task no longer has a lock. It can be repeated."""
+    """Remove the record that `asker` holds the lock `held`. This is idempotent."""
     for key in _keys_of(asker, held):
         if holders.get(key, {}).pop(held, None) and not holders[key]:
             del holders[key]
 
 
 def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
-    """Return the locks with one of these names that cannot be released while the asker waits."""
+    """Return the locks that conflict with the requested names, and are held by the asker's own task or thread.
+
+    Waiting for such a lock could deadlock, because its holder cannot run while the asker waits.
+    """
     return [
         Holding(other, held)
         for template in terms.templates
@@ -81,11 +92,16 @@ def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
 
 
 def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) -> Ownership | None:
-    """Return the lock that the asker enters again, or None if it has to wait. Raises `ValueError` if it must not."""
+    """Return the held lock that the asker re-enters, or None if the asker should wait for the lock normally.
+
+    Raises `ValueError` if re-entry is not allowed, and waiting would deadlock.
+    """
     for other, held in holdings:
-        # Two tasks in one thread are two owners, also if both write a plain `with`.
+        # Only a `with` block of the same task and the same thread can be re-entered. Two async tasks on one thread are
+        # different owners, even if both use a plain `with`.
         is_own_block = not (other.is_acquire or asker.is_acquire) and {*other[:2]} == {*asker[:2]}
-        # After Ctrl-C during its release, a block stays here until its key is gone.
+        # If Ctrl-C interrupts a release, the lock stays in the table of holders until its key is deleted. It must not
+        # be re-entered in that time.
         is_own_block &= not held._is_released
         if terms.is_reentrant and is_own_block and all(_covers(held, one) for one in terms.templates):
             return held
@@ -110,7 +126,10 @@ def _covers(held: Ownership, template: Contender) -> bool:
 
 
 def reenter(outer: Ownership, kind: Callable[[LeaseHolder, Sequence[Contender]], Owned], terms: Terms) -> Owned:
-    """Return the lock of an inner block, which has the keys of the outer block. Raises `LockLost`."""
+    """Return the lock object for a nested, reentrant block, which shares the keys of the lock `outer`.
+
+    Raises `LockLost` if `outer` is already lost.
+    """
     outer.check()
     names = set(map(_name_of, terms.templates))
     inner = kind(outer._session, [one for one in outer._contenders if _name_of(one) in names])

@@ -1,16 +1,18 @@
-"""The steps of locks, read-write locks, semaphores and elections. Pure.
+"""The protocol of locks, read-write locks, semaphores and elections, as generators that do no I/O themselves.
 
-A contender is a key with its session's lease. The create revisions of the keys say who came first. The node answers a
-contender when it owns the name. `before_0_3.py` has the steps for nodes that cannot do that.
+A contender is a key that is attached to its session's lease. The create revisions of the keys say who came first. A
+contender waits at the node, which responds when the contender owns the name. `before_0_3.py` has the steps for older
+nodes, which cannot do that.
 
 | kind | key | owns the name when |
 | --- | --- | --- |
 | lock, election | `name/<lease>` | nobody is ahead in `name/` |
 | semaphore | `name/<lease>` | fewer than `permits` are ahead in `name/` |
 | read lock | `name/read/<lease>` | nobody is ahead in `name/write/` |
-| write lock | `name/write/<lease>` | nobody is ahead in either |
+| write lock | `name/write/<lease>` | nobody is ahead in `name/read/` or `name/write/` |
 
-The node also lets a contender wait for older ones of another kind with the same name (`mvcc/sessions/rivals.py`).
+The node also makes a contender wait for older contenders of another kind with the same name
+(`mvcc/sessions/rivals.py`).
 """
 
 from __future__ import annotations
@@ -67,51 +69,57 @@ else:
 
 _PLAIN: Final = int(LockKind.PLAIN)
 _GROWTH: Final = 8
-"""If keys that are no contenders fill a read, the next read is larger by this factor."""
+"""If unrelated keys under a lock's prefix use up the limit of a read, the read is repeated with a limit that is this
+many times larger."""
 _DELETE_TIMEOUT_S: Final = 0.5
-"""An owner that has lost its name learns of it only after this delete."""
+"""The timeout for deleting a holder's key that was overwritten without its lease. It is short, because the holder is
+only told that it has lost the lock after this delete."""
 
 
 @define(eq=False)
 class Contender:
-    """An attempt of a session to own a name."""
+    """One attempt by a session to acquire a lock, a semaphore permit or a leadership.
+
+    It is represented by the key `<prefix><lease id>`, and has the steps that put, wait for, watch and delete that key.
+    """
 
     lease_deadline: LeaseDeadline
     name: str
-    """Its kind and name, for messages."""
+    """The kind and the name, as messages show them, such as `lock 'report'`."""
     prefix: bytes
     kind: int
-    """A `LockKind`."""
+    """A `LockKind` value, which tells the node whether this is a plain lock, a reader, a writer or a candidate."""
     value: bytes = b""
     permits: int = 1
-    """How many may own the name at the same time."""
+    """How many contenders may hold the lock at the same time. Only a semaphore has more than 1."""
     lost: type[OwnershipLost] = LockLost
-    """The error that reports a loss."""
+    """The exception class to raise when the lock or leadership is lost."""
     given_name: Key = field(default=b"", kw_only=True)
-    """The name of a lock, as the program wrote it."""
+    """The lock's name exactly as the program passed it. It is empty for elections, queue claims and jobs."""
     is_exclusive: bool = field(default=False, kw_only=True)
-    """True for a lock or a write lock. The tasks of a session take turns for those (S25)."""
+    """True for a plain lock or a write lock. If several tasks of one session want such a lock, they take turns instead
+    of being refused (S25)."""
     create_revision: int = field(default=0, init=False)
-    """The create revision of its key, once known: the fence of an owner (S27)."""
+    """The create revision of the contender's key, or 0 until it is known. It is the holder's fencing token (S27)."""
     key: bytes = field(init=False)
     outage: CoordError | None = field(default=None, init=False)
     is_owner: bool = field(default=False, init=False)
-    """True once its block has begun."""
+    """True once the contender has acquired the lock. It is not reset by a release."""
     _node_wait: LockWait | None = field(default=None, init=False)
     _has_waited: bool = field(default=False, init=False)
     taken: ClassVar[type[LockTimeout]] = LockTaken
-    """The error of a wait that has ended although the cluster answers."""
+    """The exception class for a wait that timed out although the cluster was responding."""
     advice: ClassVar[str] = "use a session for each task, as client.read_lock and client.semaphore do"
 
     def __attrs_post_init__(self) -> None:
         self.key = contender_key(self.prefix, self.lease_deadline.lease)
 
     def held_keys(self) -> list[bytes]:
-        """Return the keys that it owns. A waiter has none."""
+        """Return the owner's key in a list, for the report of a lost session. The list is empty while still waiting."""
         return [self.owner_key] if self.is_owner else []
 
     def clone(self, lease_deadline: LeaseDeadline) -> Contender:
-        """Return a new contender like this one, under the current lease of its session."""
+        """Return a fresh contender with the same name and options, whose key uses the given lease."""
         return Contender(
             lease_deadline,
             self.name,
@@ -125,36 +133,39 @@ class Contender:
         )
 
     def renamed(self, name: Key) -> Contender:
-        """Return a template like this one of a lock, for another name."""
+        """Return a copy of this template contender for another lock name, keeping its kind and options."""
         title = self.name.removesuffix(_quoted(self.given_name)) + _quoted(name)
         prefix = _prefix_of(name) + self.prefix.removeprefix(_prefix_of(self.given_name))
         return evolve(self, name=title, prefix=prefix, given_name=name)
 
     @property
     def has_waited(self) -> bool:
-        """True once a node has said that others are ahead."""
+        """True once a node has reported that other contenders are ahead of this one."""
         return self._has_waited or (self._node_wait is not None and self._node_wait.is_queued)
 
     @property
     def owner_key(self) -> bytes:
-        """The key that its fence is on."""
+        """The key whose create revision is the fencing token. For a lock, this is the contender's own key."""
         return self.key
 
     @property
     def rivals(self) -> tuple[bytes, ...]:
-        """The prefixes of the contenders that go first if they came first."""
+        """The key prefixes under which an older contender blocks this one, such as `name/write/` for a reader."""
         return rivals_of(self.prefix, self.kind)
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
-        """Queue, and wait until it owns the name. With `tries_once`, return False if it does not own it at once.
+        """Put the contender's key, wait until it owns the lock, and return True.
 
-        `on_node` says that the node probably can wait. Raises `SessionLost`, or the error in `lost`, if it cannot own
-        the name any more. In any case, `leave` removes the key.
+        With `tries_once`, return False instead of waiting. `on_node` says that the node probably supports waiting on
+        the server side; otherwise the client waits with watches. Raises `SessionLost`, or the exception class in `lost`
+        if the key is deleted during the wait. Whatever the outcome, the caller must run `leave` to remove the key.
         """
         revision = yield from (self._enter_on_node(tries_once) if on_node else WaitByWatches(self, tries_once).enter())
-        # Another contender that read after this one's put may have seen it waiting.
+        # This contender got a semaphore permit at a later revision than its put, so a contender behind it may have seen
+        # it as a waiter, and may be watching its key.
         if revision > self.create_revision and self.permits > 1:
-            # This shows those who watch behind it that they have moved up; see `WaitByWatches._change_to_await`.
+            # Rewrite the key unchanged, to wake the waiter that watches it: that waiter has moved up in the queue. See
+            # `WaitByWatches._change_to_await`.
             touch = requests.put(self.key, b"", 0, False, True, True, KeyFence(self.key, self.create_revision))
             try:
                 yield from self.send(touch, tries_once)
@@ -163,30 +174,36 @@ class Contender:
         return revision > 0
 
     def leave(self) -> Steps[object]:
-        """Remove the key. If its put is still in flight, that is applied before this delete, or never."""
+        """Delete the contender's key.
+
+        If its put is still in flight, the put is applied before this delete, or never.
+        """
         return remove_key(self.key, self.lease_deadline.lease)
 
     def release(self) -> Request[None]:
-        """Return the delete of an owner's key, for a release that does not wait.
+        """Return the request that deletes the holder's key, for a background release that does not await the response.
 
-        S26: it may arrive after the session's next put. The guard spares a newer key, and `enter` keeps no older one.
+        S26: this delete may arrive after the session has put the same key again for its next lock. The delete is fenced
+        by the create revision, so it cannot remove a newer key, and `enter` replaces the old key instead of reusing it.
         """
         self.lease_deadline.has_released_early = True
         return requests.delete_key(self.key, KeyFence(self.key, self.create_revision))
 
     def watch_key(self) -> Steps[str]:
-        """Wait until an owner's key is no longer its own, and return why (S25)."""
+        """Wait until the holder's key is deleted, re-created or loses its lease, and return the reason (S25)."""
         since = self.create_revision + 1
         while True:
-            # A put counts too. It can take the lease from the key of a claim, and below cluster version 6 from any key.
+            # Watch for puts as well as deletes. A put can detach the lease from the key of a queue claim, and below
+            # cluster version 6 from any contender's key.
             yield AwaitChange(self.owner_key, since)
             read = requests.range_(self.owner_key, {"keys_only": True}, 0)
             found = (yield from call_with_lease(self.lease_deadline, read)).answer
             if not found.kvs or found.kvs[0].create_revision != self.create_revision:
                 return "its key was deleted"
             if found.kvs[0].lease != self.lease_deadline.lease:
-                # S27: the cluster accepts the fence until the key is gone, and a thread may stay in its block for long.
-                # If this delete fails, `leave` removes the key.
+                # S27: the key has lost its lease, but the cluster accepts its fence for as long as the key exists, and
+                # a thread may stay in its block for a long time. So delete the key now. If this fails, `leave` deletes
+                # it later.
                 delete = requests.delete_key(self.owner_key, KeyFence(self.owner_key, self.create_revision))
                 with suppress(CoordError):
                     yield from call(delete, _DELETE_TIMEOUT_S)
@@ -194,22 +211,22 @@ class Contender:
             since = found.header.revision + 1
 
     def proclaim(self, value: bytes) -> Steps[Revision]:
-        """Change the value of an owner's key. Raises `FenceLost` if it is no longer the owner's."""
-        # Without the guard, the put could create a deleted key again, and so queue behind the next owner.
+        """Change the value of the leader's key, and return the revision. Raises `FenceLost` if the key was deleted."""
+        # The put is fenced. Otherwise it could re-create a deleted key, which would queue behind the next leader.
         put = requests.put(self.key, value, 0, False, False, True, KeyFence(self.key, self.create_revision))
         reply = yield from call_until_lost(self, put)
         self.value = value
         return reply.answer.header.revision
 
     def find_owner(self) -> Steps[KeyValue | None]:
-        """Return the first contender, if the others leave no room for this one."""
+        """Return the oldest contender's key if contenders ahead of this one hold all the permits, or else None."""
         options: RangeOptions = {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
         _, _, found = yield from self.read_contenders(options, self.permits, keys_only=False)
         ahead = list(takewhile(lambda kv: kv.key != self.key, sorted(found, key=lambda kv: kv.create_revision)))
         return ahead[0] if len(ahead) >= self.permits else None
 
     def describe_owner(self) -> Steps[str]:
-        """Return who has the name, for a message, or an empty string if nobody has it."""
+        """Return a description of who holds the lock, for an error message, or an empty string if nobody is ahead."""
         if (owner := (yield from self.find_owner())) is None:
             return (yield from self._describe_other_kind()) if self.has_waited else ""
         key = owner.key.decode("utf-8", "backslashreplace")
@@ -221,7 +238,10 @@ class Contender:
         return text
 
     def _describe_other_kind(self) -> Steps[str]:
-        """Only the node tells the kinds of a name apart."""
+        """Describe a holder that has the same name as another kind of lock, or return an empty string.
+
+        Such a holder's key is under another prefix, so this asks the node, which knows all kinds of lock on a name.
+        """
         with suppress(ApiError):
             question = admin_locks.holder(name_of(self.prefix, self.kind)[:-1])
             first = (yield from self.send(question, tries_once=True)).answer
@@ -231,30 +251,35 @@ class Contender:
         return ""
 
     def is_fenced_off(self, error: BaseException | None) -> bool:
-        """Return whether the cluster refused a write because this contender is no longer the owner."""
+        """Return whether `error` is, or contains, a `FenceLost` for this contender's own fence."""
         if isinstance(error, BaseExceptionGroup):
             return any(map(self.is_fenced_off, error.exceptions))
         return isinstance(error, FenceLost) and error.details[:2] == (self.owner_key, self.create_revision)
 
-    # -- waiting on the node
+    # -- waiting on the server side
 
     def _enter_on_node(self, tries_once: bool) -> Steps[int]:
-        """Return the revision at which it owned the name, or 0."""
+        """Put the key with a request that the node answers once the contender owns the lock.
+
+        Return the revision at which it owned the lock, or 0 if `tries_once` is set and others were ahead.
+        """
         put = requests.queue_and_wait(
             self.key, self.value, self.lease_deadline.lease, self.kind, self.permits, tries_once
         )
         self._node_wait = put.lock_wait
         status: LockStatus = (yield from self.put(put, tries_once)).answer
         while status.state in (None, LockState.ABSENT):
-            # S26: the put may have found a key that was released, and whose delete is still on its way. Only a key
-            # that this put has created is safe from that, and an older node does not say so.
+            # S26: the put may have found the key of an earlier lock, which was released in the background and whose
+            # delete is still in flight. Only a key that this put created is safe from that delete, and an older node
+            # (state None) does not report whether it did. So delete the key, and start again.
             yield from self.remove_up_to(status.revision, tries_once)
             if status.state is None:
                 return (yield from WaitByWatches(self, tries_once).enter())
             status = (yield from self.put(put, tries_once)).answer
         self.create_revision = status.create_revision
         while status.state == LockState.QUEUED:
-            # The wait has ended without an answer, for example with its connection. The key keeps its place.
+            # The request ended before the lock was granted, for example because the connection broke. The key keeps its
+            # place in the queue, so just resume the wait.
             again = requests.lock_wait(self.key, self.create_revision, self.kind, self.permits, tries_once)
             self._node_wait = again.lock_wait
             self._has_waited = True
@@ -270,16 +295,23 @@ class Contender:
         raise self.key_deleted()
 
     def remove_up_to(self, revision: int, tries_once: bool) -> Steps[None]:
-        """Delete the key unless it is newer than `revision`. If the caller gives up, this delete may come late too."""
+        """Delete the contender's key if it was created at or before `revision`.
+
+        The condition protects a newer key, because this delete may itself be applied late if the caller gives up
+        waiting.
+        """
         is_old = create_revision(self.key) < revision + 1
         yield from self.send(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
 
-    # -- reads and writes, also for other ways to wait
+    # -- requests that `WaitByWatches` and subclasses use too
 
     def read_contenders(
         self, options: RangeOptions, needed: int, *, keys_only: bool, tries_once: bool = True
     ) -> Steps[tuple[int, RangeResponse, list[KeyValue]]]:
-        """Read the own key, and the first `needed` contenders below each rival prefix, at one revision."""
+        """Read this contender's key, and at least `needed` contenders under each prefix in `rivals`, if there are any.
+
+        All are read in one transaction. Return its revision, the response for this contender's key, and the contenders.
+        """
         limit = needed
         while True:
             gets = [op.get(self.key, keys_only=True), *self._gets(options, limit, keys_only=keys_only)]
@@ -302,7 +334,7 @@ class Contender:
         return gets
 
     def key_deleted(self) -> OwnershipLost:
-        """Return the error of a contender that has lost its place."""
+        """Return the error to raise when the contender's key was deleted while it was waiting for the lock."""
         return self.lost(f"{self.name} cannot be acquired: the key of this contender was deleted while it waited")
 
     def put(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
@@ -315,7 +347,7 @@ class Contender:
             raise
 
     def send(self, request: Request[Answer], tries_once: bool) -> Steps[Reply[Answer]]:
-        """Send a request. Unless it tries once, an outage only delays the answer."""
+        """Send a request under the session's lease, and retry it through outages unless `tries_once` is set."""
         if tries_once:
             return call_with_lease(self.lease_deadline, request, waits_out_outage=False)
         return call_until_lost(self, request)
@@ -358,7 +390,7 @@ def semaphore_of(lease_deadline: LeaseDeadline, name: Key, permits: int, value: 
 
 
 def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
-    """Return a contender for a share of a read-write lock."""
+    """Return a contender for the read (shared) side of a read-write lock."""
     prefix = _prefix_of(name)
     return Contender(
         lease_deadline,
@@ -371,7 +403,7 @@ def read_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -
 
 
 def write_lock_of(lease_deadline: LeaseDeadline, name: Key, value: bytes = b"") -> Contender:
-    """Return a contender for the whole of a read-write lock."""
+    """Return a contender for the write (exclusive) side of a read-write lock."""
     prefix = _prefix_of(name)
     return Contender(
         lease_deadline,

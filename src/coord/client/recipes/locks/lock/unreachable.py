@@ -1,6 +1,7 @@
-"""The errors of an outage that are a `LockUnreachable` too. Programs for 0.6 and before catch the outage's own class.
+"""The exceptions that a lock raises in an outage. Each is both a `LockUnreachable` and the underlying error.
 
-The classes are written out, because another process could not unpickle one that was made at run time with both bases.
+Programs that were written for 0.6 or earlier catch the underlying class, such as `ConnectionFailed`. The classes are
+written out and not generated at run time, so that another process can unpickle them.
 """
 
 from __future__ import annotations
@@ -18,31 +19,31 @@ _next_warning_at = -math.inf
 
 
 class LockConnectionFailed(LockUnreachable, errors.ConnectionFailed):
-    """No endpoint was reached."""
+    """The lock could not be acquired, because no endpoint could be reached."""
 
 
 class LockUnavailable(LockUnreachable, errors.Unavailable):
-    """The cluster cannot serve at the moment."""
+    """The lock could not be acquired, because the cluster cannot serve requests at the moment."""
 
 
 class LockOutcomeUnknown(LockUnreachable, errors.OutcomeUnknown):
-    """A write has got no answer."""
+    """The lock could not be acquired, because a write got no response and may or may not have been applied."""
 
 
 class LockBehind(LockUnreachable, errors.Behind):
-    """The node is behind the client."""
+    """The lock could not be acquired, because the node lags behind a revision that the client has already seen."""
 
 
 class LockDeadlineExceeded(LockUnreachable, errors.DeadlineExceeded):
-    """A call has got no answer."""
+    """The lock could not be acquired, because a request timed out."""
 
 
 class LockResourceExhausted(LockUnreachable, errors.ResourceExhausted):
-    """The cluster is full or busy."""
+    """The lock could not be acquired, because the cluster is out of space or overloaded."""
 
 
 class LockQuotaExceeded(LockUnreachable, errors.QuotaExceeded):
-    """The lock's prefix is full."""
+    """The lock could not be acquired, because the storage quota of its key prefix is used up."""
 
 
 _BY_OUTAGE: Final[dict[type, type[LockUnreachable]]] = {
@@ -57,7 +58,7 @@ _BY_OUTAGE: Final[dict[type, type[LockUnreachable]]] = {
 
 
 def as_unreachable(outage: CoordError) -> LockUnreachable:
-    """Return a `LockUnreachable` with the class, the message and the attributes of an outage's error."""
+    """Convert an outage error into a `LockUnreachable` that keeps the error's class, message and attributes."""
     kind = next(_BY_OUTAGE[base] for base in type(outage).__mro__ if base in _BY_OUTAGE)
     error = kind(str(outage))
     vars(error).update(vars(outage))
@@ -65,8 +66,11 @@ def as_unreachable(outage: CoordError) -> LockUnreachable:
 
 
 def warn_of_unreachable(error: BaseException) -> None:
-    """Warn at most once a minute. A program that catches `LockTimeout` would else skip its work in silence."""
-    global _next_warning_at  # noqa: PLW0603  # for the whole process, which may open a client for each task
+    """Warn that a lock could not be acquired because of an outage, at most once a minute.
+
+    Otherwise a program that catches `LockTimeout` would silently skip its work, as if somebody else held the lock.
+    """
+    global _next_warning_at  # noqa: PLW0603  # process-wide, as a program may open a client per task
     if (now := monotonic()) >= _next_warning_at:
         _next_warning_at = now + _WARNING_PAUSE_S
         show(f"a lock is unreachable, so it may be free: {error}")

@@ -1,4 +1,7 @@
-"""Catches `if client.lock(name):`, which takes no lock, and spares `with optional_lock or nullcontext():`."""
+"""Detects the mistake `if client.lock(name):`, which looks like a try-lock but acquires nothing.
+
+Legitimate truth tests of a stored lock object, as in `with optional_lock or nullcontext():`, are still allowed.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +13,13 @@ from typing import Final
 
 ADVICE: Final = "a condition takes no lock: enter it by `with`, give wait=0 to try once, and catch LockTimeout"
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT", "PRECALL", "CALL")
-"""The instructions that `if`, `while`, `not` and `bool()` run."""
+"""The name prefixes of the bytecode instructions that `if`, `while`, `not` and `bool()` compile to."""
 
 CallSite = tuple[CodeType, int]
 
 
 def call_site() -> CallSite:
-    """Return where the program has called the client."""
+    """Return the code object and the bytecode offset of the nearest caller outside `coord.client`."""
     frame = sys._getframe(1)
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("coord.client."):
         frame = frame.f_back
@@ -24,7 +27,10 @@ def call_site() -> CallSite:
 
 
 def tests_result_of(site: CallSite, frame: FrameType) -> bool:
-    """Return whether a frame tests the result of a call at once. It can then neither be None nor be entered later."""
+    """Return whether `frame` is testing the truth of the result of the call at `site`, without having stored it.
+
+    That is certainly a mistake: the result is never None, and without a reference it cannot be entered later.
+    """
     code, offset = site
     if frame.f_code is not code or frame.f_lasti <= offset:
         return False
@@ -33,5 +39,5 @@ def tests_result_of(site: CallSite, frame: FrameType) -> bool:
 
 
 def warn_never_entered(name: str, filename: str, line: int) -> None:
-    """Warn as Python does of a coroutine that was never awaited."""
+    """Warn that a lock object was tested for truth but never entered, like Python's "never awaited" warning."""
     warnings.warn_explicit(f"{name} was tested, but never entered; {ADVICE}", RuntimeWarning, filename, line)

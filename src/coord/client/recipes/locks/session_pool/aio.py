@@ -1,4 +1,4 @@
-"""The locks of a client itself, and the sessions that it keeps for them. Both clients run this on their event loop."""
+"""The pool of sessions behind `client.lock(...)` and similar methods. Both clients run this on their event loop."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ from coord.runtime.loop import Event, Nursery
 
 
 class SessionKey(NamedTuple):
-    """What tells the sessions of a client apart. A new profile can bring a user who may not use the older leases."""
+    """Identifies a session in the pool.
+
+    It includes the user, because a reloaded profile can switch to a user who may not use the earlier user's leases.
+    """
 
     user: str
     ttl_s: int
@@ -42,11 +45,14 @@ class SessionKey(NamedTuple):
 
 @define(eq=False)
 class Pooled:
-    """A session that is opened in the background, so that a caller who gives up does not undo it for the others."""
+    """A session of the pool, which may still be waiting for its lease.
+
+    The grant runs in a background task, so that a caller who times out does not cancel it for the other callers.
+    """
 
     session: LeaseHolder
     opened: Event
-    """Set when the grant has succeeded or failed."""
+    """Set when the request for the session's lease has finished, whether it succeeded or failed."""
     error: Exception | None = None
 
 
@@ -63,12 +69,12 @@ class SessionPool:
         self.nursery = nursery
         self._sessions: dict[SessionKey, Pooled] = {}
         self._kept: SessionKey | None = None
-        """The one session that stays open while it is unused."""
+        """The key of the only session that stays open when idle: the most recently requested one with number 0."""
         self._lost: dict[LeaseHolder, None] = {}
-        """The sessions that are lost, and still to be revoked."""
+        """The sessions that are lost, and whose leases have not been revoked yet."""
 
     def session(self, ttl_s: int, number: int) -> Pooled:
-        """Return a session that is open, or is being opened."""
+        """Return the pooled session with this TTL and number, and start opening a new one if it is missing or lost."""
         if self.keepalive.is_closed:
             raise ClientClosed("the client is closed")
         key = SessionKey(self.driver.core.credentials.user, ttl_s, number)
@@ -81,7 +87,7 @@ class SessionPool:
         return pooled
 
     def open_numbers(self, ttl_s: int) -> set[int]:
-        """Return the numbers of the sessions that need no grant."""
+        """Return the numbers of the current user's pooled sessions with this TTL that have a live lease."""
         wanted = self.driver.core.credentials.user, ttl_s
         return {
             key.number for key, pooled in self._sessions.items() if key[:2] == wanted and not pooled.session.is_lost
@@ -106,13 +112,13 @@ class SessionPool:
                 del self._sessions[key]
         if pooled.error is None and not session.was_closed:
             self._lost[session] = None
-            # No error of this may end the client.
+            # Revoking a lost lease is best effort. An error that escaped from this task would take down the client.
             with suppress(Exception):
                 await session._revoke_when_unused()
             del self._lost[session]
 
     async def close(self) -> None:
-        """End all sessions of the client, also those of the program, and also if the caller is cancelled."""
+        """Close all of the client's sessions, including the program's own, even if the caller is cancelled."""
         self.keepalive.is_closed = True
         sessions = [*cast("list[LeaseHolder]", self.keepalive.sessions()), *self._lost]
         for session in sessions:
@@ -122,13 +128,18 @@ class SessionPool:
                 async with self.driver.loop.nursery() as nursery:
                     for session in sessions:
                         nursery.start_soon(session._revoke, session.lease)
-                    # A session that gets its lease now revokes it by itself.
+                    # Also wait for grants in flight. Such a session sees that the client is closed, and revokes its own
+                    # lease.
                     for pooled in self._sessions.values():
                         nursery.start_soon(pooled.opened.wait)
 
 
 class PooledAcquisition(Acquisition[Owned]):
-    """Holds a lock under a session of the pool. Only a block that has not begun moves to another session."""
+    """Acquires a lock under a session of the client's pool.
+
+    If the session is lost during the wait, the wait continues under a new session. A lock that is already held never
+    moves to another session: it is lost.
+    """
 
     def __init__(self, pool: SessionPool, ttl_s: int, kind: Kind[Owned], terms: Terms, asker: Asker) -> None:
         super().__init__(pool.driver, pool.key_watchers, pool.holders, kind, terms, asker)
@@ -156,7 +167,10 @@ class PooledAcquisition(Acquisition[Owned]):
                 raise self._timeout(LockUnreachable, cause)
 
     async def _session(self, number: int) -> LeaseHolder | None:
-        """Return an open session, or None at the deadline. Raises the error of its grant."""
+        """Return the pooled session `number` once it has its lease, or None if the caller's `wait` runs out first.
+
+        If the lease grant failed, raise its error.
+        """
         pooled = self._pool.session(self._ttl_s, number)
         if not pooled.opened.is_set():
             with self._wait_for_cluster(pooled.session):
@@ -165,7 +179,8 @@ class PooledAcquisition(Acquisition[Owned]):
             self._raise_if_refused()
             return None
         if isinstance(pooled.error, ConnectionFailed) and pooled.error.may_pass:
-            # An earlier caller may have begun the grant, whose error names the time since then.
+            # An earlier caller may have started this grant, and its error message would state how long that caller
+            # waited. Raise a new error with this caller's waiting time.
             raise self._no_endpoint_reached()
         if pooled.error is not None:
             raise pooled.error
@@ -175,12 +190,14 @@ class PooledAcquisition(Acquisition[Owned]):
         template = self.terms.templates[0]
         is_late = self._driver.now() >= self._deadline
         if not isinstance(error, SessionLost | LockLost):
-            # A client that has never reached a cluster probably has a wrong address, and the error says so.
+            # Retry an outage only if the client has reached the cluster before. Otherwise its address is probably
+            # wrong, and the program should see the error.
             if not (is_outage(error) and self._driver.core.cluster_id):
                 raise error
             report_wait(template.name, error, self._last_error)
         elif self._last_error is None:
-            # The session may have ended long before this call. Even `wait=0` gets one try with a new one.
+            # The pooled session may have been lost long before this call. So the first loss is always retried with a
+            # new session, even with `wait=0`.
             is_late = False
         self._last_error = error
         if is_late:

@@ -1,7 +1,8 @@
-"""Which session of a client serves which block. Pure.
+"""Assigns pooled sessions to the tasks that hold or await read locks and semaphores. This module does no I/O.
 
-A session has one key for a name (S25). So the client numbers its sessions. Exclusive locks all use number 0, and take
-turns there. Blocks that share a name each get a number of their own.
+A session has only one key per lock name (S25), so tasks that hold a name at the same time need different sessions. The
+pool therefore numbers its sessions. Exclusive locks all use session 0, and take turns there. Each concurrent use of a
+read lock or a semaphore, called a block here, gets a number of its own.
 """
 
 from __future__ import annotations
@@ -21,11 +22,13 @@ from coord.protocol.locks import LockKind
 from coord.types import LeaseId
 
 SESSIONS_MAX: Final = 1_000
-"""How many blocks of a client share one name at a time. One request renews so many leases."""
+"""At most this many tasks of one client can hold the same read lock or semaphore at once, each with its own session. It
+equals the number of leases that fit into one renewal request."""
 IDLE_CHECK_S: Final = 10.0
-"""A further session is closed if it is found unused. Until then, the next reader saves a grant."""
+"""Every this many seconds, the pool closes extra sessions that are idle. Until then, the next reader can reuse such a
+session without a new lease grant."""
 NO_LEASE: Final = LeaseDeadline(boot_time, LeaseId(0))
-"""For the templates of contenders, which are made before a session is chosen."""
+"""A placeholder lease for template contenders, which are created before a session is chosen."""
 
 Block = Acquisition[Any]
 
@@ -35,12 +38,13 @@ class _Sharers:
     numbers: dict[Block, int] = field(factory=dict)
     waiting: OrderedDict[Block, Callable[[], object]] = field(factory=OrderedDict)
     refused: OrderedDict[Block, Callable[[], object]] = field(factory=OrderedDict)
-    """The blocks that have a number, but no session, because the cluster has refused its lease."""
+    """The acquisitions that were assigned a session number, but whose lease grant the cluster rejected. Each maps to
+    the callback that wakes it."""
 
 
 @define(eq=False)
 class Blocks:
-    """The blocks that share a name, from their first wait to their end."""
+    """Tracks the acquisitions of each read lock and semaphore, and which pooled session each of them uses."""
 
     _sharers: dict[bytes, _Sharers] = field(factory=dict)
 
@@ -48,13 +52,14 @@ class Blocks:
         return bool(self._sharers)
 
     def with_sessions(self, block: Block) -> list[Block]:
-        """Return the blocks that keep a block waiting for a session."""
+        """Return the acquisitions that occupy the sessions for the lock that `block` is waiting for."""
         return list(self._sharers[block.terms.templates[0].prefix].numbers)
 
     def session_number(self, block: Block, wake: Callable[[], object]) -> int | None:
-        """Return the session of a block that shares a name. After None, `wake` says when to ask again.
+        """Assign a session number to an acquisition of a read lock or a semaphore, and return it.
 
-        A semaphore gets no more sessions than it has permits. So a crowd of tasks waits here, and costs no leases.
+        If no number is free, return None, and call `wake` when the caller should ask again. A semaphore gets no more
+        sessions than it has permits, so any further tasks wait here and cost no leases.
         """
         template = block.terms.templates[0]
         sharers = self._sharers.setdefault(template.prefix, _Sharers())
@@ -70,20 +75,23 @@ class Blocks:
         return sharers.numbers.get(block)
 
     def pause_after_refusal_s(self, block: Block, opened: set[int], wake: Callable[[], object]) -> float:
-        """Move a block to an open session, now or at `wake`. Return how long it waits at most before it asks again.
+        """Handle a rejected lease grant for `block`, and return how long it should wait at most before it retries.
 
-        The client's own sessions may be what has used up the leases of its user. They must not stay idle then.
+        If one of the `opened` sessions is not in use for this lock, assign it and return 0. Otherwise `wake` is called
+        when one becomes free. The client's own sessions may be what exhausted the user's lease limit, so they must be
+        reused.
         """
         sharers = self._sharers[block.terms.templates[0].prefix]
         if unused := opened.difference(sharers.numbers.values()):
             sharers.numbers[block] = min(unused)
             return 0.0
         sharers.refused[block] = wake
-        # A crowd must not flood the cluster with grants.
+        # The pause grows with the number of rejected waiters, so that together they do not flood the cluster with
+        # grants.
         return min(PAUSE_S * len(sharers.refused), IDLE_CHECK_S)
 
     def remove(self, block: Block) -> None:
-        """Remove a block, and pass its session on."""
+        """Forget an acquisition that has ended, and hand its session number to the next waiting acquisition."""
         prefix = block.terms.templates[0].prefix
         if (sharers := self._sharers.get(prefix)) is None:
             return

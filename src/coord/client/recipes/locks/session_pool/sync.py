@@ -1,4 +1,4 @@
-"""The pool of a blocking client, which lives on the client's thread."""
+"""The session pool of a blocking client, which lives on the client's background thread."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from coord.client.sync.portal import Portal
 
 
 def pool_of(portal: Portal) -> SessionPool:
-    """Return the sessions of a blocking client. Only the client's thread may call this."""
+    """Return the session pool of a blocking client, creating it on first use.
+
+    Only the client's thread may call this.
+    """
     if portal.sessions is None:
         keepalive = KeepAlive(portal.driver, portal.nursery, portal.clock, shares_loop=False)
         portal.sessions = SessionPool(portal.driver, portal.nursery, keepalive, portal.clock)
@@ -20,5 +23,5 @@ def pool_of(portal: Portal) -> SessionPool:
 
 
 def begin_pooled(ttl_s: int, terms: Terms, asker: Asker, portal: Portal) -> Acquisition[Ownership]:
-    """Return an acquisition under a session of the pool."""
+    """Create the `Acquisition` that takes a blocking client's lock under a session from the client's pool."""
     return PooledAcquisition(pool_of(portal), ttl_s, Ownership, terms, asker)
