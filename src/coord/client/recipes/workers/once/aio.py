@@ -14,7 +14,10 @@ class Run(HeldRun, HeldWork):
 
 
 async def withdraw_if_cancelled(run: Run) -> None:
-    """Raise a cancellation that has come together with the answer that began a run."""
+    """If the task was cancelled just as its run was recorded as started, undo that record and raise the cancellation.
+
+    Otherwise an at-most-once job would use up its period or id, although its work never began.
+    """
     try:
         await run._loop.checkpoint_if_cancelled()
     except BaseException:

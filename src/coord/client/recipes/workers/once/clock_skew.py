@@ -1,4 +1,7 @@
-"""Compares a caller's clock with those of the members. No single clock decides, because a caller may share its host."""
+"""Detects a wrong clock on a job's host by comparing it with the clocks of the cluster's members.
+
+The median of the members decides and not any single one, because a member may share the caller's host and clock.
+"""
 
 from __future__ import annotations
 
@@ -11,29 +14,36 @@ from coord.client.admin.overview import OverviewResponse
 
 _SKEW_S_MIN: Final = 30
 _SKEW_WARNING: Final = re.compile(r"its clock is (\d+) s (ahead of|behind) ")
-"""Only this warning of the overview gives the clocks of all members, to any user and since 0.3."""
+"""Matches the clock warning in the cluster overview. The text is parsed because it is the only source for the clock
+offsets of all members that every user may read, and that nodes since 0.3 provide."""
 
 
 @frozen
 class Skew:
-    """How far a caller's clock is ahead of the cluster's, or behind it. Both are 0 unless the clock is wrong."""
+    """How far the clock of a job's caller is ahead of or behind the cluster's. Both are 0 within the tolerance."""
 
     ahead_s: float = 0.0
     behind_s: float = 0.0
     is_certain: bool = False
-    """False if only one member says so. Then that member's clock may be the wrong one."""
+    """True if the skew is confirmed by more than one member. With only one, that member's clock may be the wrong
+    one."""
     is_ahead_of_any: bool = False
 
     @property
     def repeats_early_runs(self) -> bool:
-        """True if no clock is behind. A member that is behind makes a timely run look early while another is down."""
+        """True if this caller should repeat a run that was recorded as having run before its period began.
+
+        That requires that neither the caller's clock nor any member's is behind. While another member is down, a member
+        whose clock is behind can make a punctual run look early.
+        """
         return not (self.is_ahead_of_any or self.behind_s)
 
 
 def skew_of(ahead_of_leader_s: float, took_s: float, overview: OverviewResponse, period_s: float) -> Skew:
-    """A clock is wrong if it differs from the median by half a period, and at least by `_SKEW_S_MIN`.
+    """Return the skew of the caller's clock against the median of the members' clocks.
 
-    The leader has read its clock up to `took_s` after the caller. So a slow answer makes no clock look wrong.
+    The clock counts as wrong if it is off by more than half a period, and by more than `_SKEW_S_MIN`. The leader read
+    its clock up to `took_s` later than the caller did. That is allowed for, so a slow response does not look like skew.
     """
     offsets_s = {overview.node: 0} | {one.name: 0 for one in overview.members if one.release}
     for name, text in overview.warnings:

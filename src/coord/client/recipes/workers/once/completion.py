@@ -1,4 +1,7 @@
-"""Notes whether the work of a run has done all that it would have done with its lock. Pure."""
+"""Tracks whether a job's work really finished, even though its lock was lost. This module does no I/O.
+
+If it did, `late_success.py` can still record the success, so that the work is not repeated.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +17,33 @@ from coord.client.recipes.locks.lock.state import Held
 
 @define(eq=False)
 class Completion:
-    """What is known of the work of one run."""
+    """The evidence for whether the work of one job run finished completely, unaffected by a loss of its lock."""
 
     began: Header | None = None
-    """Of the write that began the run."""
+    """The response header of the write that recorded the start of the run."""
     is_doubtful: bool = False
     watches_loss: bool = False
     is_complete: bool | None = None
-    """None until the work has returned."""
-    # The work may write from several threads, and `+=` could lose a count.
+    """Whether the work is known to have finished completely; None until the work function has returned."""
+    # These count the fenced writes that were sent and acknowledged. They are `itertools.count` objects, because the
+    # work may write from several threads, and `+=` could lose an increment.
     _sent: Iterator[int] = field(factory=count)
     _acknowledged: Iterator[int] = field(factory=count)
 
     def note_write(self) -> None:
-        """Count a write with the run's fence."""
+        """Count a write that is being sent with the run's fence."""
         next(self._sent)
 
     def note_acknowledged(self) -> None:
-        """Count the success of such a write."""
+        """Count a write with the run's fence that the cluster has acknowledged."""
         next(self._acknowledged)
 
     def note_return(self, *, is_lost: bool) -> None:
-        """Judge work that has returned without an error or a cancellation. The first call counts."""
+        """Decide whether the work is complete, now that it has returned normally. Only the first call counts.
+
+        It is complete if all its fenced writes succeeded, and it cannot have stopped early because it saw the lock was
+        lost.
+        """
         if self.is_complete is None:
             is_told = self.is_doubtful or (self.watches_loss and is_lost)
             self.is_complete = not is_told and next(self._sent) == next(self._acknowledged)
@@ -46,11 +54,14 @@ class _Caller(Protocol):
 
 
 class HeldRun(Held):
-    """A run that notes what its work learns of a loss. Work that knows of it may return half done."""
+    """A job run that records whether its work has seen that the lock is lost.
+
+    Work that has seen the loss may return early, so its return cannot be taken for a success.
+    """
 
     @property
     def id(self) -> str:
-        """The id, or the start of the period."""
+        """The id that the caller gave for this run, or for a periodic job the start of the period, as text."""
         return self._contender.value.decode()
 
     @property
@@ -59,17 +70,17 @@ class HeldRun(Held):
 
     @property
     def is_lost(self) -> bool:
-        """True once it is lost, or may be lost; also after its block has ended."""
+        """True once the run's lock is lost, or may be lost; also after its block has ended."""
         if is_lost := super().is_lost:
             self._completion.is_doubtful = True
         return is_lost
 
     def export(self) -> str:
-        """Return its fence as text for another process, which passes that to its writes as `fence=`.
+        """Return the run's fence as text, which another process can pass to its writes as `fence=`.
 
-        The cluster accepts those writes until this process releases or loses it.
+        The cluster accepts those writes until this process releases or loses the run's lock.
         """
-        self._completion.is_doubtful = True  # nobody here sees the answers to those writes
+        self._completion.is_doubtful = True  # this process cannot see whether the other's writes succeed
         return super().export()
 
     def _note_return(self) -> None:

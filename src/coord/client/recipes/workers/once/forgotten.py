@@ -1,8 +1,8 @@
-"""What a job keeps of the marks that it drops, so that it can refuse their periods and ids (S50). Pure.
+"""Summarizes the run records (marks) that a job has pruned, so that it refuses to run them again (S50). No I/O.
 
-One newest forgotten period would not do. If a single node and its callers share a wrong date for some hours, that
-period would lie in the future, and stop the job until then. So a job keeps a few spans, and a jump of the date stays
-a gap between two of them.
+Storing only the newest pruned period would not be enough. If a single node and its callers share a wrong date for some
+hours, that period would lie in the future, and would block the job until then. So a job stores a few spans of time, and
+a jump of the date remains as a gap between two spans.
 """
 
 from __future__ import annotations
@@ -21,17 +21,21 @@ _IDS: Final = b"forgotten/ids/"
 _SPANS_MAX: Final = 8
 _DIGEST_BYTES: Final = 8
 _DIGESTS_MAX: Final = 256
-"""In each of 4096 keys. A run rewrites one key, so each stays small."""
+"""The digests of pruned ids are spread over 4096 keys, and each key keeps at most this many. A run rewrites one whole
+key, so the keys must stay small."""
 
 Span = tuple[int, int]
-"""The ends of the first and the last forgotten period, in Unix seconds.
+"""A range of periods whose marks were pruned: the end times of the first and the last period, in Unix seconds.
 
-By their starts, a day that still lasts would be older than the minutes that another schedule has forgotten.
-"""
+End times are used because, by start times, a daily period that is still running would look older than the one-minute
+periods that another schedule has already pruned."""
 
 
 def spans_in(found: Sequence[KeyValue]) -> list[Span]:
-    """Return the spans in the key `PERIODS`, if it was found. Raises `ValueError`, since a guess could repeat a job."""
+    """Decode the spans of pruned periods from the key `PERIODS`, or return an empty list if it does not exist.
+
+    Raises `ValueError` if the value is malformed, because guessing could make the job run twice.
+    """
     if not found:
         return []
     with suppress(ValueError, TypeError, OverflowError, RecursionError):
@@ -40,12 +44,15 @@ def spans_in(found: Sequence[KeyValue]) -> list[Span]:
 
 
 def encode(spans: Sequence[Span]) -> bytes:
-    """Return the value of the key `PERIODS`."""
+    """Encode spans of pruned periods as the value of the key `PERIODS`."""
     return json.dumps(spans, separators=(",", ":")).encode()
 
 
 def with_periods(spans: Sequence[Span], ends: Iterable[int]) -> list[Span]:
-    """Return spans that cover some more periods. The first begins at 0, because 0.4 has kept nothing of its drops."""
+    """Return `spans` extended by the periods that end at `ends`, merging the closest spans if there are too many.
+
+    The very first span starts at time 0, because 0.4 pruned marks without recording which.
+    """
     joined = list(spans)
     for end in ends:
         joined = sorted([*joined, (end if joined else 0, end)])
@@ -56,22 +63,25 @@ def with_periods(spans: Sequence[Span], ends: Iterable[int]) -> list[Span]:
 
 
 def has_period(spans: Sequence[Span], end: int, now_s: float) -> bool:
-    """Return whether a period may be forgotten. A span that has yet to begin says nothing about earlier periods."""
+    """Return whether the mark of the period that ends at `end` may have been pruned.
+
+    A span that starts after both `end` and `now_s` comes from a wrong date, and says nothing about earlier periods.
+    """
     return any(first <= max(end, now_s) and end <= last for first, last in spans)
 
 
 def key_of_id(run_id: bytes) -> bytes:
-    """Return the key, below the job's prefix, that has the digest of an id once its mark is dropped."""
+    """Return the key, relative to the job's prefix, that stores the digest of `run_id` after its mark is pruned."""
     return _IDS + _digest(run_id).hex()[:3].encode()
 
 
 def with_id(found: Sequence[KeyValue], run_id: bytes) -> bytes:
-    """Return the new value of an id's key."""
+    """Return the value of the digest key `found` with the digest of `run_id` appended, dropping the oldest if full."""
     return b"".join([*_digests_in(found), _digest(run_id)][-_DIGESTS_MAX:])
 
 
 def has_id(found: Sequence[KeyValue], run_id: bytes) -> bool:
-    """Return whether an id's key has its digest."""
+    """Return whether the digest key `found` contains the digest of `run_id`, meaning that its mark was pruned."""
     return _digest(run_id) in _digests_in(found)
 
 

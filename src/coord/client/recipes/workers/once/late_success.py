@@ -1,4 +1,4 @@
-"""Records the success of a run that has lost its lock. Without that, finished work would be repeated. Pure."""
+"""Records the success of a job run that finished its work but lost its lock, so that the work is not repeated."""
 
 from __future__ import annotations
 
@@ -13,28 +13,34 @@ from coord.errors import OutOfRange
 
 
 def record_late(caller: Caller) -> Steps[bool]:
-    """Record a complete run as a success, unless another has begun. Return whether it did. It may be called again."""
+    """Record a run that lost its lock as a success, if its work was complete and no other run has started since.
+
+    Return whether the success was recorded. This is safe to retry.
+    """
     job = caller.job
     began = caller.completion.began
     if began is None or not caller.completion.is_complete:
         return False
-    # Each run of each release writes the list of runs as it begins.
+    # Every run, in every release, writes the list of runs when it starts. So if that key and the mark were last written
+    # when this run started, no other run has started since.
     keys = (job.prefix + records.RUNS, job.mark)
     is_last = [mod_revision(key) > caller.create_revision for key in keys]
     is_last += [mod_revision(key) < began.revision + 1 for key in keys]
+    # The job's lock must still belong to this run, or be free. Otherwise this race is possible:
     # 1. Another caller gets the lock, and reads that this run has not succeeded.
-    # 2. This run is recorded.
-    # 3. The other caller begins its run. No release looks at the mark again before that.
-    # So the lock must still be this run's, or nobody's.
+    # 2. This run is recorded as a success.
+    # 3. The other caller runs the job anyway, because no version of coord checks again before it starts.
     is_own = create_revision(caller.key) == caller.create_revision
     is_free = create_revision(job.prefix + records.LOCK, prefix=True) == 0
     writes = [*caller.outcome_writes(None), op.delete(caller.key)]
     while True:
-        # A backup from the middle of the run passes all these compares, and may lack the run's writes.
+        # Give up if the cluster was restored. A backup from the middle of the run would pass all the compares above,
+        # although it may lack the run's later writes.
         now = (yield from call(requests.range_(job.mark, {}, 0))).answer.header
         if now.cluster_id != began.cluster_id or now.revision < began.revision:
             return False
-        # The client may yet follow a restored cluster before it sends the write. S27: this read fails there.
+        # The client could still switch to a restored cluster before it sends the write. S27: a restore compacts earlier
+        # revisions, so there this read fails the whole transaction with `OutOfRange`.
         same_cluster = op.get(job.mark, count_only=True, revision=now.revision)
         with suppress(OutOfRange):
             for lock in (is_own, is_free):

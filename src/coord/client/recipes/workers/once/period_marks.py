@@ -1,4 +1,7 @@
-"""Writes the records of runs. Those that mark a period also say which schedule it belongs to. Pure."""
+"""Encodes the records of job runs. This module does no I/O.
+
+A period's mark is the key with the record of its last run. It also stores the period's end and its schedule.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _SCHEDULE: Final = "schedule"
 
 
 def encode(runs: Sequence[RunRecord], schedule: Schedule | None = None) -> bytes:
-    """Return the value that holds some records. The mark of a period also has its end and its schedule."""
+    """Encode run records as JSON. With `schedule`, as for a period's mark, add the period's end and the schedule."""
     more = {_PERIOD_END: end_of(runs[0].id, schedule), _SCHEDULE: schedule.title} if schedule else {}
     return json.dumps([asdict(run) | more for run in runs], separators=(",", ":")).encode()
 
@@ -28,17 +31,26 @@ def end_of(period: str, schedule: Schedule) -> int:
 
 
 def is_by(mark: KeyValue, schedule: Schedule) -> bool:
-    """Return whether a run with this schedule is known to have written a mark. `decode` must have accepted that."""
+    """Return whether the run record in `mark` says that it was written under `schedule`.
+
+    The caller must already have validated the value with `decode`.
+    """
     return any(row.get(_SCHEDULE) == schedule.title for row in json.loads(mark.value))
 
 
 def is_by_older_release(mark: KeyValue, end_s: int) -> bool:
-    """Return whether 0.5 has written a mark, for a period with this end. `decode` must have accepted that."""
+    """Return whether `mark` was written by 0.5, which stores no schedule, for a period that ends at `end_s`.
+
+    The caller must already have validated the value with `decode`.
+    """
     return any(_SCHEDULE not in row and row.get(_PERIOD_END) == end_s for row in json.loads(mark.value))
 
 
 def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
-    """Return when a mark's period ends. 0.4 does not store that, so `schedule` stands in. Raises `ValueError`."""
+    """Return the Unix time at which the period of `mark` ends. Raises `ValueError` if the mark is malformed.
+
+    Marks of 0.4 do not store the end, so for them it is computed from `schedule` and the start of the run.
+    """
     (run,) = decode([mark])
     stored = json.loads(mark.value)[0].get(_PERIOD_END)
     return stored if type(stored) is int else int(schedule.next_start(run.began_ms / 1000))

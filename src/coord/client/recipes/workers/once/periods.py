@@ -1,4 +1,4 @@
-"""Schedules: the period that a time falls into, and when the next one begins. Pure."""
+"""Job schedules: which period a time falls into, and when the next period begins. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ _DAY_S: Final = 24 * _HOUR_S
 _FIRST_MONDAY_S: Final = 4 * _DAY_S
 _EXPRESSION_CHARACTERS_MAX: Final = 1000
 _UNTIL_SUNDAY: Final = re.compile(r"\b([1-6]|mon|tue|wed|thu|fri|sat)-(?:sun|0)\b(?=\S*$)", re.IGNORECASE)
-"""In the last field. cronie takes `sat-sun`, and the library needs 7 for that Sunday."""
+"""Matches a weekday range that ends on Sunday, such as `sat-sun`, in the last field of a cron expression. cronie
+accepts that, but the cronsim library needs this Sunday written as 7."""
 _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -33,10 +34,11 @@ _NICKNAMES: Final = {
 
 @frozen
 class Every:
-    """Periods of one length.
+    """A schedule with periods of a fixed length, as in `every="1h"`.
 
-    Periods above an hour follow local time, as cron does. In UTC, two daily runs that are 23 hours apart could fall
-    into one day. Shorter ones follow UTC, because cron also fires in the hour that local time repeats.
+    Periods longer than an hour follow local time, as cron does. In UTC, two daily runs that are 23 hours apart, at a
+    daylight saving change, could fall into the same day. Shorter periods follow UTC, because cron also fires during the
+    hour that local time repeats.
     """
 
     seconds: int
@@ -47,22 +49,26 @@ class Every:
 
     @property
     def title(self) -> str:
-        """It and its zone."""
+        """The schedule and its time zone as text, such as `'every 3600s' in UTC`."""
         return f"'{self}' in {self.zone.name}"
 
     @property
     def names_hours(self) -> bool:
-        """True if its periods begin at certain local times."""
+        """True if the periods begin at particular local times of day, and so depend on the time zone."""
         return self._is_local
 
     @property
     def can_match_cron(self) -> bool:
-        """False if a line such as `*/7` fires twice in some periods: cron counts anew in each hour, day and month."""
+        """True if a crontab line can fire exactly once in each of these periods.
+
+        That fails for lengths such as 7 minutes: `*/7` starts counting again in each hour, day or month, and so fires
+        twice in some periods.
+        """
         whole_s = _DAY_S if self._is_local else _HOUR_S
         return self.seconds < 60 or self.seconds == 7 * _DAY_S or whole_s % self.seconds == 0
 
     def period_at(self, unix_s: float) -> str:
-        """Return the start of the period, as text."""
+        """Return the start of the period that contains `unix_s`, as the text that identifies that period."""
         form = "%Y-%m-%dT%H:%M:%S" if self.seconds % _DAY_S else "%Y-%m-%d"
         return time.strftime(form, time.gmtime(self._start(unix_s))) + ("" if self._is_local else "Z")
 
@@ -79,7 +85,10 @@ class Every:
         return self.seconds
 
     def overdue_at(self, unix_s: float) -> float:
-        """Return when the next period has gone without a run. Its callers may come at any time in it."""
+        """Return when the job becomes overdue if the next period has no run.
+
+        That is the end of the next period, because its run may start at any time within it.
+        """
         return self.next_start(self.next_start(unix_s))
 
     @property
@@ -93,7 +102,7 @@ class Every:
 
 @frozen
 class Cron:
-    """Periods that last from one firing of a crontab's line to the next, in local time."""
+    """A schedule given by a cron expression in local time. A period lasts from one firing to the next."""
 
     expression: str
     zone: Zone
@@ -103,23 +112,27 @@ class Cron:
 
     @property
     def title(self) -> str:
-        """It and its zone."""
+        """The cron expression and its time zone as text, such as `'0 3 * * *' in UTC`."""
         return f"'{self.expression}' in {self.zone.name}"
 
     @property
     def names_hours(self) -> bool:
-        """True if its periods begin at certain local times."""
+        """True if the expression restricts the hour, so that its periods depend on the time zone."""
         return self.expression.split()[-4] != "*"
 
     @property
     def has_seconds(self) -> bool:
-        """True if it has a sixth field, which the library takes for seconds, in front."""
+        """True if the expression has six fields. The cronsim library then reads the first field as seconds."""
         return len(self.expression.split()) > 5
 
     def period_at(self, unix_s: float) -> str:
-        """Return the last firing, as text. It is in UTC, because local time repeats an hour."""
+        """Return the last firing at or before `unix_s`, as the text that identifies its period.
+
+        The text is in UTC, because local time is ambiguous when daylight saving time ends.
+        """
         start = next(one for one in self._firings(int(unix_s) + 1, reverse=True) if one <= unix_s)
-        # The library searches by local time. In the repeated hour, a later local time may have passed already.
+        # cronsim searches backwards by local time. In the hour that repeats when daylight saving time ends, it can miss
+        # a firing that has a later local time but has already happened. So step forward to the real last one.
         while (later := self.next_start(start)) <= unix_s:
             start = later
         return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(start))
@@ -129,18 +142,22 @@ class Cron:
         return next(one for one in self._firings(int(unix_s), reverse=False) if one > unix_s)
 
     def length_s(self, unix_s: float) -> float:
-        """Return the length of the shortest of the three periods around a time."""
+        """Return the length of the shortest of three periods: the one containing `unix_s`, and its two neighbours."""
         start = firing_at(self, unix_s)
         end = self.next_start(unix_s)
         return min(start - firing_at(self, start - 1), end - start, self.next_start(end) - end)
 
     def overdue_at(self, unix_s: float) -> float:
-        """Return when the run of the next firing is late: after its period, or after an hour."""
+        """Return when the job becomes overdue if the next firing has no run.
+
+        That is an hour after the firing, or at the end of its period if that comes sooner.
+        """
         start = self.next_start(unix_s)
         return min(self.next_start(start), start + _HOUR_S)
 
     def _firings(self, unix_s: int, *, reverse: bool) -> Iterator[float]:
-        from cronsim import CronSim, CronSimError  # few programs need it, and all commands load this module
+        # Imported lazily, because every CLI command loads this module and few programs need cronsim.
+        from cronsim import CronSim, CronSimError
 
         expression = _UNTIL_SUNDAY.sub(r"\1-7", self.expression)
         try:
@@ -157,7 +174,7 @@ Schedule = Every | Cron
 
 
 def schedule_of(every: float | str | timedelta | None, cron: str | None, zone: Zone) -> Schedule:
-    """Return the schedule that a caller has given. Raises `ValueError`."""
+    """Build the schedule from a caller's `every` or `cron` argument. Raises `ValueError` if it is invalid."""
     if every is not None and cron is None:
         return Every(_period_s(every), zone)
     if every is not None or cron is None:
@@ -166,24 +183,25 @@ def schedule_of(every: float | str | timedelta | None, cron: str | None, zone: Z
         raise ValueError(f"a schedule is the five fields of a crontab's line, such as '0 3 * * 1-5', not {cron!r:.40}")
     expression = " ".join(cron.split())
     schedule = Cron(_NICKNAMES.get(expression, expression), zone)
-    schedule.next_start(100 * _HOUR_S)  # any time does, but Windows has no local times around 0
+    # Validate the expression by evaluating it once. Any time would do, except that Windows has no local times near 0.
+    schedule.next_start(100 * _HOUR_S)
     return schedule
 
 
 def parse_schedule(text: str, zone: Zone) -> Schedule:
-    """Return the schedule that `str` has made a text of. Raises `ValueError`."""
+    """Parse a schedule from the text that `str(schedule)` produces. Raises `ValueError`."""
     kind, _, rest = text.partition(" ")
     return schedule_of(rest, None, zone) if kind == "every" else schedule_of(None, rest, zone)
 
 
 def start_of(period: str, zone: Zone) -> int:
-    """Return the Unix time at which a period began. Raises `ValueError` if the text names none."""
+    """Return the Unix time at which the period with this id began. Raises `ValueError` if the id is not a date."""
     start = datetime.fromisoformat(period)
     return int(start.replace(tzinfo=start.tzinfo or zone.info).timestamp())
 
 
 def firing_at(schedule: Schedule, unix_s: float) -> int:
-    """Return the Unix time at which the period of a time began."""
+    """Return the Unix time at which the period that contains `unix_s` began."""
     return start_of(schedule.period_at(unix_s), schedule.zone)
 
 

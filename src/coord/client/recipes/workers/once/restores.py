@@ -1,9 +1,10 @@
-"""Which periods began before the cluster was restored, so that their runs may have left no record (S50). Pure.
+"""Finds the periods that began before the cluster was restored, whose runs may have left no record (S50). No I/O.
 
-The cluster stores the time of the restore by a member's clock, and periods follow the caller's. Either may be wrong. So
-the time is read in two ways: as it stands, and by its age on the leader's clock. The later one counts, since a repeated
-run is worse than a missed one. But a time in the future must not stop a job until then. A job that meets one notes how
-far it refuses, which is one further period at most.
+The cluster stores the time of the restore by a member's clock, while periods follow the caller's clock, and either may
+be wrong. So the time is interpreted in two ways: literally, and by how long ago it was on the leader's clock. The later
+result is used, because for an at-most-once job a repeated run is worse than a missed one. But a restore time in the
+future must not block the job until then. A job that finds one stores a `Correction`, which limits the refusal to at
+most one further period.
 """
 
 from __future__ import annotations
@@ -25,21 +26,21 @@ KEY: Final = b"restored"
 
 @frozen
 class Correction:
-    """What a job takes in place of a stored time that lay in the future."""
+    """What a job stores and uses in place of the cluster's restore time, if that time lay in the future."""
 
     stored_ms: int
     restored_ms: int
-    """By the leader's clock."""
+    """The corrected time of the restore, in Unix milliseconds on the leader's clock."""
     until_ms: int
-    """By the caller's clock."""
+    """Periods that began up to this time are refused. It is in Unix milliseconds on the caller's clock."""
 
     def encode(self) -> bytes:
-        """Return the value of the key `KEY`."""
+        """Encode the correction as JSON, for storing in the job's key `KEY`."""
         return json.dumps(asdict(self), separators=(",", ":")).encode()
 
 
 def decode(found: Sequence[KeyValue]) -> Correction | None:
-    """Return what the key `KEY` holds, or None if it is missing or holds something else."""
+    """Decode the `Correction` in the job's key `KEY`, or return None if the key is missing or malformed."""
     with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
         row = json.loads(found[0].value)
         return Correction(int(row["stored_ms"]), int(row["restored_ms"]), int(row["until_ms"]))
@@ -49,15 +50,20 @@ def decode(found: Sequence[KeyValue]) -> Correction | None:
 def unknown_until(
     of_leader: LocksResponse, noted: Correction | None, schedule: Schedule, now_s: float, skew: Skew
 ) -> tuple[float, Correction | None]:
-    """Return up to which time of the caller periods may have run, and the correction that the job has to store."""
+    """Return the time, on the caller's clock, up to which periods may have run without leaving a record.
+
+    Also return a new `Correction` if the job must store one. `noted` is the correction that it has stored before.
+    """
     stored_ms = of_leader.restored_ms
     leader_ms = of_leader.now_ms
 
     def by_age(time_ms: int) -> float:
-        # A leader whose clock is before that time knows no age.
+        # Convert a time from the leader's clock to the caller's, by how long ago it was. If it is in the leader's
+        # future, that is unknown, and 0 is returned.
         return now_s - (leader_ms - time_ms) / 1000 if time_ms <= leader_ms else 0
 
-    # A caller whose clock was far ahead may have left a correction that would stop the job too.
+    # Use the stored correction, unless it reaches beyond the start of the next period. Then it was written by a caller
+    # whose clock was far ahead, and would block the job as well.
     if noted is not None and noted.stored_ms == stored_ms and noted.until_ms / 1000 <= schedule.next_start(now_s):
         return max(noted.until_ms / 1000, by_age(noted.restored_ms)), None
     is_caller_behind = skew.is_certain and skew.behind_s > 0 and stored_ms <= leader_ms
@@ -65,6 +71,7 @@ def unknown_until(
         return max(stored_ms / 1000, by_age(stored_ms)), None
     until_s = now_s
     if stored_ms <= leader_ms:
-        # This clock may be the wrong one. Then other callers had begun the next period before the restore.
+        # The restore is in the leader's past but in this caller's future, so this caller's clock may be behind. Other
+        # callers may then have run the next period before the restore, so refuse that period too.
         until_s = min(stored_ms / 1000, schedule.next_start(by_age(stored_ms)))
     return until_s, Correction(stored_ms, min(stored_ms, leader_ms), int(until_s * 1000))

@@ -1,6 +1,7 @@
-"""When a supervisor may try a period again. Pure.
+"""Computes the backoff before a supervisor retries a job that failed in the current period. It does no I/O.
 
-S50: the stored runs decide. So the pause also grows if each run kills its process, or many supervisors take turns.
+S50: the backoff is derived from the run records in the cluster, not from a local counter. So it also grows if each run
+kills its process, or if many supervisors take turns.
 """
 
 from __future__ import annotations
@@ -17,20 +18,23 @@ _PAUSE_S_MAX: Final = 600.0
 
 @define(eq=False)
 class Retries:
-    """Of one job in one supervisor."""
+    """The retry backoff of one job in one supervisor."""
 
     _fence: int = 0
     _ended_s: float = 0.0
-    """When the run with that fence had ended at the latest, by this host's clock."""
+    """The latest time, on this host's clock, at which the run with the token `_fence` can have ended."""
 
     def due_at_s(self, runs: Sequence[RunRecord], now_s: float) -> float:
-        """Return when the next run may begin. `runs` are the ended ones of the period, the newest first."""
+        """Return the Unix time from which the job may be retried.
+
+        `runs` are the runs of the current period that have ended, the newest first.
+        """
         if len(runs) < 2:
-            return 0.0  # a takeover after one crash or deploy is prompt
+            return 0.0  # the first retry is immediate, so a takeover after a crash or deploy is fast
         last = runs[0]
         if last.fence != self._fence:
             self._fence = last.fence
-            # A lost run has stored no end, so its pause counts from now.
+            # A run that lost its lock has no recorded end, so its backoff starts now.
             self._ended_s = (last.began_ms + last.took_ms) / 1000 if last.status == FAILED else now_s
-        self._ended_s = min(self._ended_s, now_s)  # a wrong clock must not add to the pause
+        self._ended_s = min(self._ended_s, now_s)  # an end in the future, from a wrong clock, must not add delay
         return self._ended_s + min(2.0 ** (len(runs) - 1), _PAUSE_S_MAX)

@@ -1,8 +1,9 @@
-"""The steps of a job that runs once for each period or id. Pure: the clock is an argument.
+"""The protocol of a job that runs once for each period or id. It does no I/O, and gets its clock as an argument.
 
-A caller takes the job's lock, and reads the mark of its period or id. The mark is the record of the last run for it.
-Marks are compared only for equality, so a wrong date hides no other period. Old marks are dropped, and `forgotten.py`
-keeps enough of them to refuse a caller that comes so late.
+Each period or id has a key, called its mark, which holds the record of the last run for it. A caller takes the job's
+lock, reads the mark, and runs the work unless the mark shows a success. A mark only ever stands for its own period, and
+never for earlier ones, so a run under a wrong date does not suppress other periods. Old marks are pruned, and
+`forgotten.py` remembers enough about them to refuse a caller that is that late.
 """
 
 from __future__ import annotations
@@ -46,28 +47,39 @@ RUNS_KEPT: Final = 20
 PERIODS_KEPT: Final = 100
 IDS_KEPT: Final = 10_000
 EARLY_PERIODS_KEPT: Final = 500
-"""Marks of periods that have not begun are counted apart, so that a wrong date pushes out no other mark."""
+"""At most this many run records (marks) are kept for periods that have not begun yet. They have a separate limit, so
+that runs under a wrong date do not evict the marks of real periods."""
 _DROPS_MAX: Final = 16
-"""In one transaction."""
+"""At most this many old run records (marks) are deleted in one transaction."""
 _WAIT_PERIODS: Final = 10
-"""cron starts a caller in each period. So many wait on a host while a run hangs, or the cluster is away."""
+"""By default, a caller waits this many periods for the job's lock. cron starts a new caller in each period, so this
+also bounds how many pile up on a host while a run hangs or the cluster is down."""
 _WAIT_S_MIN: Final = 20
-"""This outlasts a failover, and the default TTL of a dead runner."""
+"""The default wait for the job's lock is at least this long, which outlasts a failover, and the default session TTL of
+a holder that has died."""
 _WAIT_S_FOR_ID: Final = 24 * 3600
 _SKEW_AGE_S_MAX: Final = 5
 _BUSY_PAUSE_S: Final = 0.2
 _WARNINGS_KEPT: Final = 256
 _WARNED: Final[WeakKeyDictionary[LeaseDeadline, deque[str]]] = WeakKeyDictionary()
-"""The last warnings of each session. A program may call its job every second."""
+"""The warnings that were recently logged for each session. They are not repeated, because a program may call its job
+every second."""
 
 
 class AlreadyDone(Exception):
-    """There is nothing to run: this period or id has succeeded, or belongs to another schedule."""
+    """Raised internally when the caller has nothing to run.
+
+    The period or id has already succeeded, is left to another schedule of the job, or is not due for a retry yet.
+    """
 
 
 @define(eq=False)
 class Job:
-    """What a caller asks for. `schedule` is None if the caller gave the id. The job's zone may change both."""
+    """The arguments of one call of a job, such as `session.once(...)`.
+
+    `id` is the caller's id or the current period, and `schedule` is None for an explicit id. `follow` changes both if
+    the job has another time zone stored.
+    """
 
     name: str
     id: str
@@ -75,50 +87,57 @@ class Job:
     at_most_once: bool
     unix_time: Clock
     default_wait_s: int
-    """How long it waits if it has set no limit."""
+    """How many seconds the caller waits for the job's lock if it passed no `wait`."""
     called_s: float = 0.0
     has_given_zone: bool = False
     is_supervised: bool = False
-    """A supervisor also calls as it starts, so the time of its call says nothing about a firing."""
+    """True if a supervisor makes the call. A supervisor also calls when it starts up, so unlike with cron, the time of
+    its call does not show that the schedule has just fired."""
     again_at_s: float = 0.0
-    """Set if it has left its firing to a newer schedule. A call from then on runs it, unless that schedule has."""
+    """The Unix time at which a supervisor should call again within this period, or 0. It is set if the call skipped the
+    period in favour of a newer schedule. The later call then runs it, unless the newer schedule has done so."""
     retries: Retries | None = None
-    """A supervisor's. A call that comes too soon after a failure runs nothing, and sets `again_at_s` too."""
+    """The retry backoff, only for calls by a supervisor. A call that comes too soon after a failure runs nothing, and
+    sets `again_at_s` to the end of the backoff."""
 
     def follow(self, zone: Zone) -> None:
-        """Take the period of the call's time in another zone."""
+        """Switch the schedule to the time zone `zone`, and recompute which period the call falls into."""
         if self.schedule is not None:
             self.schedule = evolve(self.schedule, zone=zone)
             self.id = self.schedule.period_at(self.called_s)
 
     @property
     def prefix(self) -> bytes:
-        """The prefix of all its keys."""
+        """The prefix of all keys of this job."""
         return records.prefix_of(self.name)
 
     @property
     def marks(self) -> bytes:
-        """The prefix of its marks."""
+        """The prefix of the job's marks: the keys that record the last run of each period or id."""
         return self.prefix + (b"period/" if self.schedule else b"id/")
 
     @property
     def mark(self) -> bytes:
-        """The key of the mark for this period or id."""
+        """The key that records the last run for this call's period or id."""
         return self.marks + self.id.encode()
 
     @property
     def title(self) -> str:
-        """Its schedule and zone, or its id."""
+        """The schedule and its time zone, or the explicit id, as messages show them."""
         return self.schedule.title if self.schedule else self.id
 
     def fits_no_firing(self, last: RunRecord) -> bool:
-        """Return whether cron may fire by another zone or line. Then several of its calls fall into one period."""
+        """Return whether this call came too long after both the last firing and the last run to match the schedule.
+
+        That suggests that the crontab uses another expression or time zone than the job was given, so that several of
+        cron's calls fall into one period, and all but the first are skipped.
+        """
         if self.is_supervised or not isinstance(self.schedule, Cron):
             return False
         return self.called_s >= max(firing_at(self.schedule, self.called_s), last.began_ms // 1000) + ON_TIME_S
 
     def is_early(self, ahead_s: float) -> bool:
-        """Return whether its period has not begun, if the caller's clock is so far ahead."""
+        """Return whether the call's period has not really begun, given that this clock is `ahead_s` seconds fast."""
         if self.schedule is None or ahead_s <= 0:
             return False
         return self.schedule.period_at(self.unix_time() - ahead_s) < self.id
@@ -133,7 +152,10 @@ def job_of(
     cron: str | None = None,
     timezone: str | None = None,
 ) -> Job:
-    """Check a caller's arguments, and fix the period before any wait. Raises `ValueError`."""
+    """Validate the arguments of a job call, and return them as a `Job`. Raises `ValueError`.
+
+    The period is determined now, so that waiting for the lock cannot move the call into a later period.
+    """
     name = checked_name(name, "the name of a job")
     if [every, run_id, cron].count(None) != 2:
         raise ValueError("give either every= or id=, or cron= alone")
@@ -151,20 +173,25 @@ def job_of(
 
 @define(eq=False)
 class Caller(Work):
-    """A contender for a run of a job."""
+    """One call of a job: a lock contender that also decides whether the job must run, and records the run."""
 
     job: Job = field(kw_only=True)
     describe_error: Callable[[BaseException], str] = field(kw_only=True)
     completion: Completion = field(factory=Completion, init=False)
     _runs: list[RunRecord] = field(factory=list, init=False)
-    """The last runs, with its own in front."""
+    """The job's most recent run records, newest first. The first is this caller's own run."""
     _began_at: float = field(default=0.0, init=False)
     _versions: Versions = field(factory=Versions, init=False)
     _names_zone: bool = field(default=False, init=False)
-    """True if it is the first to give its zone. It stores that even without a run, so that the others stop warning."""
+    """True if this caller passed a time zone that no earlier caller passed explicitly. It stores that fact even if it
+    has nothing to run, so that hosts in other zones stop warning about the job's zone."""
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
-        """Return True once its run has begun. Raises `AlreadyDone` or `RunFailed` if there is nothing to run."""
+        """Take the job's lock, record the start of a run, and return True.
+
+        Return False if `tries_once` is set and the lock is taken. Raises `AlreadyDone` if there is nothing to run, and
+        `RunFailed` if running would not be safe.
+        """
         yield from catalog.declare_job(self.job.prefix, partial(self._ask, tries_once))
         if isinstance(self.job.schedule, Cron) and self.job.schedule.has_seconds:
             self._warn(f"has six fields in {self.job.schedule.expression!r}: the first gives seconds, not minutes")
@@ -173,14 +200,16 @@ class Caller(Work):
         compared_s = self.job.unix_time()
         if self.job.at_most_once and skew.is_certain and self.job.is_early(skew.ahead_s):
             raise self._too_early(skew)
-        # A late caller need not wait for the run of another period or id. A new schedule needs the lock to be stored.
+        # Check for an earlier success before taking the lock, so that a late caller does not wait behind the run of
+        # another period or id. Skip that shortcut if the schedule or zone is new, because storing it needs the lock.
         if self.job.schedule is None or (self._versions.has(self.job.schedule) and not self._names_zone):
             yield from self._read_mark(skew, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
             return False
-        if abs(self.job.unix_time() - compared_s) > _SKEW_AGE_S_MAX:  # the clock may have been set during the wait
+        if abs(self.job.unix_time() - compared_s) > _SKEW_AGE_S_MAX:  # after a long wait or a clock step, measure again
             skew = yield from self._skew(tries_once)
-        # The first callers of a job may come at once, from different zones. The first to get the lock decides.
+        # Read the stored schedules again under the lock. The first callers of a new job may arrive together from
+        # different time zones, and the first to get the lock decides the job's zone.
         yield from self._read_versions(tries_once)
         try:
             revision = yield from self._check_due(skew, tries_once)
@@ -190,18 +219,22 @@ class Caller(Work):
         return True
 
     def withdraw(self) -> None:
-        """Let `leave` free the period or id of a job that runs at most once. Its work must not have begun."""
+        """For an at-most-once job, make `leave` delete the record of this run, so that another caller can run it.
+
+        Call this only while the work has not started.
+        """
         if self.job.at_most_once:
-            # Without the key, no late write can put the mark again. A full store still takes deletes.
+            # Delete the lock key together with the mark, so that a delayed fenced write cannot re-create the mark.
+            # Deletes succeed even when the store is full.
             self.unrecorded = [op.delete(self.job.mark), op.delete(self.key)]
 
     def note_outcome(self, error: BaseException | None) -> None:
-        """Complete the record of its run, unless that is withdrawn."""
+        """Prepare the writes that record how the run ended, unless the run was withdrawn or already has an outcome."""
         if self.unrecorded is None:
             self.unrecorded = self.outcome_writes(error)
 
     def outcome_writes(self, error: BaseException | None) -> list[Operation]:
-        """Return the writes that record the end of its run."""
+        """Return the writes that record the run as succeeded, or as failed with `error`."""
         status, text = (SUCCEEDED, "") if error is None else (FAILED, self.describe_error(error))
         took_ms = round((self.lease_deadline.clock() - self._began_at) * 1000)
         self._runs[0] = evolve(self._runs[0], status=status, error=text, took_ms=took_ms)
@@ -221,7 +254,11 @@ class Caller(Work):
         return Skew()
 
     def _overview(self, tries_once: bool) -> Steps[overview.OverviewResponse]:
-        """Cron starts all callers at once, and a node makes only a few overviews at a time. That is no outage."""
+        """Fetch the cluster overview, retrying quietly while the node is too busy, even with `tries_once`.
+
+        cron starts all callers at the same moment, and a node computes only a few overviews at a time. That rejection
+        must not be treated as an outage.
+        """
         request = overview.request(with_series=False)
         while True:
             try:
@@ -238,7 +275,7 @@ class Caller(Work):
             WAIT_LOG.warning("%s", line)
 
     def _read_versions(self, tries_once: bool) -> Steps[None]:
-        """Read the job's schedules, and follow its zone."""
+        """Read the schedules that the job has stored, and adopt its stored time zone unless the caller gave one."""
         job = self.job
         if job.schedule is not None:
             gets = [op.get(job.prefix + versions.KEY), op.get(job.prefix + records.SCHEDULE)]
@@ -260,7 +297,11 @@ class Caller(Work):
                 yield from self._find_in_older_marks(job.schedule, tries_once)
 
     def _find_in_older_marks(self, schedule: Schedule, tries_once: bool) -> Steps[None]:
-        """0.5 stores only the schedule of the last run. A second one is no change if it ran in the period before."""
+        """Recognize `schedule` as already in use if 0.5 ran the previous period under it.
+
+        0.5 stores only the schedule of the last run. For a job with two schedules, the other one would otherwise look
+        like a change of schedule.
+        """
         firing_s = start_of(self.job.id, schedule.zone)
         before = schedule.period_at(firing_s - 1)
         (mark,) = yield from self._read([op.get(self.job.marks + before.encode())], tries_once)
@@ -268,7 +309,10 @@ class Caller(Work):
             self._versions = self._versions.with_older(schedule, firing_s)
 
     def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
-        """Return the revision of its mark, if it has to run. Raises `AlreadyDone` or `RunFailed` otherwise."""
+        """Check that this period or id must be run, and return the mod revision of its mark, or 0 if it has none.
+
+        Raises `AlreadyDone` if there is nothing to run, and `RunFailed` if an at-most-once job may already have run.
+        """
         job = self.job
         known = self._versions
         try:
@@ -286,7 +330,10 @@ class Caller(Work):
         return revision
 
     def _refuse_lost_period(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
-        """Raise `RunFailed` if its period began before a restore. It must have the lock, which a restore would end."""
+        """Raise `RunFailed` if the period began before the cluster was restored, so that a run may be unrecorded.
+
+        The caller must hold the job's lock. A restore after this check then ends the session, and cannot go unnoticed.
+        """
         job = self.job
         key = self.job.prefix + restores.KEY
         try:
@@ -302,7 +349,8 @@ class Caller(Work):
             yield from self._ask(tries_once, requests.txn([], [op.put(key, correction.encode())], [], fence=self.guard))
         firing_s = start_of(job.id, schedule.zone)
         own = self._versions.version_of(schedule, job.called_s)
-        # During a deploy, an earlier firing of another schedule may have done this work.
+        # During a deploy, the same work may have been done by an earlier firing of another schedule. So check whether
+        # any of those firings came before the restore too.
         others = self._versions.others(schedule)
         theirs = (own.counterpart(firing_s, other, is_supervised=job.is_supervised) for other in others)
         if min([firing_s, *filter(None, theirs)]) <= until_s:
@@ -313,7 +361,10 @@ class Caller(Work):
             )
 
     def _read_mark(self, skew: Skew, tries_once: bool) -> Steps[tuple[RunRecord | None, int]]:
-        """Return the mark and its revision. Raises `AlreadyDone`."""
+        """Return the record of the last run for this period or id and its mod revision, or `(None, 0)`.
+
+        Raises `AlreadyDone` if that run succeeded.
+        """
         job = self.job
         found = (yield from self.send(requests.range_(job.mark, {}, 0), tries_once)).answer.kvs
         last = next(iter(records.decode(found)), None)
@@ -327,7 +378,7 @@ class Caller(Work):
         return last, found[0].mod_revision if found else 0
 
     def _has_succeeded(self, last: RunRecord, skew: Skew) -> bool:
-        # A run under a wrong date must not take the place of the real one.
+        # A run that happened before its period, on a host with a wrong date, does not count as the period's real run.
         is_void = last.is_early and skew.repeats_early_runs
         if last.status == SUCCEEDED and is_void and self.job.at_most_once:
             raise RunFailed(
@@ -344,7 +395,7 @@ class Caller(Work):
             )
 
     def _why_skipped(self, schedule: Schedule, is_first_try: bool, skew: Skew, tries_once: bool) -> Steps[str]:
-        """Return why another schedule of the job takes this firing away. Return an empty text if none does."""
+        """Return why this period is skipped in favour of another schedule of the job, or an empty string to run it."""
         job = self.job
         known = self._versions
         own = known.version_of(schedule, job.called_s)
@@ -366,7 +417,8 @@ class Caller(Work):
             elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
                 waits_until_s = max(waits_until_s, until_s)
                 why = f"its schedule has changed to {other.schedule.title}, which begins with {period}"
-        # Only a supervisor calls again, so only it can run the firing after all if the deploy is rolled back.
+        # Wait for the new schedule's first firing only under a supervisor. It calls again later, and so can still run
+        # this period if the deploy is rolled back. A caller that cron started has no second chance.
         if why and job.is_supervised:
             job.again_at_s = waits_until_s
             return why
@@ -377,7 +429,10 @@ class Caller(Work):
         return ""
 
     def _note_skip(self, schedule: Schedule, skew: Skew, tries_once: bool) -> Steps[None]:
-        """Store that a schedule has a caller. Else it would never reach its next firing."""
+        """Store the caller's schedule although this call runs nothing.
+
+        Otherwise a new schedule would look new on every call, and would always be postponed to its next firing.
+        """
         job = self.job
         due = self._versions.due
         known = self._versions.after_call(schedule, job.called_s, has_run=False)
@@ -407,7 +462,9 @@ class Caller(Work):
             yield from self._ask(tries_once, requests.lease_time_to_live(self.lease_deadline.lease, False))
         ).holder
         if not earlier:
-            # A full prefix has refused the marker, but takes the records. Without it, a revert would repeat the job.
+            # On the job's first run, write its catalog marker again, now with the fence. An exhausted quota rejects the
+            # unfenced write, but accepts the run's records. Without the marker, a revert of the prefix would undo those
+            # records, and the job would run again.
             yield from catalog.declare_job(job.prefix, partial(self._ask, tries_once), self.guard)
             yield from catalog.index_job(job.name, holder.user if holder else "", partial(self._ask, tries_once))
         who = client_name(holder.name if holder else "")
@@ -427,9 +484,10 @@ class Caller(Work):
             due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms, zone)
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
             writes.append(op.put(job.prefix + versions.KEY, known.encode()))
-        # Without the compare, a late copy of this write could replace the record of the success.
+        # Write only if the mark has not changed since it was read. Otherwise a delayed duplicate of this request could
+        # overwrite the record of the run's success.
         is_first = mod_revision(job.mark) < mark_revision + 1
-        self.withdraw()  # in case it is cancelled before the answer
+        self.withdraw()  # undo the start of the run if the caller is cancelled before the response
         reply = yield from self.send(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
         self.completion.began = reply.answer.header
         self.unrecorded = None
@@ -438,7 +496,10 @@ class Caller(Work):
     def _forget_periods(
         self, schedule: Schedule, has_mark: bool, skew: Skew, tries_once: bool
     ) -> Steps[list[Operation]]:
-        """Return the writes that drop old marks. Raises `RunFailed` if its own period is as old."""
+        """Return the writes that prune the marks of old periods.
+
+        Raises `RunFailed` if this call's period is so old that its own mark may have been pruned already.
+        """
         job = self.job
         key = self.job.prefix + forgotten.PERIODS
         all_marks = op.get(job.marks, prefix=True, limit=2 * (PERIODS_KEPT + EARLY_PERIODS_KEPT))
@@ -449,13 +510,15 @@ class Caller(Work):
             with suppress(ValueError, OverflowError, OSError):
                 period = kv.key.removeprefix(job.marks).decode()
                 starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), period_marks.period_end_of(kv, schedule)
-        # If one member alone disagrees with this clock, the earlier time counts: it forgets less.
+        # Estimate the cluster's time. If only one member disagrees with this clock, use the earlier of the two times,
+        # because that prunes fewer marks.
         now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
         by_end = sorted(ends, key=ends.__getitem__)
         begun = [mark for mark in by_end if starts[mark] <= now_s]
         old = [mark for mark in begun[:-PERIODS_KEPT] if ends[mark] <= now_s]
         spans = forgotten.with_periods(forgotten.spans_in(stored.kvs), (ends[mark] for mark in old[:_DROPS_MAX]))
-        # 0.4 has stored no spans, and to a clock that is behind none of its marks looks old.
+        # Also treat the period as pruned if this clock is behind and the period is older than all kept marks. 0.4 did
+        # not record what it pruned, and to a clock that is behind, none of the existing marks looks old.
         is_old = job.mark in old or (skew.behind_s and job.mark in by_end[:-PERIODS_KEPT][:1])
         if not has_mark and (is_old or forgotten.has_period(spans, ends[job.mark], now_s)):
             why = f"this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
@@ -474,7 +537,10 @@ class Caller(Work):
         return writes + [op.delete(mark) for mark in old[:_DROPS_MAX] if mark != job.mark]
 
     def _forget_id(self, tries_once: bool) -> Steps[list[Operation]]:
-        """Return the writes that make room for a new mark. Raises `RunFailed` if its own id had one."""
+        """Return the writes that prune the oldest id's mark, if the job has reached `IDS_KEPT` marks.
+
+        Raises `RunFailed` if this call's id has run before, and its mark was pruned.
+        """
         job = self.job
         own = self.job.id.encode()
         oldest = op.get(
@@ -510,18 +576,22 @@ class Caller(Work):
 
 
 def _run_of_other(found: list[KeyValue], schedule: Schedule) -> RunRecord | None:
-    """09:00 in London is 11:00 in Athens. So the mark of a counterpart may be that of an earlier firing of its own."""
+    """Return the run record in the mark `found`, unless it is missing or was written under `schedule` itself.
+
+    Marks are named by time, so schedules can share one: 09:00 in London is 11:00 in Athens. The mark for the other
+    schedule's firing may therefore belong to an earlier firing of `schedule`.
+    """
     last = next(iter(records.decode(found)), None)
     return None if last is None or period_marks.is_by(found[0], schedule) else last
 
 
 def class_name(error: BaseException) -> str:
-    """Describe an error without its message, which may hold secrets."""
+    """Describe an error only by its class name, because its message may contain secrets."""
     return type(error).__name__
 
 
 def caller_of(lease_deadline: LeaseDeadline, job: Job, describe_error: Callable[[BaseException], str]) -> Caller:
-    """Return a contender for a run."""
+    """Return the `Caller` that competes for the lock of `job`, under the given lease."""
     title = f"job {job.name!r}"
     prefix = job.prefix + records.LOCK
     kind = int(LockKind.PLAIN)

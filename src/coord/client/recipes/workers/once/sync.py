@@ -13,6 +13,6 @@ class BlockingRun(HeldRun, BlockingLock):
 
     @property
     def lost(self) -> threading.Event:
-        """An event that is set once it is lost. Threads can wait for it."""
+        """An event that is set once the run's lock is lost. Threads can wait for it."""
         self._completion.watches_loss = True
         return super().lost

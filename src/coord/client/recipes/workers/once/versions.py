@@ -1,11 +1,12 @@
-"""The schedules that a job's callers have had, and how the firings of one relate to those of another (S50). Pure.
+"""Tracks the schedules that a job has been called with, so that changing one runs no work twice (S50). No I/O.
 
-During a deploy, callers with the old and the new schedule alternate. Nothing tells an old caller that is about to go
-from one that a rollback has brought back. So no schedule is ever retired. Instead, a firing has a *counterpart* in
-another schedule, as 03:00 has in 04:00 of the same day, and only one of the two runs.
+During a deploy, callers with the old and the new schedule alternate. An old caller that is about to disappear cannot be
+distinguished from one that a rollback has brought back, so no schedule is ever retired. Instead, a firing of one
+schedule can have a *counterpart* in another, such as 03:00 and 04:00 of the same day, and only one of the two runs.
 
-A job may also have two schedules for good, such as 09:00 and 17:00, or daily and by the minute. Their callers alternate
-just as well. So only the firings themselves tell that from a deploy: they are far apart, or come at another rate.
+A job may also have two schedules permanently, such as 09:00 and 17:00, or daily and every minute. Their callers
+alternate just as in a deploy. Only the firing times tell the cases apart: permanent schedules fire far apart, or at
+different rates.
 """
 
 from __future__ import annotations
@@ -24,27 +25,34 @@ from coord.client.recipes.workers.once.zones import Zone, stored_zone
 from coord.types import KeyValue
 
 KEY: Final = b"schedules"
-"""Callers of 0.5 replace all that the key `schedule` holds."""
+"""The key, under the job's prefix, that lists its schedules. It is separate from the key `schedule`, because callers of
+0.5 overwrite that key's whole value."""
 ON_TIME_S: Final = 60
-"""cron's resolution. A call that comes so long after a firing was not started by it."""
+"""A call counts as triggered by a firing of the schedule only if it comes within this many seconds, which is cron's
+resolution."""
 _KEPT: Final = 8
 _NEAR_PERIODS: Final = 1 / 8
-"""Three hours of a day."""
+"""Firings of two cron expressions count as the same work only if they are closer than this fraction of a period. For a
+daily job, that is three hours."""
 
 
 @frozen
 class Version:
-    """A schedule in a time zone, with which the job has been called."""
+    """One schedule, including its time zone, that the job has been called with."""
 
     schedule: Schedule
     since_s: float
-    """When its first caller came, or 0 if that was one of an older release."""
+    """The Unix time of the first call with this schedule, or 0 if that call came from an older release."""
     next_s: float = 0.0
-    """The firing after its last call."""
+    """The Unix time of the schedule's next firing after its most recent recorded call."""
     has_run: bool = False
 
     def counterpart(self, firing_s: float, other: Version, *, is_supervised: bool = False) -> float | None:
-        """Return the firing of another version that stands for the same work as one of this version."""
+        """Return the time of the firing of `other` that does the same work as this schedule's firing at `firing_s`.
+
+        For example, 04:00 under a new daily schedule replaces 03:00 of the same day. Return None if there is no such
+        firing.
+        """
         own = self.schedule
         theirs = other.schedule
         is_changed = str(own) != str(theirs)
@@ -53,27 +61,36 @@ class Version:
             return firing_at(theirs, local.replace(tzinfo=theirs.zone.info).timestamp())
         if own.period_at(firing_s) == theirs.period_at(firing_s):
             return firing_s
-        # A supervisor takes one schedule for a name, so it has no second line.
+        # Two cron expressions may be two permanent crontab lines for the same job, rather than a changed schedule. That
+        # is impossible under a supervisor, which allows only one schedule per job name.
         may_be_two_lines = is_changed and isinstance(own, Cron) and isinstance(theirs, Cron) and not is_supervised
         for found_s in (firing_at(theirs, firing_s), theirs.next_start(firing_s)):
             old_s, new_s = (found_s, firing_s) if self._order > other._order else (firing_s, found_s)
             length_s = min(own.length_s(firing_s), theirs.length_s(found_s))
-            # Within half a period, a firing has at most one counterpart, and is the counterpart of that.
+            # Match only firings within half a period. Then each firing has at most one counterpart, and the relation is
+            # symmetric.
             is_nearest = -length_s / 2 < new_s - old_s <= length_s / 2
             is_far = may_be_two_lines and abs(new_s - old_s) >= length_s * _NEAR_PERIODS
-            # A changed schedule begins at its next firing, whatever has run before the change.
+            # If the schedule changed between the old firing and the new one, they do not match: a changed schedule
+            # always starts with its next firing, whatever ran before the change.
             spans_change = is_changed and old_s <= max(self.since_s, other.since_s) < new_s
             if is_nearest and not (is_far or spans_change or self.runs_beside(firing_s, other, found_s)):
                 return found_s
         return None
 
     def runs_beside(self, firing_s: float, other: Version, theirs_s: float) -> bool:
-        """Return whether two versions share no work: they have different rates, or an older release has run both."""
+        """Return whether this schedule and `other` run independently, instead of one replacing the other.
+
+        They do if one's period is at least twice as long, or if an older release has already run both.
+        """
         shorter_s, longer_s = sorted((self.schedule.length_s(firing_s), other.schedule.length_s(theirs_s)))
         return longer_s >= 2 * shorter_s or self.since_s == other.since_s == 0
 
     def goes_first_until(self, firing_s: float, other: Version) -> float:
-        """Return until when an older version leaves a firing to this one. Only the first firing is left to it."""
+        """Return the Unix time until which the older schedule `other` should wait for this one to run `firing_s`.
+
+        Only the very first firing of a new schedule gets this priority. In all other cases, return 0.
+        """
         is_change = self._order > other._order and str(self.schedule) != str(other.schedule)
         if not is_change or self.has_run or firing_s != self.schedule.next_start(self.since_s):
             return 0.0
@@ -87,79 +104,94 @@ class Version:
 
 @frozen
 class Versions:
-    """The versions of a job, the last one that was used first."""
+    """The schedules that a job has been called with, the most recently used first."""
 
     every: Sequence[Version] = ()
     due: Due | None = None
     named_zones: frozenset[str] = frozenset()
-    """The zones that a caller has given. Any other one is only that of the host that came first."""
+    """The names of the time zones that a caller passed explicitly. Any other stored zone is just the local zone of the
+    host that happened to call first."""
 
     def zone_for(self, schedule: Schedule) -> Zone:
-        """Return the zone for a caller that has given none. An old caller keeps the zone of its old schedule."""
+        """Return the time zone to use for a caller that did not pass one.
+
+        That is the zone stored with the same schedule, so that old callers keep their zone during a deploy. Failing
+        that, it is the job's most recently used zone, or for a new job the caller's own.
+        """
         alike = [one for one in self.every if str(one.schedule) == str(schedule)]
         return next((one.schedule for one in (*alike, *self.every)), schedule).zone
 
     def has(self, schedule: Schedule) -> bool:
-        """Return whether a schedule is no change."""
+        """Return whether `schedule` is already stored, or the job has none yet. False means a change of schedule."""
         return not self.every or any(one.schedule == schedule for one in self.every)
 
     def version_of(self, schedule: Schedule, called_s: float) -> Version:
-        """Return a caller's version."""
+        """Return the stored `Version` for `schedule`, or a new one that starts at `called_s`."""
         return next((one for one in self.every if one.schedule == schedule), Version(schedule, called_s))
 
     def others(self, schedule: Schedule) -> list[Version]:
-        """Return all versions but a caller's."""
+        """Return the stored versions of all schedules other than `schedule`."""
         return [one for one in self.every if one.schedule != schedule]
 
     @property
     def of_last_run(self) -> Version | None:
-        """The version of the last run."""
+        """The version of the schedule under which the job last ran, if that is known."""
         due = self.due
         alike = (one for one in self.every if due and str(one.schedule) == due.schedule)
         return next((one for one in alike if due and due.zone in ("", one.schedule.zone.name)), None)
 
     def is_over(self, own: Version, firing_s: float, called_s: float, now_s: float, *, is_supervised: bool) -> bool:
-        """Return whether a firing came while another version was in force. Its counterpart must not have succeeded."""
+        """Return whether to skip the firing at `firing_s` of `own`, because another schedule was in effect then.
+
+        The caller must already have checked that the other schedule's matching firing has not succeeded.
+        """
         if self.due is None or (last := self.of_last_run) is None or last == own:
             return False
         began_s = self.due.written_ms / 1000
-        # A last run in the future had a wrong date.
+        # Check whether the job has run since this firing. Ignore a last run in the future, which had a wrong date.
         has_run_since = firing_s <= began_s <= now_s + ON_TIME_S
         is_on_time = called_s < firing_s + ON_TIME_S
         if own.next_s == firing_s and (is_on_time or not has_run_since):
             return False
         if not is_supervised:
-            # The first call that cron makes for a new line is at its first firing.
+            # cron first calls a new crontab line right at a firing, so a punctual call is a real firing, and must run.
             is_first_firing = is_on_time and not has_run_since
             if is_first_firing or (own.since_s < firing_s and own.runs_beside(firing_s, last, firing_s)):
                 return False
         if (theirs_s := own.counterpart(firing_s, last)) is None:
-            # A rollback at noon from 17:00 to 09:00 would leave that day without a run.
+            # Without a matching firing, a schedule that has run before skips only if the job ran recently. Otherwise a
+            # rollback at noon from 17:00 to 09:00 would leave that day without a run.
             return not own.has_run or began_s >= firing_s - own.schedule.length_s(firing_s) / 2
-        # The other version still owes this work, and its callers may be gone. Its run has failed, or a deploy at 03:30
-        # has moved the job from 04:00 to 03:00.
+        # Usually run this firing, because the other schedule has not done the matching work and its callers may be
+        # gone: its run failed, or a deploy at 03:30 moved the job from 04:00 to 03:00. Skip only if the other schedule
+        # has already run a later period, or has run between this firing and its own matching one.
         return began_s >= last.schedule.next_start(theirs_s) or (has_run_since and began_s < theirs_s)
 
     def with_older(self, schedule: Schedule, next_s: float) -> Versions:
-        """Add a schedule that an older release has run."""
+        """Return a copy that also lists `schedule`, as one that an older release has run without storing it here."""
         return evolve(self, every=[*self.every[: _KEPT - 1], Version(schedule, 0.0, next_s, has_run=True)])
 
     def after_call(self, schedule: Schedule, called_s: float, *, has_run: bool) -> Versions:
-        """Return what a call leaves behind."""
+        """Return the updated list of schedules to store after a call with `schedule` at `called_s`."""
         own = self.version_of(schedule, called_s)
         own = Version(schedule, own.since_s, schedule.next_start(called_s), own.has_run or has_run)
         others = self.others(schedule)
-        # Callers that only skip must not push out the version whose run they skip for.
+        # When the list is full, evict the least recently used schedule, but never that of the last run. Callers with
+        # other schedules need that one to know that they must skip.
         dropped = [one for one in others if one != self.of_last_run][-1:] if len(others) >= _KEPT else []
         return evolve(self, every=[own, *(one for one in others if one not in dropped)])
 
     def overdue_at(self, schedule: Schedule, now_s: float) -> float:
-        """Return when the next run is late. If a new version waits for its first firing, the old callers may go."""
+        """Return the Unix time at which the job counts as overdue if no further run has started.
+
+        If a new schedule is still waiting for its first firing, the callers with the old one may disappear. So the
+        latest of their deadlines is used.
+        """
         new = [one.schedule for one in self.every if not one.has_run and one.since_s <= now_s < one.next_s]
         return max(one.overdue_at(now_s) for one in (schedule, *new))
 
     def encode(self) -> bytes:
-        """Return the value of `KEY`."""
+        """Encode the schedules as JSON, for storing in the job's key `KEY`."""
         rows = [
             {"schedule": str(one.schedule), "zone": one.schedule.zone.name, "zone_rule": one.schedule.zone.rule}
             | {"since_s": one.since_s, "next_s": one.next_s, "has_run": one.has_run}
@@ -170,7 +202,10 @@ class Versions:
 
 
 def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
-    """Return the versions in `KEY`, and that of a last run by 0.5. Raises `ValueError`: a guess could repeat a job."""
+    """Decode the schedules in the job's key `KEY`, and add the schedule of the last run if 0.5 made that run.
+
+    Raises `ValueError` if the value is malformed, because guessing could make the job run twice.
+    """
     try:
         rows = [row for kv in found for row in json.loads(kv.value)[:_KEPT]]
         every = [

@@ -1,4 +1,4 @@
-"""Time zones in a form that a job can store, and that a host without the zone's file can follow."""
+"""Time zones in a form that a job can store, and that also works on a host without that zone's tzdata file."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ from typing import Final
 from attrs import field, frozen
 
 _NAME: Final = re.compile(r"[A-Z][\w+-]{0,30}(/[\w+-]{1,30}){0,2}", re.ASCII)
-"""It begins with a capital letter. That leaves out `localtime`, which is another zone on each host."""
+"""Matches a time zone name such as `Europe/Berlin`. Requiring a capital first letter excludes `localtime`, which means
+a different zone on each host."""
 _RULE: Final = re.compile(r"([A-Za-z]{3,10}|<[\w+-]{3,10}>)[+-]?\d[\w<>+:,./-]{0,100}", re.ASCII)
 _HALF_YEAR_S: Final = 183 * 86400
 _EMPTY_TZIF: Final = 2 * (b"TZif2" + bytes(15) + struct.pack(">6l", 0, 0, 0, 0, 1, 4) + bytes(6) + b"UTC\0")
-"""A zone's file without transitions (RFC 8536). Only behind this does `zoneinfo` read a rule."""
+"""A TZif time zone file without transitions (RFC 8536). `zoneinfo` can parse a POSIX `TZ` rule only as the footer of
+such a file, so rules are appended to this."""
 
 
 @frozen
@@ -27,15 +29,15 @@ class Zone:
     """A time zone."""
 
     name: str
-    """Such as `Europe/Berlin`. A zone without a name goes by its rule."""
+    """The zone's name, such as `Europe/Berlin`. A zone that has no name uses its POSIX rule here."""
     rule: str = field(eq=False)
-    """Its offsets as POSIX writes them in `TZ`, such as `CET-1CEST,M3.5.0,M10.5.0/3`."""
+    """The zone's UTC offsets as a POSIX `TZ` rule, such as `CET-1CEST,M3.5.0,M10.5.0/3`."""
     info: tzinfo = field(eq=False)
 
 
 def zone_of(timezone: object) -> Zone:
-    """Return the zone that a caller has given. Raises `ValueError`."""
-    # As a rule, `UTC+2` is two hours west, and nearly everybody means east.
+    """Return the zone for a caller's `timezone` argument, which is a name or a POSIX rule. Raises `ValueError`."""
+    # Reject names like `UTC+2`. As a POSIX rule, that means two hours west of UTC, but nearly everybody means east.
     name = timezone if isinstance(timezone, str) and not re.match(r"(?i)(UTC|GMT)[+-]", timezone) else ""
     if zone := _by_name(name) or _by_rule(name, name):
         return zone
@@ -46,20 +48,21 @@ def zone_of(timezone: object) -> Zone:
 
 
 def stored_zone(name: str, rule: str, host: Zone) -> Zone:
-    """Return the zone that a job has stored. Raises `ValueError`."""
+    """Return the zone for the name and POSIX rule that a job has stored. Raises `ValueError` if neither is usable."""
     if zone := host if name == host.name else _by_name(name) or _by_rule(name, rule):
         return zone
     raise ValueError("no time zone")
 
 
 def host_zone(now_s: float) -> Zone:
-    """Return the zone of the C library, which cron follows too."""
+    """Return this host's local time zone as the C library sees it, which is also the zone that cron uses."""
     setting = os.environ.get("TZ", "/etc/localtime").removeprefix(":")
     if setting.startswith("/"):
         zone = _by_name(os.path.realpath(setting).rpartition("/zoneinfo/")[2]) or _in_file(Path(setting))
     else:
         zone = _by_name(setting) or _by_rule(setting, setting)
-    # The C library ignores a setting that it cannot follow, or that came after its start.
+    # Check the zone against the offsets that the C library really uses, and fall back to its current offset. The
+    # library ignores a `TZ` setting that it cannot parse, or that was changed after the process started.
     offsets_s = {at: time.localtime(at).tm_gmtoff for at in (int(now_s), int(now_s) + _HALF_YEAR_S)}
     if zone is None or any(offset_s(zone.info, at) != one for at, one in offsets_s.items()):
         east_s = offsets_s[int(now_s)]
@@ -74,12 +77,12 @@ def have_same_offsets(one: Zone, other: Zone, now_s: float) -> bool:
 
 
 def offset_s(info: tzinfo, unix_s: float) -> int:
-    """Return how far local time is ahead of UTC."""
+    """Return how many seconds the zone `info` is ahead of UTC at the time `unix_s`."""
     return int(datetime.fromtimestamp(int(unix_s), info).replace(tzinfo=UTC).timestamp()) - int(unix_s)
 
 
 def _by_name(name: str) -> Zone | None:
-    import zoneinfo  # few programs need it, and all commands load this module
+    import zoneinfo  # imported lazily: every CLI command loads this module, but few need zoneinfo
     from importlib.util import find_spec
 
     if name == "UTC":
@@ -111,7 +114,7 @@ def _parse(tzif: bytes, name: str) -> Zone | None:
         if tzif.endswith(b"\n") and _RULE.fullmatch(rule):
             info = ZoneInfo.from_file(BytesIO(tzif))
             for at in (0, _HALF_YEAR_S):
-                datetime.fromtimestamp(at, info).utcoffset()  # refuses an offset of a day or more
+                datetime.fromtimestamp(at, info).utcoffset()  # raises ValueError for an offset of a day or more
             return _zone(name or rule, rule, info)
     return None
 
@@ -121,7 +124,10 @@ def _zone(name: str, rule: str, info: tzinfo) -> Zone:
 
 
 class _LocalZone(tzinfo):
-    """Asks the C library, as 0.5 does. So callers of both releases on one host agree on every period."""
+    """The host's local time zone, computed by the C library and not by `zoneinfo`.
+
+    0.5 uses the C library too, so callers of both releases on one host agree on every period.
+    """
 
     def utcoffset(self, local: datetime | None) -> timedelta | None:
         if local is None:

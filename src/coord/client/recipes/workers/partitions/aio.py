@@ -1,4 +1,4 @@
-"""Runs a task for each name that a worker owns."""
+"""Runs a task for each partition that a worker owns, for the async client."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from coord.runtime.loop import Scope
 
 
 class Partition(HeldName):
-    """A name that this worker owns; `Session.partitions` gives it to the work.
+    """A partition that this worker owns; `Session.partitions` passes it to the work function.
 
     Pass it to writes as `fence=partition`, like a lock.
     """
@@ -30,7 +30,7 @@ class Partition(HeldName):
         self._scope = scope
 
     def end(self, why: str) -> None:
-        """Mark it as lost, and cancel its work."""
+        """Mark the partition as lost, and cancel the task that works on it."""
         super().end(why)
         self._scope.cancel()
 
@@ -38,7 +38,10 @@ class Partition(HeldName):
 async def work_on_share(
     session: LeaseHolder, key_watchers: KeyWatchers, worker: Worker, work: Callable[[Partition], Awaitable[object]]
 ) -> None:
-    """Be a member of a group until the session is closed. Raises `LockLost` if the session is lost."""
+    """Join the group, and run `work` for each partition that this worker owns, until the session is closed.
+
+    Raises `LockLost` if the session is lost.
+    """
     begin = partial(SessionAcquisition, session, key_watchers, Lock)
     try:
         async with LockContext(session.driver, begin, Terms([worker], None)):
@@ -49,7 +52,10 @@ async def work_on_share(
 
 
 async def _start_and_stop(driver: Driver, worker: Worker, work: Callable[[Partition], Awaitable[object]]) -> None:
-    """Start and stop work until something fails. Raises the first error, after all work has ended."""
+    """Start a task for each partition that the worker gains, and cancel it when the partition must be given up.
+
+    This runs until something fails, and raises the first error after all tasks have ended.
+    """
     owned: dict[Contender, Partition] = {}
     errors: list[Exception] = []
 

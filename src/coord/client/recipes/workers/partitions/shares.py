@@ -1,7 +1,7 @@
-"""Divides names among workers whose lists may differ. Pure.
+"""Computes how many partitions each worker of a group gets, even if their lists of names differ. It does no I/O.
 
-The shares depend only on the workers and their stored lists (S50). So all workers agree on them, and they do not change
-while names move.
+The result depends only on the set of workers and the lists that they have stored (S50), not on who owns what. So all
+workers compute the same result, and it stays the same while partitions are being moved.
 """
 
 from __future__ import annotations
@@ -20,21 +20,25 @@ _DIGEST_BYTES: Final = 8
 
 @frozen
 class Share:
-    """The keys of names that the same workers list, and how many of them each of these workers gets."""
+    """A group of partitions that are all listed by the same workers, and how many of them each such worker gets."""
 
     keys: Sequence[bytes]
     counts: Mapping[int, int]
 
 
 def digest_of(key: bytes) -> bytes:
-    """Return what stands for a name in a stored list. The longest list of whole names would not fit a request."""
+    """Return the short hash that represents a partition in a worker's stored list.
+
+    The longest allowed list of full names would not fit into one request.
+    """
     return blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
 def shares_of(keys: Sequence[bytes], lists: Mapping[int, bytes]) -> list[Share]:
-    """Return the shares that `keys` belong to. `lists` has the digests of each worker's names, the oldest worker first.
+    """Divide the partitions among the workers, and return the shares that contain any of this worker's `keys`.
 
-    Names that few workers list are divided first, so that the others can even out the totals.
+    `lists` maps each worker, oldest first, to the digests of the names that it lists. Names that few workers list are
+    divided first, so that the more widely listed names can even out the totals.
     """
     distinct = list(dict.fromkeys(lists.values()))
     listed_in: defaultdict[bytes, tuple[int, ...]] = defaultdict(tuple)
@@ -58,14 +62,20 @@ def shares_of(keys: Sequence[bytes], lists: Mapping[int, bytes]) -> list[Share]:
 
 
 def names_to_take(worker: int, share: Share, owners: Mapping[bytes, int]) -> list[bytes]:
-    """Return a worker's part of the free names. All workers divide them alike, so they rarely compete."""
+    """Return the unowned partitions of `share` that `worker` should take.
+
+    All workers split the unowned partitions in the same way, so they rarely compete for one.
+    """
     free = (key for key in share.keys if key not in owners)
     owned = Counter(map(owners.get, share.keys))
     return {one: list(islice(free, max(count - owned[one], 0))) for one, count in share.counts.items()}[worker]
 
 
 def _divide(names: int, totals: Mapping[int, int]) -> dict[int, int]:
-    """Give each name to the worker with the fewest. The oldest come first, as in 0.4, so a join raises no share."""
+    """Hand out `names` partitions one by one to the worker with the lowest total, and return each worker's count.
+
+    Ties go to the oldest worker, as in 0.4, so that a new worker never increases the share of an existing one.
+    """
     counts = dict.fromkeys(totals, 0)
     fewest = [(total, rank, worker) for rank, (worker, total) in enumerate(totals.items())]
     heapify(fewest)

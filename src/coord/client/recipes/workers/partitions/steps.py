@@ -1,7 +1,8 @@
-"""The steps of a worker that shares names with others. Pure.
+"""The protocol of a worker that shares partitions with others, as generators that do no I/O themselves.
 
-A name's owner is the lease of its key. Only that worker deletes the key, and only after its work has ended. This alone
-keeps two workers from one name. The shares decide only who takes a free name, and who gives one up.
+Each partition has a key, and is owned by the worker whose lease is attached to that key. Only the owner deletes the
+key, and only after its work on the partition has ended. That alone ensures that two workers never process one
+partition. The computed shares only decide who takes a free partition, and who gives one up.
 """
 
 from __future__ import annotations
@@ -36,28 +37,32 @@ LEFT: Final = "its worker has left"
 _WORKER: Final = b"worker-"
 _OWNER: Final = b"owner/"
 _LIST: Final = b"list-"
-"""With a slash before the lease, the node would take these keys for the contenders of a lock."""
+"""The prefix of the key with a worker's list of names, followed by its lease id. It ends in a dash, because with a
+slash before the lease id the node would mistake these keys for the contenders of a lock."""
 _BATCH: Final = 64
-"""The names in one transaction."""
+"""At most this many partitions are taken or released in one transaction."""
 _GATHER_S: Final = 0.05
-"""After a join, all workers write at once. With this pause, one read sees many of those writes."""
+"""The pause between seeing a change in the group and reading its state again. After a worker joins, all workers write
+at once, and the pause lets one read cover many of those writes."""
 
 
 @define(eq=False)
 class Worker(Contender):
-    """A member of a group. Its value is a checksum of the names."""
+    """One worker in a group that shares partitions. The value of its key is a checksum of its list of names."""
 
     names: Mapping[bytes, str] = field(kw_only=True)
-    """The names by their keys, in order."""
+    """Maps the owner key of each partition that this worker lists to the partition's name, in sorted order."""
     _running: dict[tuple[bytes, int], Contender] = field(factory=dict, init=False)
-    """The names that it works on, by key and fence."""
+    """The partitions that this worker is currently working on, by owner key and fencing token."""
     _known: set[tuple[bytes, int]] = field(factory=set, init=False)
-    """Its keys at the last read. Those that it is giving up must not be started again."""
+    """The owner keys and fencing tokens that this worker had at the last read. This includes partitions that it is
+    giving up, so that they are not mistaken for newly gained ones and started again."""
     _lists: dict[int, bytes] = field(factory=dict, init=False)
-    """Each worker's list as of `_lists_revision`; empty for a worker of 0.4. They are long, so each is read once."""
+    """Each worker's stored list of names as of `_lists_revision`, by lease id. It is empty for a worker of 0.4, which
+    stores none. The lists can be long, so they are cached and each is read only once."""
     _lists_revision: int = field(default=0, init=False)
     _shared_by: list[KeyValue] = field(factory=list, init=False)
-    """The workers for which `_shares` was computed."""
+    """The membership keys of the workers for which `_shares` was computed. It is recomputed when they change."""
     _shares: list[Share] = field(factory=list, init=False)
     _has_warned: bool = field(default=False, init=False)
 
@@ -65,15 +70,15 @@ class Worker(Contender):
         self.key = b"%s%s%x" % (self.prefix, _WORKER, self.lease_deadline.lease)
 
     def held_keys(self) -> list[bytes]:
-        """Return the keys of its partitions."""
+        """Return the owner keys of the partitions that this worker held at its last read."""
         return sorted(key for key, _ in self._known)
 
     def clone(self, lease_deadline: LeaseDeadline) -> Worker:
-        """Return itself, because a worker is entered only once."""
+        """Return this worker itself. Unlike a lock's template, it is entered only once, and so needs no copy."""
         return self
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
-        """Join the group."""
+        """Join the group, by putting this worker's membership key and its list of names."""
         lease = self.lease_deadline.lease
         puts = [op.put(self.key, self.value, lease=lease), op.put(self._list_key, self._own_list, lease=lease)]
         yield from self.put(requests.txn([], puts, []), False)
@@ -83,11 +88,15 @@ class Worker(Contender):
         return True
 
     def next_changes(self) -> Steps[tuple[list[Contender], list[Contender]]]:
-        """Wait until there is work to stop or to start, and return the names of both kinds."""
+        """Take free partitions and follow the group until this worker's assignment changes.
+
+        Return two lists: the partitions to stop working on, and those to start.
+        """
         lease = self.lease_deadline.lease
         while True:
             revision, owners = yield from self._read()
-            # S20: only a read says what it owns. The answer to a take may be lost, or old.
+            # S20: ownership is concluded only from a read. The response to the write that took a partition may be lost,
+            # or be an outdated replay.
             to_stop, to_start = self._update([kv for kv in owners if kv.lease == lease])
             if to_stop or to_start:
                 return to_stop, to_start
@@ -101,14 +110,18 @@ class Worker(Contender):
                 yield Pause(_GATHER_S)
 
     def give_up(self, partition: Held) -> Steps[None]:
-        """Free a name whose work has ended."""
+        """Delete the owner key of a partition whose work has ended, so that another worker can take it."""
         with suppress(FenceLost):
             yield from call_until_lost(
                 self, requests.delete_key(partition.key, KeyFence(partition.key, partition.fence))
             )
 
     def leave(self) -> Steps[object]:
-        """Remove its keys. S26: its own goes first, so that a take that is still in flight fails."""
+        """Leave the group, and release all of this worker's partitions.
+
+        S26: the membership key is deleted first. The writes that take partitions are fenced by it, so any that is still
+        in flight fails.
+        """
         lease = self.lease_deadline.lease
         has_keys = yield from remove_key(self.key, lease)
         if has_keys:
@@ -132,7 +145,10 @@ class Worker(Contender):
         return b"".join(map(digest_of, self.names))
 
     def _read(self) -> Steps[tuple[int, list[KeyValue]]]:
-        """Bring the shares up to date. Return the revision of the read, and the owners of its names."""
+        """Read the group, and recompute the shares if its workers have changed.
+
+        Return the revision of the read, and the existing owner keys of the partitions that this worker lists.
+        """
         gets = [op.get(self.prefix + one, prefix=True) for one in (_WORKER, _OWNER)]
         gets.append(op.get(self.prefix + _LIST, prefix=True, min_mod_revision=self._lists_revision + 1))
         answer = (yield from call_until_lost(self, requests.txn([], gets, []))).answer
@@ -146,7 +162,11 @@ class Worker(Contender):
         return answer.header.revision, [kv for kv in owners.kvs if kv.key in self.names]
 
     def _lists_of(self, workers: Sequence[KeyValue]) -> dict[int, bytes]:
-        """Return each worker's list. Beside a worker of 0.4, all divide as that does: by their own list alone."""
+        """Return each worker's list of names, by lease id.
+
+        Workers of 0.4 store no list, and assume that everybody has the same list as they do. If the group contains one,
+        this worker assumes that too, so that they compute the same shares.
+        """
         is_mixed = not all(self._lists.values())
         may_orphan = is_mixed and any(kv.value != self.value for kv in workers)
         if may_orphan and not self._has_warned:
@@ -155,7 +175,8 @@ class Worker(Contender):
         return dict.fromkeys(self._lists, self._own_list) if is_mixed else self._lists
 
     def _take(self, keys: Sequence[bytes], copies: Container[bytes]) -> Steps[None]:
-        # S51: a key without a lease is a copy, and owns nothing. A put alone would keep its old fence.
+        # S51: an owner key without a lease was left by a tool that copies keys, and confers no ownership. Delete it
+        # before taking the partition, because a put would keep its old create revision, and so its old fencing token.
         if stale := [key for key in keys if key in copies]:
             are_copies = [lease_of(key) == 0 for key in stale]
             yield from call_until_lost(self, requests.txn(are_copies, [op.delete(key) for key in stale], []))
@@ -193,26 +214,29 @@ class Worker(Contender):
 
 
 class HeldName(Held):
-    """What the partitions of both clients have in common."""
+    """The base class of an owned partition, for the async and the blocking client."""
 
     @property
     def name(self) -> str:
-        """The name, as it stands in the list."""
+        """The partition's name, as it was given in the list of names."""
         return self._contender.name
 
     @property
     def key(self) -> bytes:
-        """The key that says who owns the name."""
+        """The partition's owner key, which is attached to the lease of the worker that owns it."""
         return self._contender.key
 
     def _is_loss(self, error: Exception) -> bool:
-        """Return whether an error of the work only says that this name has gone. The other names then go on."""
+        """Return whether an error from the work function merely results from the loss of this partition.
+
+        Such an error is ignored, so that the work on the other partitions continues.
+        """
         is_of_coord = ExceptionGroup("", [error]).split(CoordError)[1] is None
         return is_of_coord and (self.is_lost or self._contender.is_fenced_off(error))
 
 
 def worker_of(lease_deadline: LeaseDeadline, group: Key, names: Iterable[Key]) -> Worker:
-    """Return a worker. Raises `ValueError` or `TypeError` for bad names."""
+    """Return a `Worker` for the group and its list of names. Raises `ValueError` or `TypeError` for invalid names."""
     group = checked_name(group, "the name of a group")
     if isinstance(names, str | bytes):
         raise TypeError("give the names as a list, not as one text")

@@ -1,4 +1,4 @@
-"""Runs a thread for each name that a worker owns."""
+"""Runs a thread for each partition that a worker owns, for the blocking client."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ from coord.errors import ClientClosed, LockLost
 
 
 class BlockingPartition(BlockingHeld, HeldName):
-    """A name that this worker owns; `BlockingSession.partitions` gives it to the work.
+    """A partition that this worker owns; `BlockingSession.partitions` passes it to the work function.
 
     Pass it to writes as `fence=partition`, like a lock.
     """
 
 
 def work_on_share(session: BlockingLeaseHolder, worker: Worker, work: Callable[[BlockingPartition], object]) -> None:
-    """Be a member of a group until the session is closed, or something fails. All work has ended by then."""
+    """Join the group, and run `work` in a thread for each owned partition, until the session closes or work fails.
+
+    All those threads have ended when this returns or raises.
+    """
     portal = session.driver.portal
     holder = session._holder_on(portal)
     running: set[Future[None]] = set()
@@ -34,7 +37,7 @@ def work_on_share(session: BlockingLeaseHolder, worker: Worker, work: Callable[[
         outcome = start_thread(partial(_perform, work, partition), f"coord partition {partition.name}")
         running.add(outcome)
         outcome.add_done_callback(running.discard)
-        # Until its thread has ended, a name must not move.
+        # Keep waiting even if cancelled. The partition must not go to another worker until its thread has ended.
         with portal.driver.loop.scope(shield=True):
             await result_of(outcome)
 
@@ -43,12 +46,16 @@ def work_on_share(session: BlockingLeaseHolder, worker: Worker, work: Callable[[
     except _Ended as ended:
         raise ended.args[0] from None
     except ClientClosed:
-        wait(running.copy())  # the tasks that waited for these threads have ended with the client
+        # Closing the client has ended the tasks that were waiting for the work threads, so wait for the threads here.
+        wait(running.copy())
         raise LockLost(f"{worker.name} is lost: the client was closed") from None
 
 
 class _Ended(Exception):
-    """Carries an error such as `SystemExit` past the event loop, which would take it for its own end."""
+    """Wraps an exception such as `SystemExit` from a work thread, to be re-raised in the caller's thread.
+
+    Unwrapped, the client's event loop would take it as a signal to stop itself.
+    """
 
 
 def _perform(work: Callable[[BlockingPartition], object], partition: Partition) -> None:

@@ -54,7 +54,10 @@ class Queue:
         self._get_lock = self._driver.loop.lock()
 
     async def put(self, value: bytes, *, delay: float = 0) -> None:
-        """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
+        """Add an item at the end of the queue, or with `delay`, one that becomes available after that many seconds.
+
+        If this raises `OutcomeUnknown`, the item may or may not have been added.
+        """
         await run(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
     @checked
@@ -80,19 +83,23 @@ class Queue:
         return session._context(WorkContext, Item, consumer, wait)
 
     async def counts(self) -> QueueCounts:
-        """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
+        """Return how many items are waiting, delayed, running and set aside, and the age of the oldest waiting one."""
         return await run(self._driver, inspect.counts(self._state, self._prefix))
 
     @checked
     async def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
-        """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
+        """Return items that were set aside after their last attempt, with their last errors.
+
+        To get the next page, pass the id of the last item as `after`.
+        """
         return await run(self._driver, inspect.list_set_aside(self._prefix, limit, after))
 
     @checked
     async def put_back(self, ids: Iterable[Key] | None = None) -> int:
-        """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
+        """Move set-aside items to the end of the queue, with their attempts reset, and return how many were moved.
 
-        None means all. An id that is not set aside is skipped. So after an error, call it again.
+        `ids=None` means all of them. An id that is not set aside is skipped, so it is safe to call this again after an
+        error.
         """
         return await run(self._driver, inspect.put_back(self._state, self._prefix, ids))
 
@@ -107,11 +114,13 @@ class Queue:
             while True:
                 for item in await run(self._driver, steps.first_items(self._state, self._prefix)):
                     await self._driver.loop.checkpoint_if_cancelled()
-                    # Cancelled between the request and its answer, it would lose the item.
+                    # Shield the delete from cancellation. If it were cancelled between request and response, the item
+                    # could be removed from the queue without being returned.
                     with self._driver.loop.scope(shield=True):
                         is_taken = await run(self._driver, steps.take(self._prefix, item))
                     if is_taken:
                         return item.value
                     if is_taken is None:
-                        # The item is still there, and must be taken before those behind it.
+                        # The delete failed, so this item is still first. Read the queue again instead of skipping
+                        # ahead.
                         break

@@ -1,8 +1,8 @@
-"""The steps of a claim: a worker holds an item, which comes back unless the work ends well. Pure.
+"""The protocol of `Queue.claim`: a worker holds an item, which returns to the queue unless the work succeeds.
 
-While items wait, one write takes an item and one ends the claim. Idle workers wait in line, each with a key below
-`name/waiting/`. The first one watches the queue, and each other one watches the worker before it. So an item wakes two
-workers, however many there are.
+While items are available, one write takes an item and one write ends the claim. Idle workers wait in a line, each with
+a key under `name/waiting/`. The first worker watches the queue, and every other one watches the worker ahead of it. So
+a new item wakes only two workers, however many there are. The steps are generators that do no I/O themselves.
 """
 
 from __future__ import annotations
@@ -65,11 +65,14 @@ LOST: Final = "its worker died, or lost its session"
 TOO_LARGE: Final = "it is too large to be claimed: take it with get, or raise --max-request-bytes"
 OVERRUN: Final = "its work has outlasted the grace period of one stop after another: it may hang"
 OVERRUNS_FREE: Final = 5
-"""Long work meets a few deploys. Work that hangs meets all of them, and no other failure."""
+"""An item's work may be cut off by a supervisor's shutdown this many times without using up an attempt. Slow work is
+hit by a few deploys. Work that hangs is hit by every one, and would otherwise never count as failed."""
 _ALONE_S: Final = 60.0
-"""How long a suspect keeps other claims of its client waiting. There is a limit, because its work may need one."""
+"""While a client works on an item that may have crashed earlier workers, its other claims wait for at most this many
+seconds. The wait is limited, because the work on that item may itself need another claim."""
 _STOPPED_DELAY_S: Final = 0.1
-"""Only a delayed item can stand behind the others."""
+"""The initial delay for an item that was handed back too many times in a row. Delaying an item is the only way to let
+the items behind it go first."""
 _STOPPED_DOUBLINGS_MAX: Final = 6
 _IMMOVABLE_S: Final = 300.0
 _FULL_S: Final = 1.0
@@ -79,34 +82,40 @@ _POLL_S_MAX: Final = 0.5
 _CANDIDATES_MAX: Final = 16
 _OFFER_BYTES_MAX: Final = 32 * 1024
 _OFFER_GROWTH_BYTES_MAX: Final = 4096
-"""A full store takes no write that adds more."""
+"""The transaction that takes an item may add at most this many bytes to the store, because a full store rejects larger
+writes."""
 _CLEAN_EXITS: Final = (None, 0, 130, 143)
-"""Programs exit with the last two after SIGINT and SIGTERM."""
+"""`SystemExit` codes that mean that the worker was stopped, not that its work failed. Programs exit with 130 and 143
+after SIGINT and SIGTERM."""
 _STOPS: Final = frozenset({"KeyboardInterrupt", "GeneratorExit", "Cancelled", "CancelledError", "GreenletExit"})
-"""By name, because a worker need not have loaded Trio, asyncio or gevent."""
+"""The exceptions that mean that the work was interrupted, not that it failed. They are matched by class name, because
+the worker may not have imported Trio, asyncio or gevent."""
 _NEWEST: Final[RangeOptions] = {"limit": 1, "sort_target": SortTarget.CREATE, "sort_order": SortOrder.DESCEND}
 
 
 @define(eq=False)
 class Consumer(Work):
-    """A contender for the next item. Its own key is its place in the line, and its fence is on the item's owner key."""
+    """One claim on a queue: a contender that waits for an item, holds it, and records how the work ended.
+
+    Its `key` is only its place in the line of idle workers. Its fence is on the owner key of the item that it holds.
+    """
 
     taken: ClassVar[type[LockTimeout]] = LockTimeout
     state: QueueState = field(kw_only=True)
     token: bytes = field(kw_only=True)
-    """Tells the claims of one session apart."""
+    """A random value that distinguishes this claim from other claims of the same session."""
     attempts: int = field(kw_only=True)
     retry_delays_s: tuple[float, ...] = field(kw_only=True)
     attempt: int = field(default=0, init=False)
     retry_delay_s: float = field(default=0.0, init=False)
-    """How long the item waits if this attempt fails."""
+    """How many seconds the item is delayed before its next attempt, if this attempt fails."""
     hand_back_delay_s: float = field(default=0.0, init=False)
     error_output: Callable[[], str] = field(default=str, init=False)
-    """Returns the end of what the work's command has written to its standard error."""
+    """Returns the tail of the standard error of the command that processes the item, to be stored with a failure."""
     _item: Stored | None = field(default=None, init=False)
-    """What it has taken, as it was before."""
+    """The item that this claim holds, as it was read before it was taken; None until then."""
     _offered: list[Stored] = field(factory=list, init=False)
-    """The items of a take whose outcome is not known."""
+    """The items that the pending take transaction may have claimed. It is kept until the outcome is known."""
     _error: str = field(default="", init=False)
     _has_overrun: bool = field(default=False, init=False)
     _is_in_line: bool = field(default=False, init=False)
@@ -115,7 +124,8 @@ class Consumer(Work):
     _suspect: Suspect | None = field(default=None, init=False)
     _tries_once: bool = field(default=False, init=False)
     _is_full: bool = field(default=False, init=False)
-    """S53: the quota has no room for new records, so this claim writes none. The queue must still be drained."""
+    """S53: True if the queue's quota is exhausted. The claim then creates no new record of attempts, because workers
+    must still be able to drain the queue."""
 
     def __attrs_post_init__(self) -> None:
         self.key = self.prefix + WAITING + self._worker
@@ -126,14 +136,15 @@ class Consumer(Work):
 
     @property
     def owner_key(self) -> bytes:
-        """The key that its fence is on."""
+        """The key that carries this claim's fence: the held item's owner key, or its own key while it has no item."""
         return self.key if self._item is None else self.prefix + self._item.owner
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
-        """Wait until it holds an item. With `tries_once`, return False if none is free."""
+        """Wait until an item has been claimed, and return True. With `tries_once`, return False if none is free."""
         self._tries_once = tries_once
         yield from self.state.declare(self.prefix, self._ask)
-        # The first try is out of turn, so that a dead worker in the line holds up no busy one.
+        # Try to take an item before joining the line of idle workers, so that a dead worker in that line cannot delay a
+        # busy one.
         while self._item is None:
             if not (yield from self._await_suspect()):
                 return False
@@ -151,14 +162,21 @@ class Consumer(Work):
         return True
 
     def note_outcome(self, error: BaseException | None) -> None:
-        """Delete the item after a success. `leave` records any other end."""
+        """Record locally how the work ended.
+
+        A success prepares the writes that delete the item. For a failure, only the error text is kept, and `leave`
+        writes it.
+        """
         if error is None:
             self.unrecorded = [*delete_with_record(self.prefix, self._held_key), op.delete(self.owner_key)]
         elif text := _failure_text(error):
             self._error = _with_output(text, self.error_output())
 
     def note_overrun(self) -> None:
-        """Note that the work has outlasted the grace period of a stop. If that happens often, it is a failure."""
+        """Record that a shutdown cut the work off after a full grace period.
+
+        If that has happened to this item `OVERRUNS_FREE` times before, it counts as a failed attempt.
+        """
         assert self._item is not None
         self._has_overrun = True
         if self._item.record.overruns >= OVERRUNS_FREE:
@@ -166,45 +184,52 @@ class Consumer(Work):
 
     @property
     def item_name(self) -> str:
-        """Names the item that it holds, by the id that stays through all attempts."""
+        """The held item's name for messages. It uses the item's original id, which stays the same across attempts."""
         return (
             self.name if self._item is None else self.name.replace("an item", f"item {self._item.record.first_id}", 1)
         )
 
     @property
     def has_failed(self) -> bool:
-        """True if a failure is noted, which uses an attempt."""
+        """True if the work has failed, so that this claim uses up one of the item's attempts."""
         return bool(self._error)
 
     @property
     def stops(self) -> int:
-        """How many claims in a row have handed its item back before."""
+        """How many consecutive earlier claims handed this item back without a success or a failure."""
         assert self._item is not None
         return self._item.record.stops
 
     @property
     def missed_delay_s(self) -> float:
-        """The delay that the item's lost worker could not store. After the first attempt, a takeover is prompt."""
+        """The retry delay that this item should have had, but that its previous worker died before applying.
+
+        It is 0 if only the first attempt was lost, so that the takeover after a single crash is fast.
+        """
         assert self._item is not None
         record = self._item.record
         is_missed = self._item.is_held and record.is_lost and not record.stops and record.attempts > 1
         return self._delay_after(record.attempts) if is_missed else 0.0
 
     def record(self) -> Steps[None]:
-        """Write a success, through any outage. Raises `SessionLost` or `FenceLost`."""
+        """Delete the item if its work succeeded, retrying through outages. Raises `SessionLost` or `FenceLost`."""
         if self.unrecorded is None:
             return
         self._is_ending = True
         try:
             yield from super().record()
         except FenceLost:
-            # The session lives. So after a try without an answer, it was that try that has deleted the key.
+            # If an earlier attempt of this write went unanswered, `FenceLost` means success: the session is still
+            # alive, so it was that attempt that deleted the owner key.
             if self.outage is None:
                 raise
         self._has_ended = True
 
     def leave(self) -> Steps[object]:
-        """Leave the line, and end the claim. Unless the work has ended, the item is handed back."""
+        """Leave the line of idle workers, and end the claim on the item, if there is one.
+
+        A success or failure that is not yet stored is written. Without either, the item is handed back to the queue.
+        """
         self._is_ending = True
         self._end_suspicion()
         if self._is_in_line or self._offered:
@@ -217,21 +242,24 @@ class Consumer(Work):
         return None
 
     def watch_key(self) -> Steps[str]:
-        """Wait until somebody else has taken the owner's key away, and return how."""
+        """Wait until somebody else deletes the item's owner key or removes its lease, and return the reason.
+
+        If this claim is ending and has deleted the key itself, this never returns.
+        """
         why = yield from super().watch_key()
         while self._is_ending:
             yield Pause(_ALONE_S)
         return why
 
     def describe_owner(self) -> Steps[str]:
-        """Return nothing, because nobody owns a queue."""
+        """Return an empty string. Unlike a lock, a queue has no holder to name in a timeout error."""
         yield from ()
         return ""
 
-    # -- the line
+    # -- the line of idle workers
 
     def _await_turn(self) -> Steps[bool]:
-        """Wait until it is the first in the line, and return whether it has waited."""
+        """Join the line of idle workers, and wait to be first in it. Return whether any waiting was needed."""
         if not self._is_in_line:
             self._is_in_line = True
             yield from self.put(requests.txn([], [op.put(self.key, lease=self.lease_deadline.lease)], []), False)
@@ -245,7 +273,8 @@ class Consumer(Work):
                 yield AwaitChange(other.key, ahead.header.revision + 1, only_deletes=True)
                 has_waited = True
             else:
-                # S51: a copy would never leave.
+                # S51: a worker's key without a lease was left by a tool that copies keys. It would never expire, so
+                # delete it.
                 yield from self._ask(requests.txn([lease_of(other.key) == 0], [op.delete(other.key)], []))
         raise self.key_deleted()
 
@@ -253,10 +282,15 @@ class Consumer(Work):
         yield from self._ask(requests.delete_key(self.key, None))
         self._is_in_line = False
 
-    # -- items that may kill their worker
+    # -- suspects: items that may crash the worker that processes them
 
     def _is_suspect(self, item: Stored) -> bool:
-        """One lost session proves nothing, because an outage ends all of them. But a last attempt must be fair."""
+        """Return whether the item may have crashed its earlier workers, so that it should be processed alone.
+
+        Its previous attempt must have ended with a lost session. One such loss proves nothing, because an outage ends
+        all sessions. So an item is a suspect only from its third attempt on, or on its last attempt, which should not
+        fail because of another item.
+        """
         return item.record.is_lost and min(2, self.attempts - 1) <= item.record.attempts < self.attempts
 
     def _other_suspect(self) -> Suspect | None:
@@ -270,7 +304,11 @@ class Consumer(Work):
         return suspect is not None and now < suspect.taken_at + _ALONE_S
 
     def _await_suspect(self) -> Steps[bool]:
-        """Wait while a suspect runs alone, and not in the line. Return False if it must not wait."""
+        """Wait, outside the line of idle workers, while this client must not take items from this queue.
+
+        That is while it works on an item that may crash it, or pauses after a failure under a full quota. With
+        `tries_once`, return False instead of waiting.
+        """
         pause_s = _POLL_S_MIN
         while self._must_stand_back():
             if self._tries_once:
@@ -295,7 +333,7 @@ class Consumer(Work):
     def _take_first(self, items: list[Stored]) -> Steps[None]:
         first = items[0]
         if self._must_stand_back() or not self._may_take(first):
-            return  # another claim of this client was faster
+            return  # during the read, another claim of this client took a suspect item, or paused the queue
         self._is_full = self.state.full.has(self.prefix, self.state.clock())
         if first.record.attempts >= self.attempts:
             yield from self._set_aside(first, first.record)
@@ -317,7 +355,10 @@ class Consumer(Work):
             self._end_suspicion()
 
     def _offer_of(self, items: list[Stored]) -> list[Stored]:
-        """Return the items of one take, which gets the first that is still free. A take that fails costs an entry."""
+        """Choose the candidate items for one take transaction, which claims the first of them that is still free.
+
+        Offering several makes it less likely that the transaction gets nothing, which would waste a Raft entry.
+        """
         error_bytes = ERROR_BYTES_MAX if any(one.has_record for one in items) else 0
         count = min(
             _OFFER_GROWTH_BYTES_MAX // (3 * len(self.prefix) + 240 + error_bytes),
@@ -327,7 +368,11 @@ class Consumer(Work):
         return list(plain) or items[:1]
 
     def _take(self, offer: list[Stored]) -> Steps[int | None]:
-        """Take one of the items if it can, and return its position."""
+        """Claim the first free item of `offer` in one transaction, and return its index.
+
+        Return None if no item was free, or the request failed. After an unknown outcome, an item may be held
+        nevertheless.
+        """
         orelse: list[Operation] = []
         for item in reversed(offer[1:]):
             when, then = self._take_of(item)
@@ -350,9 +395,10 @@ class Consumer(Work):
         return None
 
     def _send_take(self, request: Request[TxnResponse]) -> Steps[Reply[TxnResponse]]:
-        """Repeat a take only after a limit has refused it. Otherwise it could take a second item.
+        """Send the transaction that claims an item, and retry it only if a per-user limit rejected it.
 
-        S53: it keeps its place at the limit only if it stays the same. A new offer would begin at the end each time.
+        After other errors it may have been applied, and a retry could claim a second item. S53: the request is retried
+        unchanged, because only then does it keep its place among the requests that wait at the limit.
         """
         while True:
             try:
@@ -383,7 +429,11 @@ class Consumer(Work):
         yield Pause(PAUSE_S)
 
     def _find_taken(self, ask: Ask) -> Steps[None]:
-        """Find out what a take without an answer did. S26: call it after a delete, which the take cannot follow."""
+        """Find out whether a take transaction that got no response has claimed an item, and if so, adopt that item.
+
+        S26: call this only after a later write, such as a delete, has completed. The take can no longer be applied
+        after that.
+        """
         if self._offered:
             owners = yield from ask(requests.range_(self.prefix + HELD_OWNER, {"prefix": True}, 0))
             fences = {kv.key: kv.create_revision for kv in owners.kvs if kv.lease and kv.value == self._worker}
@@ -397,7 +447,8 @@ class Consumer(Work):
         item_id = id_of(item.kv)
         held_key = prefix + HELD_ITEM + item_id
         when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
-        # S50: the record says what holds if this worker never writes again.
+        # S50: write the record as if this attempt were already lost. If the worker dies, the record is then correct
+        # without a further write.
         record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True, stops=0)
         then = [op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease)]
         if self._keeps_record(item):
@@ -411,11 +462,17 @@ class Consumer(Work):
         return when, then + [op.delete(self.key)] * self._is_in_line
 
     def _keeps_record(self, item: Stored) -> bool:
-        """At a full quota, a record stays only if it says more than a delay that is over."""
+        """Return whether to store a record of attempts for this item while it is claimed.
+
+        Under an exhausted quota, only an existing record is kept, and only if it holds more than an expired delay.
+        """
         return not self._is_full or (item.has_record and (item.is_held or item.record.attempts > 0))
 
     def _room_for_error(self, item: Stored) -> bytes:
-        """S53: no quota can refuse the end of a claim, so the take must show it that a record is about to grow."""
+        """Return padding that reserves room in the item's record for the longest error text.
+
+        S53: the write that ends a claim is exempt from quotas, so the growth must be charged when the item is taken.
+        """
         return b" " * (ERROR_BYTES_MAX - len(LOST)) if item.has_record and not self._is_full else b""
 
     def _hold(self, item: Stored, fence: int) -> None:
@@ -434,7 +491,7 @@ class Consumer(Work):
         assert self._item is not None
         return self.prefix + HELD_ITEM + id_of(self._item.kv)
 
-    # -- moving an item
+    # -- ending a claim: retrying, delaying or setting aside the item
 
     def _end(self, item: Stored) -> Steps[None]:
         if self.unrecorded is not None:
@@ -462,13 +519,17 @@ class Consumer(Work):
                 yield from self._end_by_moving(prefix, ids, evolve(record, delay_s=delay_s))
                 return
         except InvalidArgument as error:
-            # An older release has put it, and left no room. The next claim finds it at once.
+            # The item is too large to move, because an older release put it without reserving room for that. Leave it
+            # where it is, so that the next claim gets it without a delay.
             if error.kind != Kind.REQUEST_TOO_LARGE:
                 raise
         yield from self._end_with([], [op.put(prefix + HELD_RECORD + id_of(item.kv), record.encode())])
 
     def _end_without_record(self) -> Steps[None]:
-        """Put the item at the end of the queue, where it takes no more space than before."""
+        """End a claim under an exhausted quota, by moving the item to the end of the queue without a record.
+
+        That needs no more space than the item had before.
+        """
         if self._error:
             WAIT_LOG.warning("%s has failed, and uses no attempt: the quota has no room for its record", self.name)
         if self._error or self.hand_back_delay_s:
@@ -486,7 +547,8 @@ class Consumer(Work):
                 return
 
     def _end_with(self, when: list[Compare], writes: list[Operation]) -> Steps[bool]:
-        # After a revert, the item may be elsewhere. Then these writes would make a second one.
+        # Apply the writes only if the held item is unchanged. A revert may have moved it elsewhere, and then they would
+        # create a duplicate.
         if_held = op.txn(when=[mod_revision(self._held_key) == self.create_revision], then=writes)
         request = requests.txn(when, [op.delete(self.owner_key), if_held], [], fence=self.guard)
         return (yield from ask_once(request)).succeeded
@@ -495,7 +557,7 @@ class Consumer(Work):
         return chain([record.first_id.encode()], self.state.new_ids())
 
     def _set_aside(self, item: Stored, record: Record) -> Steps[None]:
-        """Set aside an item that nobody holds."""
+        """Move an unclaimed item to the set-aside queue, because it has no attempts left or is too large to claim."""
         kv = item.kv
         aside = self.prefix + SET_ASIDE
         is_same = mod_revision(kv.key) == kv.mod_revision
@@ -517,7 +579,12 @@ class Consumer(Work):
             yield from self._after_error(error)
 
     def _set_aside_large(self, kv: KeyValue, record: Record) -> Steps[None]:
-        """A plain put is shorter than the one that made the item. A lease hides the copy until the item is deleted."""
+        """Set aside an item that is too large to be moved in one transaction.
+
+        The value is first copied by a plain put, which is smaller than the request that originally added the item. The
+        copy has a lease, which hides it from readers, until a second transaction removes that lease and deletes the
+        original.
+        """
         aside = self.prefix + SET_ASIDE
         lease = self.lease_deadline.lease
         item_id = b"%016x" % self.state.random.getrandbits(63)
@@ -539,7 +606,7 @@ class Consumer(Work):
 
 
 def _as_held(item: Stored) -> Record:
-    """Return the record of an item that was taken, and has used no attempt."""
+    """Return the item's record as it should be stored under `held/`, before the current attempt is counted."""
     return evolve(item.record, version=item.kv.version + 1 if item.is_held else 1, delay_s=0.0)
 
 
@@ -550,14 +617,18 @@ def _next_candidates(offered: int, found: int, position: int | None) -> int:
 
 
 def _is_stop(error: BaseException) -> bool:
-    """A panic of an extension is no `Exception` either. If it used no attempt, its item would block the queue."""
+    """Return whether `error` means that the work was interrupted, as by Ctrl-C or a cancellation, and did not fail.
+
+    Other `BaseException`s, such as a panic in a native extension, count as failures. If they used no attempt, their
+    item would block the queue forever.
+    """
     if isinstance(error, SystemExit):
         return error.code in _CLEAN_EXITS
     return not isinstance(error, Exception) and any(kind.__name__ in _STOPS for kind in type(error).__mro__)
 
 
 def _failure_text(error: BaseException) -> str:
-    """Return the last error of an item, or nothing if its work was only stopped."""
+    """Return the error text to store in the item's record, or an empty string if the work was only interrupted."""
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, map(_failure_text, error.exceptions)), "")
     if _is_stop(error):
@@ -568,7 +639,10 @@ def _failure_text(error: BaseException) -> str:
 
 
 def _with_output(error: str, output: str) -> str:
-    """Add as much of the end of `output` as a record takes. A program says last why it has failed."""
+    """Append as much of the end of the command's `output` to `error` as fits into the item's record.
+
+    The end is kept, because a program usually prints the reason for its failure last.
+    """
     if not output:
         return error
     start = _cut(error, ERROR_BYTES_MAX * 2 // 3).removesuffix(".") + ": "
@@ -581,7 +655,7 @@ def _cut(text: str, size_bytes: int) -> str:
 
 
 def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float, ...]:
-    """Check both arguments of a claim, and return the delays. Raises `ValueError`."""
+    """Validate the `attempts` and `retry_delays` arguments of a claim, and return the delays. Raises `ValueError`."""
     if integer(attempts) < 1:
         raise ValueError(f"an item has at least one attempt, not {attempts}")
     if not isinstance(cast("object", retry_delays), Iterable) or not (
@@ -592,16 +666,16 @@ def checked_retries(attempts: int, retry_delays: Iterable[float]) -> tuple[float
 
 
 class HeldItem(Held):
-    """What the items of both clients have in common."""
+    """The base class of a claimed queue item, for the async and the blocking client."""
 
     @property
     def name(self) -> str:
-        """Its id and its queue, for messages."""
+        """The item's id and the name of its queue, as messages show them."""
         return self._consumer.item_name
 
     @property
     def value(self) -> bytes:
-        """What was put."""
+        """The item's payload, as it was passed to `put`."""
         return self._contender.value
 
     @property
@@ -621,7 +695,7 @@ class HeldItem(Held):
 def consumer_of(
     lease_deadline: LeaseDeadline, state: QueueState, prefix: bytes, attempts: int, retry_delays: Iterable[float]
 ) -> Consumer:
-    """Return a contender for an item."""
+    """Return the `Consumer` that claims one item from the queue under `prefix`."""
     title = f"an item of queue {prefix[:-1].decode('utf-8', 'backslashreplace')!r}"
     token = b"%x" % state.random.getrandbits(64)
     return Consumer(

@@ -1,6 +1,8 @@
-"""Finds the items that come next: those that came back, then those whose delay is over, then the oldest. Pure.
+"""Finds the next items of a queue. The steps are generators that do no I/O themselves.
 
-No read grows with the number of items that wait, run, are delayed or are set aside.
+Items that came back from a claim go first, then items whose delay is over, then the oldest. No read grows with the
+number of items that are waiting, delayed or set aside. The keys of claimed items are listed, but if there are many,
+most searches only count them.
 """
 
 from __future__ import annotations
@@ -45,20 +47,23 @@ from coord.errors import Compacted
 from coord.types import KeyValue, prefix_end
 
 _LOOK_AGAIN_S: Final = 10.0
-"""While items cannot be taken yet. The leader's clock may be corrected meanwhile."""
+"""While the queue has items that cannot be taken yet, such as delayed ones, read it again at least this often. The
+leader's clock may be corrected in the meantime."""
 _CLOCK_ERROR_S: Final = 600.0
-"""An item that would wait so much longer than its delay was dated by a wrong clock."""
+"""If an item's remaining wait exceeds its whole delay by more than this many seconds, its due time came from a wrong
+clock, and it is treated as due."""
 _CLAIMS_LISTED: Final = 8
 _COUNTED_S: Final = 1.0
-"""More claims than that are listed only this often, or if held items and owners differ in number. Equal numbers can
-hide an item that has come back, behind an owner that a copy or a revert has left."""
+"""With more than `_CLAIMS_LISTED` claimed items, their keys are listed only once in this many seconds. In between they
+are only counted, unless the numbers of held items and of owner keys differ. Counting alone is not enough: an owner key
+left by a copy or a revert can make the numbers match, and hide an item whose worker has gone."""
 _RECORDS_READ: Final = 8
 _REPAIRS_MAX: Final = 16
 
 
 @frozen
 class Stored:
-    """An item with its value, and its record."""
+    """A queue item as it was read from the store: its key and value, and its record of attempts."""
 
     kv: KeyValue
     record: Record
@@ -66,24 +71,31 @@ class Stored:
 
     @property
     def has_record(self) -> bool:
-        """True if `record` is stored. That of a held item has a version, and that of any other a delay."""
+        """True if `record` was read from the store, and is not just the default for a new item.
+
+        A stored record has a version if the item is held, and a delay otherwise.
+        """
         return bool(self.record.version or self.record.delay_s)
 
     @property
     def owner(self) -> bytes:
-        """The key of its owner, without the queue's prefix. It names the item, so there is only one (S51)."""
+        """The key that a worker puts to claim this item, relative to the queue's prefix.
+
+        It is named after the item's original id, so an item can never have two owners (S51).
+        """
         return HELD_OWNER + self.record.first_id.encode()
 
 
 @frozen
 class Head:
-    """The first free items of a queue at one revision."""
+    """The result of reading the front of a queue at one revision: the first items that can be taken."""
 
     items: list[Stored]
     repairs: list[Operation]
-    """Writes that remove what copies and workers of 0.4 have left behind. They do no harm at any later time."""
+    """Writes that clean up stale keys left by copy tools and by workers of 0.4. They are conditional, and so safe to
+    apply at any later time."""
     change: AwaitChange
-    """What to wait for if there is no item."""
+    """The watch step to wait on before reading again, if `items` is empty."""
 
 
 def read_head(
@@ -106,13 +118,14 @@ class _Search:
     count: int
     may_take: Callable[[Stored], bool]
     passed: set[bytes]
-    """The keys that cannot be taken. They outlive one search, so that the next one reads beyond them."""
+    """The keys to skip, because they are not items or cannot be taken. The set is kept across searches, so that the
+    next search reads past them."""
     _revision: int = 0
     _wait_s: float = math.inf
     _repairs: list[Operation] = field(factory=list)
 
     def run(self) -> Steps[Head | None]:
-        """Return None if it has to search again."""
+        """Search once for the first free items. Return None if the result is inconclusive, and needs another search."""
         prefix = self.prefix
         passed_before = len(self.passed)
         in_order = self.state.in_order
@@ -142,7 +155,8 @@ class _Search:
             items = yield from self._load((found or self._unpassed(waiting, prefix))[: self.count])
         else:
             items = [Stored(kv, record_of(id_of(kv))) for kv in self._unpassed(waiting, prefix)]
-        # S51: a revert or an import may have put an item back while its worker goes on.
+        # S51: skip items that a worker is still processing. A revert or an import may have put such an item back among
+        # the waiting ones.
         owned = {kv.key for kv in owners.kvs if kv.lease}
         for item in items:
             is_twice = not item.is_held and id_of(item.kv) in held_ids
@@ -158,7 +172,11 @@ class _Search:
         return Head(items, self._repairs[:_REPAIRS_MAX], change)
 
     def _among_delayed(self, records: RangeResponse, waiting: list[KeyValue], limit: int) -> Steps[list[KeyValue]]:
-        """Return the items that are due. Or else the oldest ones, if some only look as if they were delayed."""
+        """Return the delayed items that are due.
+
+        If there are none, but some ordinary items have ids that only look like those of delayed items, return those
+        together with the other `waiting` items, oldest first. Otherwise return an empty list.
+        """
         prefix = self.prefix
         revision = self._revision
         now_s = yield from self.state.now_s(prefix, self.ask)
@@ -168,7 +186,8 @@ class _Search:
         if oldest and (put_s := put_time_s(id_of(oldest[0]))) is not None:
             due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
         due = due[: self.count + _RECORDS_READ]
-        # A random id of 0.4 can begin with `ffff` too, and a wrong clock dates an item at will.
+        # Also look for items in the id range of delayed items that are not really delayed. A random id from 0.4 can
+        # start with `ffff` too, and a wrong clock can produce any due time.
         first_id = id_of(listed[0]) if listed else END
         last_id = delayed_id(now_s + DELAY_S_MAX + _CLOCK_ERROR_S)
         before, beyond, *pages = yield from self._read(
@@ -178,7 +197,9 @@ class _Search:
         )
         for record, page in zip(due, pages, strict=True):
             if not page.kvs:
-                # An older release has taken the item. If it comes back, its attempts still count.
+                # The delayed item is gone but its record remains, so an older release has taken it. If it is still
+                # held, move the record along, so that its attempts still count if it returns. Otherwise just delete the
+                # record.
                 is_held = create_revision(prefix + HELD_ITEM + id_of(record)) > 0
                 keep = op.txn(when=[is_held], then=[op.put(prefix + HELD_RECORD + id_of(record), record.value)])
                 self._repairs.append(_remove(record, keep))
@@ -209,7 +230,8 @@ class _Search:
                 attempts = record.attempts + max(kv.version - record.version, 0)
                 items.append(Stored(kv, evolve(record, attempts=attempts), is_held=True))
             else:
-                # The record of an item that was set aside is of the queue that it came from.
+                # Use the stored record only if it is for a delay. A set-aside item also has a record, but that counts
+                # its attempts in the queue that it came from.
                 record = record_of(item_id, *of_delayed.kvs)
                 items.append(Stored(kv, record if record.delay_s else record_of(item_id)))
         return items
@@ -225,7 +247,11 @@ class _Search:
 
 
 def _stands_behind(record: KeyValue, put_s: float, now_s: float) -> bool:
-    """A delayed put joins the queue when it is due, or a stream of them would starve the others. A retry goes first."""
+    """Return whether a delayed item that is due must still wait behind the ordinary item that was put at `put_s`.
+
+    A delayed put joins the end of the queue at its due time, because otherwise a stream of them would starve the other
+    items. A retry of a failed item goes first.
+    """
     due_s = due_time_s(id_of(record))
     stored = record_of(id_of(record), record)
     is_retry = stored.attempts and stored.stops < STOPS_MAX

@@ -1,4 +1,4 @@
-"""Counts a queue, lists what is set aside, and puts that back. Pure."""
+"""Steps that count a queue's items, list its set-aside items, and put those back. They do no I/O themselves."""
 
 from __future__ import annotations
 
@@ -35,35 +35,36 @@ from coord.errors import InvalidArgument, Kind
 from coord.types import KeyValue
 
 _PAGE_ITEMS: Final = 4
-"""Each may have 10 MiB, and an answer has a limit."""
+"""How many set-aside items are read per request. Each can be 10 MiB, and the size of a response is limited."""
 
 
 @frozen
 class SetAsideItem:
-    """An item without attempts left; made by `Queue.list_set_aside`."""
+    """An item that was set aside because it has no attempts left; made by `Queue.list_set_aside`."""
 
     id: str
     value: bytes
     attempts: int
     error: str
-    """How its last attempt has ended. A worker of an old release stores neither this nor the attempts."""
+    """The error of the item's last attempt. Workers of old releases store neither this nor the number of attempts."""
 
 
 def counts(state: QueueState, prefix: bytes) -> Steps[QueueCounts]:
-    """Count a queue by the leader's clock."""
+    """Count the items of a queue, using the leader's clock to decide which delayed items are due."""
     return (yield from counts_at(prefix, (yield from state.now_s(prefix, ask_once))))
 
 
 def counts_of_all(state: QueueState) -> Steps[dict[bytes, QueueCounts]]:
-    """Count each queue that the user may read."""
+    """Count the items of every queue that the user may read, and return the counts by queue name."""
     names = (yield from catalog.read()).names(catalog.QUEUE)
     if names:
-        yield from state.now_s(names[0] + b"/", ask_once)  # or each count would ask for the clock
+        # Fetch the leader's time once now. Otherwise each of the concurrent counts would fetch it separately.
+        yield from state.now_s(names[0] + b"/", ask_once)
     return (yield from together({name: counts(state, name + b"/") for name in names}))
 
 
 def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAsideItem]]:
-    """Return the first items that are set aside, by id, beginning behind the id `after`."""
+    """Return up to `limit` set-aside items in the order of their ids, starting after the id `after`."""
     if integer(limit) < 1:
         raise ValueError(f"a limit is at least 1, not {limit}")
     aside = prefix + SET_ASIDE
@@ -80,7 +81,7 @@ def list_set_aside(prefix: bytes, limit: int, after: Key) -> Steps[list[SetAside
 
 
 def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Steps[int]:
-    """Move items that are set aside to the end of their queue, and return how many. None means all."""
+    """Move the set-aside items with these ids, or all for None, to the end of their queue, and return how many."""
     aside = prefix + SET_ASIDE
     moved = 0
     if ids is not None:
@@ -90,7 +91,8 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
             for kv in (yield from ask_once(requests.range_(aside + item_id, {}, 0))).kvs:
                 moved += is_item(kv, aside) and (yield from _move_back(state, prefix, kv))
         return moved
-    # An item may fail and come again meanwhile. It must not be put back for ever.
+    # Move only items that were already set aside when this call began. One that is put back may fail and be set aside
+    # again in the meantime, and the loop would then never end.
     start = aside + FIRST
     began = (yield from ask_once(requests.range_(aside, {}, 0))).header.revision
     while start:
@@ -106,7 +108,10 @@ def put_back(state: QueueState, prefix: bytes, ids: Iterable[Key] | None) -> Ste
 
 
 def _page(aside: bytes, start: bytes, until_revision: int) -> Steps[tuple[list[KeyValue], bytes]]:
-    """Return some items, and where the next ones begin."""
+    """Read one page of set-aside items from the key `start`, and return them and the start of the next page.
+
+    That start is empty after the last page. If `until_revision` is not 0, items written after it are left out.
+    """
     options: RangeOptions = {"range_end": aside + END, "limit": _PAGE_ITEMS}
     page = yield from ask_once(requests.range_(start, options, 0))
     items = [kv for kv in page.kvs if is_item(kv, aside) and not 0 < until_revision < kv.mod_revision]

@@ -1,4 +1,4 @@
-"""What all queues of one client share: the cluster's time, new ids, and the item that runs alone. Pure."""
+"""The state that all queues of one client share, such as the leader's time and the source of item ids. No I/O."""
 
 from __future__ import annotations
 
@@ -21,15 +21,17 @@ from coord.client.steps import Steps
 from coord.errors import PermissionDenied, Unimplemented
 
 Ask = Callable[[Request[Any]], Steps[Any]]
-"""Calls the cluster, and returns the answer. Each caller has its own way through an outage."""
+"""A function that sends a request and returns its response. It is a parameter, because callers differ in how they retry
+during an outage."""
 _CLOCK_KEPT_S: Final = 30.0
 _DECLARED_KEPT_S: Final = 60.0
-"""A marker that somebody has deleted comes back after this time."""
+"""A client remembers for this many seconds that it has registered a queue in the catalog. So if somebody deletes the
+queue's catalog marker, the first use after this time restores it."""
 
 
 @define(eq=False)
 class Suspect:
-    """The claim of an item that may have killed its earlier workers."""
+    """A running claim on an item that may have crashed its earlier workers. The client's other claims wait for it."""
 
     lease_deadline: LeaseDeadline
     taken_at: float
@@ -37,39 +39,46 @@ class Suspect:
 
 @define(eq=False)
 class ExpiringKeys:
-    """A set that forgets."""
+    """A set of keys, each of which expires after its own time."""
 
     _until: dict[bytes, float] = field(factory=dict)
 
     def keep(self, key: bytes, now: float, seconds: float) -> None:
-        """Have a key for so long from now."""
+        """Add `key` to the set for `seconds` from `now`, and drop the keys that have expired."""
         self._until = {one: at for one, at in self._until.items() if at > now} | {key: now + seconds}
 
     def has(self, key: bytes, now: float) -> bool:
-        """Return whether it has a key."""
+        """Return whether `key` is in the set, and has not expired at `now`."""
         return self._until.get(key, now) > now
 
 
 @define(eq=False)
 class QueueState:
-    """Only steps use it, and these run in one thread."""
+    """The state that all queue objects of one client share.
+
+    It needs no lock, because only recipe steps use it, and they all run on one thread.
+    """
 
     clock: Clock
     random: Random
     unix_time: Clock
     user: str = ""
-    """Empty if the client has given no name."""
+    """The client's user name, or an empty string if it has none configured."""
     candidates: int = 1
-    """How many items the next take offers. It grows while other workers are faster."""
+    """How many candidate items the next take transaction lists. It grows while other workers keep taking the first
+    items before this client does."""
     suspect: Suspect | None = None
     immovable: ExpiringKeys = field(factory=ExpiringKeys)
-    """Items that no request can move, because the nodes' limit was lowered after their put."""
+    """The keys of items to skip for a while. They are too large for any request to move, because the nodes' request
+    size limit was lowered after they were put."""
     in_order: ExpiringKeys = field(factory=ExpiringKeys)
-    """Queues with many claims, where each held item had an owner and each owner an item."""
+    """The prefixes of queues with many claims whose held items and owner keys recently matched one to one. For these, a
+    search only counts the claims instead of listing them."""
     full: ExpiringKeys = field(factory=ExpiringKeys)
-    """Queues whose quota has just had no room for another record."""
+    """The prefixes of queues whose quota recently rejected a write. Claims on them create no new records."""
     resting: ExpiringKeys = field(factory=ExpiringKeys)
-    """Queues with an item that should wait, but has no record to say so. This client's claims wait instead."""
+    """The prefixes of queues from which this client briefly takes no items. An item there should have been delayed, but
+    the quota had no room for the record of that delay."""
     _declared: set[bytes] = field(factory=set)
     _declared_until: float = -math.inf
     _last_us: int = 0
@@ -78,7 +87,10 @@ class QueueState:
     _asked_at: float = -math.inf
 
     def now_s(self, prefix: bytes, ask: Ask) -> Steps[float]:
-        """Return the leader's Unix time, or a little less. So a host with a wrong date changes no delay (S50)."""
+        """Return an estimate of the leader's Unix time, which may be slightly low.
+
+        Delays use this time, so that a wrong clock on the client's host does not affect them (S50).
+        """
         if (began := self.clock()) >= self._asked_at + _CLOCK_KEPT_S:
             try:
                 now_s = (yield from ask(locks.locks(prefix + HELD_OWNER))).now_ms / 1000
@@ -90,12 +102,16 @@ class QueueState:
         return self.clock() + self._offset_s
 
     def declare(self, prefix: bytes, ask: Ask) -> Steps[None]:
-        """Make a queue known, unless this client has just done that. What is set aside belongs to its queue."""
+        """Register the queue in the cluster's catalog, unless this client has done so recently.
+
+        For a set-aside queue, this registers the queue that it belongs to.
+        """
         if self.clock() >= self._declared_until:
             self._declared = set()
             self._declared_until = self.clock() + _DECLARED_KEPT_S
         if prefix not in self._declared:
-            # It is added first, or each of a thousand concurrent puts would ask.
+            # Mark the queue as registered before sending the request, so that a thousand concurrent puts do not each
+            # send one.
             self._declared.add(prefix)
             is_declared = False
             try:
@@ -106,26 +122,34 @@ class QueueState:
                     self._declared.discard(prefix)
 
     def new_ids(self) -> Iterator[bytes]:
-        """Yield ids for a new item, until one is unused. Those of one client rise."""
+        """Yield candidate ids for a new item without end; the caller stops at the first unused one.
+
+        The ids are based on the time, and those of one client always increase.
+        """
         for spread in self._spreads():
             self._last_us = max(self._last_us + 1, int(self.unix_time() * 1e6)) + spread
             yield timed_id(self._last_us)
 
     def delayed_ids(self, now_s: float, delay_s: float) -> Iterator[bytes]:
-        """Yield ids for an item that is due after a delay, until one is unused."""
+        """Yield candidate ids for an item that is due `delay_s` after `now_s`; the caller stops at an unused one."""
         return (delayed_id(now_s + self._error_s + delay_s, spread) for spread in self._spreads())
 
     def _spreads(self) -> Iterator[int]:
-        # A million items may be due at the same time. Each would otherwise try the ids of all others.
+        # Yield random offsets from a range that grows with each collision. A million items may be due at the same time,
+        # and with consecutive ids each would have to try the ids of all the others.
         return (self.random.randrange(16 ** min(tries, 6)) for tries in count())
 
 
 class _Driver(Protocol):
-    # Not a weak dictionary of drivers: a state's clock refers to the event loop, which would keep its driver for good.
+    # The state is stored on the driver, and not in a `WeakKeyDictionary` of drivers. Its clock refers to the event
+    # loop, which refers to the driver, so such an entry would never be freed.
     recipe_states: dict[type, Any]
 
 
 def state_of(driver: _Driver, clock: Clock, random: Random, user: str) -> QueueState:
-    """Return the state of a client. Programs often make a new queue object for each item."""
+    """Return the client's `QueueState`, creating it on first use.
+
+    It belongs to the client and not to a queue object, because programs often create a new queue object for each item.
+    """
     states: dict[type, QueueState] = driver.recipe_states
     return states.get(QueueState) or states.setdefault(QueueState, QueueState(clock, random, time.time, user))

@@ -1,4 +1,4 @@
-"""The steps of `put` and `get`. Pure."""
+"""The protocol of a queue's `put` and `get`, as generators that do no I/O themselves."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.errors import ConnectionFailed, DeadlineExceeded, OutcomeUnknown, Res
 from coord.types import KeyValue
 
 _READ_LIMIT: Final = 8
-"""How many items to read at a time, because others may take the first ones."""
+"""`get` reads this many items at a time, so that it has alternatives if other consumers take the first ones."""
 _PADDED_FROM_BYTES: Final = 2048
 
 
@@ -36,14 +36,17 @@ def put(state: QueueState, prefix: bytes, value: bytes, delay_s: float) -> Steps
 
 
 def _padding(key: bytes, value: bytes) -> list[Operation]:
-    """Make a put as large as any later move of its item. The nodes then refuse what no worker could handle."""
+    """Return no-op operations that make the put of a large item as big as any later request that moves that item.
+
+    An item that would be too large for a worker to claim or retry is then rejected when it is put.
+    """
     if len(value) < _PADDED_FROM_BYTES:
         return []
     return [op.txn(when=[txn.value(key) == bytes(2 * ERROR_BYTES_MAX + 6 * len(key) + 400)])]
 
 
 def first_items(state: QueueState, prefix: bytes) -> Steps[list[KeyValue]]:
-    """Return some of the first items, in order. Waits while there is none."""
+    """Wait until the queue has available items, and return the first few in queue order."""
     yield from state.declare(prefix, read_with_retry)
     while True:
         head = yield from read_head(state, prefix, read_with_retry, _READ_LIMIT)
@@ -59,12 +62,13 @@ def first_items(state: QueueState, prefix: bytes) -> Steps[list[KeyValue]]:
 
 
 def take(prefix: bytes, item: KeyValue, timeout: float | None = None) -> Steps[bool | None]:
-    """Take an item out of the queue within `timeout` seconds. Returns False if somebody else took it first.
+    """Delete `item` from the queue within `timeout` seconds, and return True, or False if somebody else took it.
 
-    Returns None if the cluster could not do it: as far as is known, the item is still the first. Raises
-    `OutcomeUnknown` if this call may have taken it.
+    Return None if the cluster could not process the request, so that the item is presumably still first. Raises
+    `OutcomeUnknown` if this call may have taken the item.
     """
-    # The value is known already. Without it, the answer is small enough to be kept for a retry.
+    # Do not ask for the deleted value, which is already known. That keeps the response small enough for the cluster to
+    # store it, and replay it if the request is retried.
     is_same = mod_revision(item.key) == item.mod_revision
     try:
         reply = yield from call(requests.txn([is_same], delete_with_record(prefix, item.key), []), timeout)

@@ -59,11 +59,14 @@ class BlockingQueue:
         forks.register(self)
 
     def reset_after_fork(self) -> None:
-        """S21: the thread that holds the lock may not exist in the child."""
+        """Replace the lock that serializes `get`, because the thread that held it may not exist in the child (S21)."""
         self._get_lock = threads.rlock()
 
     def put(self, value: bytes, *, delay: float = 0) -> None:
-        """Add an item at the end, or one that waits for `delay` seconds. After `OutcomeUnknown` it may be added."""
+        """Add an item at the end of the queue, or with `delay`, one that becomes available after that many seconds.
+
+        If this raises `OutcomeUnknown`, the item may or may not have been added.
+        """
         run_steps(self._driver, steps.put(self._state, self._prefix, value_bytes(value), checked_delay(delay)))
 
     @checked
@@ -89,22 +92,27 @@ class BlockingQueue:
         return BlockingWorkContext(session, BlockingItem, consumer, wait)
 
     def counts(self) -> QueueCounts:
-        """Return how many items wait, are delayed, run and are set aside, and the age of the oldest."""
+        """Return how many items are waiting, delayed, running and set aside, and the age of the oldest waiting one."""
         return run_steps(self._driver, inspect.counts(self._state, self._prefix))
 
     @checked
     def list_set_aside(self, *, limit: int = 100, after: Key = "") -> list[SetAsideItem]:
-        """Return items that are set aside, with their last errors. For the next ones, pass the last id as `after`."""
+        """Return items that were set aside after their last attempt, with their last errors.
+
+        To get the next page, pass the id of the last item as `after`.
+        """
         return run_steps(self._driver, inspect.list_set_aside(self._prefix, limit, after))
 
     @checked
     def put_back(self, ids: Iterable[Key] | None = None) -> int:
-        """Move items that are set aside to the end of the queue, with all their attempts, and return how many.
+        """Move set-aside items to the end of the queue, with their attempts reset, and return how many were moved.
 
-        None means all. An id that is not set aside is skipped. So after an error, call it again.
+        `ids=None` means all of them. An id that is not set aside is skipped, so it is safe to call this again after an
+        error.
         """
         if ids is not None and not isinstance(ids, str | bytes):
-            ids = list(ids)  # a generator is the program's code
+            # Consume the iterable here. It may be a generator, and the client's thread must not run the program's code.
+            ids = list(ids)
         return run_steps(self._driver, inspect.put_back(self._state, self._prefix, ids))
 
     def get(self, timeout: float | None = None) -> bytes:
@@ -117,7 +125,7 @@ class BlockingQueue:
         """
         until = ends_at(timeout)
         forks.count()
-        # A signal handler that interrupts a waiting thread holds the lock already.
+        # The lock is reentrant, because a signal handler may call `get` on a thread that is already waiting in `get`.
         lock = self._get_lock
         has_lock = None
         lock_timeout_s = -1 if timeout is None else max(timeout, 0.0)
@@ -131,7 +139,8 @@ class BlockingQueue:
             if has_lock:
                 lock.release()
             elif has_lock is None:
-                # Ctrl-C may come right after the lock was acquired.
+                # Ctrl-C may have arrived after the lock was acquired but before `has_lock` was set, so try to release
+                # it.
                 with suppress(RuntimeError):
                     lock.release()
         raise TimeoutError(f"no item within {timeout:g} s: other threads wait for one")
@@ -139,11 +148,12 @@ class BlockingQueue:
     def _take_first(self, until: float) -> bytes:
         while True:
             for item in run_steps(self._driver, steps.first_items(self._state, self._prefix), until):
-                # Leave time for the answer even at the deadline. Without the answer, the item could be taken and lost.
+                # Give the delete time to complete, even past the deadline. Without its response, the item could be
+                # removed from the queue and never returned.
                 left_s = max(until - time.monotonic(), self._driver.cleanup_timeout_s)
                 is_taken = run_steps(self._driver, steps.take(self._prefix, item, min(left_s, self._driver.timeout)))
                 if is_taken:
                     return item.value
                 if is_taken is None:
-                    # The item is still there, and must be taken before those behind it.
+                    # The delete failed, so this item is still first. Read the queue again instead of skipping ahead.
                     break

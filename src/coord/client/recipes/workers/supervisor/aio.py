@@ -55,8 +55,8 @@ class Supervisor:
     ) -> None:
         """Run `work(item)` for the items of a queue, `concurrency` at a time.
 
-        Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
-        `Queue.claim`.
+        Work that lasts longer than `time_limit` seconds counts as a failed attempt, and loses its claim on the item.
+        The other arguments are as for `Queue.claim`.
         """
         self._slots.add(*routines.consumers(name, self._logged(work), concurrency, attempts, retry_delays, time_limit))
 
@@ -90,31 +90,33 @@ class Supervisor:
         )
 
     async def run(self) -> None:
-        """Run the work, and return after `stop`. It leaves signals alone.
+        """Run the work, and return after `stop`. It installs no signal handlers.
 
-        An error that waiting cannot mend, such as `PermissionDenied`, stops it too, and is then raised.
-
-        A cancellation hands all work over at once.
+        An error that retrying cannot fix, such as `PermissionDenied`, also stops the supervisor, and is then raised. A
+        cancellation hands all work over to other processes at once.
         """
         self._session.driver.require_own_run()
         await self._slots.run(self._session)
 
     @checked
     def stop(self, grace: float | None = None) -> None:
-        """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
+        """Stop taking new work, and give running items and jobs `grace` seconds to finish.
 
-        Then the rest is handed over, which uses no attempt. The work on partitions has no end of its own, so it is told
-        to end at once. The call does not wait.
+        None means the supervisor's own `grace`. Work that is still running then is handed over to other processes,
+        which uses no attempt. Work on partitions never finishes by itself, so it is told to end at once. The call does
+        not wait.
         """
         self._slots.stop(self._slots.grace_of(grace))
 
     async def main(self) -> None:
-        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`. A second Ctrl-C ends the grace.
+        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`.
 
-        It sends warnings and errors to standard error, unless the program has set up `logging`.
+        A second Ctrl-C ends the grace period. Warnings and errors go to standard error, unless the program has set up
+        `logging`.
         """
         loop = self._session.driver.loop
-        # A signal handler may interrupt the event loop anywhere, so it only wakes a task.
+        # A signal handler can interrupt the event loop at any point, so it only writes to a socket, which wakes a task
+        # that calls `stop`.
         reader, writer = socket.socketpair()
 
         async def stop_at_signals() -> None:
@@ -130,7 +132,7 @@ class Supervisor:
                 try:
                     await self.run()
                 except Exception as error:
-                    failure = error  # the nursery would wrap it in a group
+                    failure = error  # re-raised below, because the nursery would wrap it in an exception group
                 nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
@@ -145,7 +147,8 @@ class Supervisor:
                 if isawaitable(result):
                     await result
                     return
-            # Only its result has shown that the work is plain. It is done, and a failure would repeat it.
+            # The work function returned no awaitable, so it is not async, which could not be detected earlier. Stop the
+            # supervisor, but let this call count as a success: the work has already run, and a failure would repeat it.
             self._slots.fail(TypeError(f"{TAKES_ASYNC}, but {work!r:.60} has returned a {type(result).__name__}"))
             if is_undone(result):
                 raise NotRun
@@ -154,10 +157,10 @@ class Supervisor:
 
 
 def _ends_task(loop: Loop, error: BaseException) -> bool:
-    """Return whether an error is a cancellation of this task, or the end of the program."""
+    """Return whether `error` is a real cancellation of this task or an exit of the program, and so must propagate."""
     if isinstance(error, BaseExceptionGroup):
         return any(_ends_task(loop, one) for one in error.exceptions)
     if isinstance(error, loop.cancelled):
         return loop.is_cancelled()
-    # A signal handler raises these in whatever task is running.
+    # These are not failures of the work: a signal handler raises them in whichever task happens to be running.
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit)

@@ -1,4 +1,7 @@
-"""What stands between the program's work and the supervisor, in both clients."""
+"""Wrappers around the program's work functions, which the supervisors of both clients use.
+
+They check the function's signature, log its errors, and make sure that a child process that it forks exits.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,14 @@ Handler = Callable[[Any], Awaitable[object]]
 
 
 class NotRun(Exception):
-    """The work is of the wrong kind, and has done nothing."""
+    """The work function returned a coroutine or generator that nobody runs, so the work has not been done."""
 
 
 def require_one_argument(work: Callable[..., object]) -> None:
-    """Raise `TypeError` for work that every call would fail on. It would set all items aside."""
+    """Raise `TypeError` unless `work` can be called with one argument.
+
+    Otherwise every call would fail, and all items of a queue would end up being set aside.
+    """
     try:
         with suppress(ValueError):  # some builtins have no signature
             signature(work, follow_wrapped=False).bind(None)
@@ -33,9 +39,10 @@ def require_one_argument(work: Callable[..., object]) -> None:
 
 @contextmanager
 def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda _: False) -> Iterator[None]:
-    """Log an error of the program's work with its traceback, unless it only reports that `held` is lost.
+    """Log an exception from the program's work with its traceback, unless it merely results from losing `held`.
 
-    Every error becomes an `Exception` unless it `passes`. Another one would end a slot, and use no attempt.
+    A `BaseException` is converted to `RuntimeError`, unless `passes` returns True for it. Otherwise it would end the
+    supervisor's task without counting as a failed attempt.
     """
     try:
         try:
@@ -53,9 +60,10 @@ def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda
 
 @contextmanager
 def _ending_child() -> Iterator[None]:
-    """End a process that the work has forked when it leaves the work, as by `sys.exit`.
+    """Exit the process if the work function has forked, and the child returns or raises, as with `sys.exit`.
 
-    In a thread, it would wait for more work for ever. On an event loop, it would clean up its parent's connections.
+    The child must not continue in the supervisor's code. In a worker thread, it would wait for more work forever. On an
+    event loop, it would clean up its parent's connections.
     """
     before = forks.count()
     try:

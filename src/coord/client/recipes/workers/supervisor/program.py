@@ -1,4 +1,7 @@
-"""What a supervisor does to the whole process. It may do so only when it is the main program."""
+"""The process-wide effects of a supervisor: signal handlers, logging setup, and a forced exit if threads hang.
+
+A supervisor may cause these only when it acts as the main program.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +20,25 @@ _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _EXIT_S: Final = 5.0
 
 _replaced: Final[dict[int, Any]] = {}
-"""The handlers that the process had before, while a supervisor has its signals."""
+"""The process's original signal handlers, saved while a supervisor has installed its own. It is empty otherwise."""
 _forking: Final = threading.local()
 
 
 @contextmanager
 def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
-    """Call `stop(at_once)` from the handlers of SIGTERM and SIGINT. Set up logging, unless the program has done so."""
+    """Handle SIGTERM and SIGINT by calling `stop(at_once)` while the block runs, and set up default logging.
+
+    `at_once` is True for a SIGINT that follows an earlier signal. Logging that the program has configured is left
+    alone.
+    """
     if threading.current_thread() is not threading.main_thread():
         raise RuntimeError("only the main thread gets signals: in another one, call run() and stop() instead of main()")
     is_stopping = False
 
     def on_signal(number: int, _: object) -> None:
         nonlocal is_stopping
-        # SIGTERM often comes twice: from systemd, and from a wrapper that passes it on.
+        # Only a repeated Ctrl-C cuts the grace period short. SIGTERM often arrives twice anyway: once from systemd, and
+        # once from a wrapper that forwards it.
         at_once = is_stopping and number == signal.SIGINT
         is_stopping = True
         stop(at_once)
@@ -46,9 +54,10 @@ def as_main_program(stop: Callable[[bool], object]) -> Iterator[None]:
 
 
 def limit_exit() -> None:
-    """End the process with status 1, unless it ends by itself in a moment.
+    """Force the process to exit with status 1 if it is still running after `_EXIT_S` seconds.
 
-    Work that hangs may hang in an executor. The end of that one's `with` block waits for it, and so does Python's exit.
+    Hung work may be stuck in an executor's thread. Both the executor's `with` block and the interpreter's shutdown
+    would wait for that thread forever.
     """
     timer = threading.Timer(_EXIT_S, os._exit, [1])
     timer.daemon = True
@@ -56,7 +65,10 @@ def limit_exit() -> None:
 
 
 def limit_exit_if_uncaught(error: BaseException) -> None:
-    """Call `limit_exit` if the program dies of this error. One that catches it may have other work to do."""
+    """Call `limit_exit` if `error` ends up as an uncaught exception.
+
+    A program that catches the error is not forced to exit, because it may have other work to do.
+    """
     report = sys.excepthook
 
     def limit_and_report(kind: type[BaseException], uncaught: BaseException, trace: TracebackType | None) -> None:
@@ -74,11 +86,13 @@ def _restore_handlers() -> None:
 
 
 def _before_fork() -> None:
-    """Hold signals back until the child has its own handlers.
+    """Block SIGTERM and SIGINT during a fork, until the child has restored the original handlers.
 
-    1. The parent forks, and at once terminates the child.
-    2. The child still has the supervisor's handler, which only notes the signal.
-    3. Python clears such notes in a child, and the parent waits for ever.
+    Otherwise a signal can be lost:
+
+    1. The parent forks, and immediately terminates the child.
+    2. The child still has the supervisor's handler, so Python only marks the signal as pending.
+    3. Python clears pending signals in a new child. The child keeps running, and the parent waits for it forever.
     """
     _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS) if _replaced else None
 
@@ -91,7 +105,7 @@ def _after_fork() -> None:
 def _in_child() -> None:
     if _replaced:
         _restore_handlers()
-        signal.set_wakeup_fd(-1)  # the parent's event loop would take the child's signals for its own
+        signal.set_wakeup_fd(-1)  # otherwise the child's signals would wake the parent's event loop as its own
     _after_fork()
 
 

@@ -1,4 +1,7 @@
-"""What a slot does for a queue, for partitions and for a job. Bad arguments are refused before anything runs."""
+"""The loops that a supervisor's tasks run for a queue, for a group of partitions, and for a periodic job.
+
+The functions that build these loops validate their arguments at once, before the supervisor runs.
+"""
 
 from __future__ import annotations
 
@@ -38,17 +41,23 @@ CONCURRENCY_MAX: Final = 1000
 _FIRST_PAUSE_S: Final = 1.0
 _PAUSE_S_MAX: Final = 30.0
 _REFUSED_PAUSES_S: Final = (1, 2, 4, 8, 16, 32)
-"""Together they pay for an item of 1 MiB at 16 KiB a second."""
+"""The backoff, in seconds, for work that a rate limit or a quota has rejected. The pauses add up to about the time that
+a 1 MiB item needs at a rate limit of 16 KiB per second."""
 _LATE_RECORD_S_MIN: Final = 10.0
 _SLEEP_S_MAX: Final = 10.0
-"""One long sleep would miss a period if the clock is set, or the host is suspended."""
+"""A job's loop checks the wall clock at least this often. One long sleep could miss a period if the clock is set, or
+the host is suspended."""
 _LATE_S: Final = 0.01
-"""The clock of the event loop may run faster than the date."""
+"""Sleeps are extended by this much, so that they do not end just before the target time. The event loop's clock may run
+slightly faster than the wall clock."""
 
 
 @define(eq=False)
 class _Backoff:
-    """When work on a name may begin again. It outlives sessions, because work can be the cause of their loss."""
+    """The backoff before failed work on one partition is restarted.
+
+    It is kept across sessions, because the work itself may be what causes the session to be lost.
+    """
 
     pause_s: float = 0.0
     due_at: float = -math.inf
@@ -65,7 +74,7 @@ class _Backoff:
 def consumers(
     name: Key, work: Handler, concurrency: int, attempts: int, retry_delays: Iterable[float], time_limit: float | None
 ) -> list[Routine]:
-    """Return the routines that each claim one item after another."""
+    """Return `concurrency` routines, each of which claims and processes the queue's items one after another."""
     name = key_bytes(name)
     delays_s = checked_retries(attempts, retry_delays)
     if not 1 <= integer(concurrency) <= CONCURRENCY_MAX:
@@ -111,10 +120,11 @@ async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: I
 
 
 async def _perform_through_limits(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
-    """S53: work that a limit or a quota has refused uses no attempt.
+    """Run the work on an item, without using up an attempt if a rate limit or a quota rejects its writes (S53).
 
-    At a limit the item stays held, because a claim writes it again, and could use up the rate each time before the work
-    writes. At a quota it goes back at once, because the work on other items may make room.
+    After a rate limit, the item stays claimed while the work is retried. Claiming it again would rewrite the item,
+    which could use up the rate each time before the work gets to write. After a quota error, the item is handed back at
+    once, because the work on other items may free space.
     """
     pauses_s = iter(_REFUSED_PAUSES_S)
     while True:
@@ -134,7 +144,10 @@ async def _perform_through_limits(slot: Slot, work: Handler, durations: Duration
 
 
 def _is_caused_by(error: BaseException | None, is_cause: Callable[[BaseException], bool], depth: int = 8) -> bool:
-    """Work may raise an error of its own `from` the cause. `depth` ends a circle of causes."""
+    """Return whether `error`, or an exception in its `__cause__` chain, satisfies `is_cause`.
+
+    For an exception group, that must hold for every member. `depth` stops the search if the chain has a cycle.
+    """
     if error is None or not depth:
         return False
     if isinstance(error, BaseExceptionGroup):
@@ -143,7 +156,7 @@ def _is_caused_by(error: BaseException | None, is_cause: Callable[[BaseException
 
 
 def member(group: Key, names: Iterable[Key], work: Handler) -> Routine:
-    """Return the routine that works on this process's share of the names."""
+    """Return the routine that joins a partition group, and runs `work` on each partition that this process owns."""
     listed = list(worker_of(LeaseDeadline(time.time, LeaseId(0)), group, names).names.values())
     backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
 
@@ -157,7 +170,10 @@ def member(group: Key, names: Iterable[Key], work: Handler) -> Routine:
 
 
 async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partition) -> None:
-    """Begin work again after a failure. To leave the group instead would stop the work on all other names."""
+    """Run `work` on one partition, and restart it with a backoff after each failure.
+
+    Letting the error propagate would make the worker leave the group, and stop the work on all its other partitions.
+    """
     lease = partition._contender.lease_deadline
     while not partition.is_lost:
         await backoff.wait(slot)
@@ -166,11 +182,12 @@ async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partitio
         try:
             await work(partition)
             return
-        except Exception:  # the handler has logged it
+        except Exception:  # the wrapper around the work has already logged the error
             has_failed = not partition.is_lost
         finally:
             if has_failed or lease.is_lost:
-                # Work that lasts long only because it blocks the event loop has not recovered.
+                # Reset the backoff if the work ran for a long time, but count only the time until the lease expired.
+                # Work that ran long because it blocked the event loop has not recovered.
                 had_recovered = min(lease.clock(), lease.expires_at) - began_at > _PAUSE_S_MAX
                 backoff.pause(slot, had_recovered=had_recovered)
 
@@ -184,7 +201,7 @@ def caller(
     at_most_once: bool,
     time_limit: float | None,
 ) -> Routine:
-    """Return the routine that calls a job in each period, until it has succeeded there."""
+    """Return the routine that calls a job in every period, and retries it until that period has succeeded."""
     checked_name(name, "the name of a job")
     schedule = schedule_of(every, cron, host_zone(time.time()) if timezone is None else zone_of(timezone))
     durations = Durations(time_limit)
@@ -206,7 +223,7 @@ def caller(
             if not await _record_late(slot, schedule.next_start(time.time()) - time.time()):
                 raise
         finally:
-            schedule = job.schedule or schedule  # in the job's zone
+            schedule = job.schedule or schedule  # the call may have switched to the job's stored time zone
             again_at = job.again_at_s
 
     async def call_in_each_period(slot: Slot) -> None:
@@ -225,7 +242,10 @@ def caller(
 
 
 async def _record_late(slot: Slot, period_left_s: float) -> bool:
-    """Try to record a run that has lost its lock, for as long as this process would repeat it."""
+    """Try to record the success of a run that finished its work but lost its lock, and return whether that worked.
+
+    Retry through outages for the rest of the period, because until then this process would otherwise run the job again.
+    """
     if (held := slot.held) is None or held._is_overdue:
         return False
     with slot.driver.loop.within(max(period_left_s, _LATE_RECORD_S_MIN)):

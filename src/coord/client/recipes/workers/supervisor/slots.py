@@ -1,4 +1,8 @@
-"""Keeps work running under one session, and stops it. Both clients run this on their event loop."""
+"""The core of the supervisor, which both clients run on their event loop.
+
+Each routine runs in its own task, called a slot. All slots share one session, which is replaced when it is lost. On a
+stop, idle slots end at once, and busy ones get a grace period.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +27,17 @@ from coord.errors import ApiError, ConnectionFailed, Kind, PermissionDenied, Una
 from coord.runtime.loop import Scope
 
 GRACE_S: Final = 20.0
-"""Less than the 30 s after which Kubernetes kills a process."""
+"""The default time that running work gets to finish after a stop. It is less than the 30 s after which Kubernetes kills
+a process."""
 _SIGNAL_LAG_S: Final = 1.0
-"""How much later than its children a supervisor may learn of a signal to all of them."""
+"""When a signal is sent to all processes of a service, the supervisor may receive it up to this many seconds later than
+the child processes of its work."""
 _SIGNAL_WAIT_SHARE: Final = 0.25
-"""A slot waits for that at most this share of the time since its last wait, so that many failures slow it little."""
+"""After work fails, a slot waits briefly to see whether a stop signal caused the failure. The wait is limited to this
+fraction of the time since its previous such wait, so that frequent failures cost little throughput."""
 _REFUSED_PAUSE_S_MAX: Final = 16.0
-"""A wrong password costs a node a hash each time. A mended profile should be noticed soon."""
+"""The longest backoff while the cluster rejects the supervisor's login. Each attempt with a wrong password costs a node
+a password hash, but a corrected profile should still be noticed soon."""
 _KILLED: Final = (-signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 
 Routine = Callable[["Slot"], Awaitable[None]]
@@ -38,12 +46,19 @@ _REMINDER_S: Final = 60.0
 
 @define(eq=False)
 class Refusals:
-    """Wrong logins, missing permissions and other clusters. With the profile of the start, they end a supervisor."""
+    """Decides whether a failed login, a missing permission or a wrong cluster is fatal for the supervisor.
+
+    With the profile that the client started with, they are. If the profile was replaced since, they are only logged,
+    and the supervisor waits for a corrected one.
+    """
 
     _logged_at: float = -math.inf
 
     def without(self, driver: Driver, error: Exception) -> Exception | None:
-        """Log the refusals in an error that a replaced profile may have caused. Return the rest of the error."""
+        """Return `error` without the refusals that a replaced profile may have caused, or None if nothing remains.
+
+        Those refusals are logged, at most once a minute.
+        """
         if not driver.core.is_profile_replaced:
             return error
         if isinstance(error, ExceptionGroup):
@@ -66,7 +81,10 @@ def _is_refusal(error: Exception) -> bool:
 
 
 class _Stopped(Exception):
-    """Ends a slot. Under asyncio a cancellation comes only once, and the work may raise an error in its place."""
+    """Raised to end a slot when the supervisor stops.
+
+    Cancellation alone is not enough: asyncio delivers it only once, and the work may replace it with another exception.
+    """
 
 
 def _checked_grace(grace: object) -> float:
@@ -76,7 +94,7 @@ def _checked_grace(grace: object) -> float:
 
 
 class Slots:
-    """Runs each routine in a slot of its own."""
+    """Runs each of a supervisor's routines in its own task, and manages their shared session and their shutdown."""
 
     session: Session
 
@@ -93,23 +111,30 @@ class Slots:
         self.is_stopping = False
         self.takes_signals = False
         self.overrun_s = GRACE_S
-        """Work that is handed over after this time has had its chance to finish."""
+        """Work that a stop cuts off counts as having overrun if it has run for at least this many seconds, which is a
+        full grace period."""
 
     def add_only(self, kind: str, name: Key, routine: Routine) -> None:
-        """Add the routine of a job or a group. A second one would want the same key of the session."""
+        """Add the routine of a job or a partition group, and raise `ValueError` if its name is already in use.
+
+        Two routines with the same name would need the same key of the shared session.
+        """
         if (title := f"the {kind} {key_bytes(name).decode()!r}") in self._titles:
             raise ValueError(f"the supervisor has {title} already: give each {kind} a name of its own")
         self.add(routine)
         self._titles.add(title)
 
     def add(self, *routines: Routine) -> None:
-        """Add work. Raises `ValueError` once it runs."""
+        """Add routines to run. Raises `ValueError` if the supervisor has already started."""
         if self._slots:
             raise ValueError("a supervisor takes no more work once it runs")
         self._routines += routines
 
     async def run(self, session: Session) -> None:
-        """Run with sessions like this one, until `stop`. Raises the first error that waiting cannot mend."""
+        """Run all routines until `stop` is called. `session` is the template for the sessions that are opened.
+
+        Raises the first error that retrying cannot fix.
+        """
         if self._slots:
             raise ValueError("a supervisor runs only once: make another one with client.supervisor()")
         if not self._routines:
@@ -137,20 +162,20 @@ class Slots:
             try:
                 await self.wait_stopping()
             except BaseException:
-                self.stop(0)  # a cancellation hands all work over at once
+                self.stop(0)  # if `run` is cancelled, stop all work without a grace period
                 raise
 
     async def wait_stopping(self) -> None:
-        """Return once it stops."""
+        """Wait until `stop` has been called."""
         if not self.is_stopping:
             await self._stopping.wait()
 
     def grace_of(self, grace: float | None) -> float:
-        """Return the seconds for a stop that was given `grace`; None means the supervisor's."""
+        """Validate and return the `grace` argument of a stop, in seconds, or the supervisor's default for None."""
         return self._grace_s if grace is None else _checked_grace(grace)
 
     def stop(self, grace_s: float) -> None:
-        """End all waits now, and all work after `grace_s` at the latest."""
+        """Cancel the slots that are waiting for work now, and the busy ones after at most `grace_s` seconds."""
         self.is_stopping = True
         self.overrun_s = min(self.overrun_s, grace_s or math.inf)
         if self._slots:
@@ -163,13 +188,13 @@ class Slots:
                 slot.scope.cancel()
 
     def fail(self, error: Exception) -> None:
-        """Stop, and then raise an error that waiting cannot mend."""
+        """Stop the supervisor gracefully because of a fatal error, which `run` then raises."""
         self._errors.append(error)
         self.stop(self._grace_s)
 
     @contextmanager
     def until_grace_ends(self, scope: Scope) -> Iterator[None]:
-        """Enter a scope, which ends with the grace period of a stop."""
+        """Enter the cancel scope `scope`, and have it cancelled when the grace period of a stop runs out."""
         scope.deadline = self._grace_ends_at
         self._graceful.add(scope)
         try:
@@ -179,16 +204,21 @@ class Slots:
             self._graceful.remove(scope)
 
     async def live_session(self) -> Session:
-        """Return the session, or a new one if it is lost."""
+        """Return the session that all slots share, after opening a new one if it is lost."""
         async with self._opening:
             if self.session.is_lost:
-                # S24: the lost one is not revoked. Its work needs the margin before the lease's end to stop.
+                # S24: do not revoke the lost session's lease. Work that still runs under it needs the safety margin
+                # before the lease's expiry to stop.
                 self.session = await self.session.again().__aenter__()
                 self._outage = None
         return self.session
 
     def outlast(self, error: Exception) -> bool:
-        """Log a loss, an outage or a refusal, once for all slots. Return True for a refusal. Raise any other error."""
+        """Log an error that the supervisor can wait out, and re-raise any other.
+
+        Those are lost sessions or locks, outages, and refusals after a profile change. Return True only for a refusal.
+        Repeated warnings are suppressed across all slots.
+        """
         if (rest := self._refusals.without(self.session.driver, error)) is not None:
             self._outage = raise_unless_transient("the supervisor", rest, self._outage)
         return rest is None
@@ -204,7 +234,10 @@ class Slots:
             LOG.warning("the work on %s did not finish within the grace period, and is handed over", slot.held.name)
 
     async def _through_stray_cancellations(self, slot: Slot, routine: Routine) -> None:
-        """Work can leave a timer behind that cancels its task later. The slot must not end unnoticed by that."""
+        """Run a slot's routine, and restart it if its task gets a cancellation that the supervisor did not issue.
+
+        Under asyncio, work can leave a timer behind that cancels the task later. That must not silently end the slot.
+        """
         pause_s = 0.0
         while True:
             try:
@@ -223,28 +256,32 @@ class Slots:
 
 
 class Slot:
-    """Does one piece of work at a time."""
+    """One task of a supervisor, which runs one routine, and holds at most one queue item or job run at a time."""
 
     def __init__(self, slots: Slots) -> None:
         self._slots = slots
         self.driver = slots.session.driver
         self.scope = slots.loop.scope()
         self.held: HeldWork | None = None
-        """What it works on, until the outcome is recorded."""
+        """The queue item or job run that this slot is working on, until its outcome is recorded; None while it is
+        idle."""
         self.has_failed = False
-        """True if the program's work has raised in this attempt."""
+        """True if the program's work function has raised an exception in the current attempt."""
         self.pause_s = PAUSE_S
-        """How long to wait after the last error that it has outlasted."""
+        """How many seconds to wait before retrying after the latest outage, lost session or refusal."""
         self._began_at = 0.0
         self._waited_until = -math.inf
 
     def check(self) -> None:
-        """End the slot if the supervisor stops."""
+        """Raise `_Stopped`, which ends the slot, if the supervisor is stopping."""
         if self._slots.is_stopping:
             raise _Stopped
 
     async def attempt(self, recipe: Callable[[Session], Awaitable[object]]) -> bool:
-        """Run a recipe through losses and outages, until work has begun. Return False if the recipe has failed then."""
+        """Call `recipe` with a live session, and retry through outages and lost sessions until the work has started.
+
+        Return True if the recipe completed, and False if it raised after the work had started.
+        """
         while True:
             try:
                 await recipe(await self._slots.live_session())
@@ -263,12 +300,15 @@ class Slot:
             await self.driver.loop.sleep(self.pause_s)
 
     def outlast(self, error: Exception) -> None:
-        """Log a loss, an outage or a refusal, and set `pause_s`. Raise any other error."""
+        """Log an outage, a lost session or a refusal, and set the retry pause `pause_s`. Re-raise any other error."""
         self.pause_s = min(2 * self.pause_s, _REFUSED_PAUSE_S_MAX) if self._slots.outlast(error) else PAUSE_S
 
     async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:
-        """Do work that a stop lets finish."""
-        # A stop may have come together with the answer that gave the work to this slot.
+        """Run the program's work function on `held`, under its time limit.
+
+        From here on the slot counts as busy, so a stop gives it the grace period instead of cancelling it at once.
+        """
+        # A stop may have cancelled this slot just as it obtained the item or run. Then the work must not start.
         await self.driver.loop.checkpoint_if_cancelled()
         self.held = held
         self._began_at = self.driver.loop.now()
@@ -282,17 +322,18 @@ class Slot:
 
     @property
     def has_overrun(self) -> bool:
-        """True if its work has lasted for a whole grace period."""
+        """True if the slot's current work has been running for at least a full grace period."""
         return self.driver.loop.now() - self._began_at >= self._slots.overrun_s
 
     async def is_failure_of_stop(self, error: Exception) -> bool:
-        """Return whether a signal that stops the supervisor may have caused an error of the work.
+        """Return whether the work's `error` may have been caused by a signal that is also stopping the supervisor.
 
         1. systemd signals all processes of the unit, one after another.
-        2. A child of the work dies, and the work raises an error of its own choice.
+        2. A child process of the work dies, and the work raises some exception.
         3. Only then does the supervisor's signal handler run.
 
-        So this waits a moment for the stop. Under `run`, only the error can tell that a signal has come.
+        So this waits a moment to see whether a stop follows. If the supervisor does not handle signals itself (`run`
+        instead of `main`), it waits only if the error has the return code of a process that was killed by a signal.
         """
         loop = self.driver.loop
         wait_s = _SIGNAL_LAG_S
@@ -305,7 +346,7 @@ class Slot:
         return is_stopping
 
     async def stops_within(self, wait_s: float) -> bool:
-        """Wait at most so long for a stop, and return whether one has come."""
+        """Wait up to `wait_s` seconds for the supervisor to be stopped, and return whether it was."""
         with self.driver.loop.within(wait_s):
             await self._slots.wait_stopping()
         return self._slots.is_stopping

@@ -1,6 +1,7 @@
 """The supervisor of the blocking client.
 
-It waits for work on the client's thread, where a stop can cancel a wait at once. Only the work has threads of its own.
+It waits for items and locks on the client's background thread, where a stop can cancel a wait at once. Only the
+program's work functions run in separate threads.
 """
 
 from __future__ import annotations
@@ -34,11 +35,15 @@ from coord.client.sync.portal import Portal
 from coord.client.txn import Key
 
 STUCK_THREADS_MAX: Final = 32
-"""The supervisor fails once so many threads of a queue or job, and one for each of its slots, outlast their limit."""
+"""The supervisor fails when a queue or job has this many threads, plus its concurrency, still running past their time
+limit."""
 
 
 class ThreadsStuck(RuntimeError):
-    """Only the end of the process frees such threads, and what they hold."""
+    """Too many work threads hang beyond their time limit.
+
+    Threads cannot be killed, so only exiting the process frees them and their resources.
+    """
 
 
 class BlockingSupervisor:
@@ -75,8 +80,8 @@ class BlockingSupervisor:
     ) -> None:
         """Run `work(item)` for the items of a queue, `concurrency` at a time.
 
-        Work that lasts longer than `time_limit` seconds has failed, and its item is lost. The rest is as for
-        `Queue.claim`.
+        Work that lasts longer than `time_limit` seconds counts as a failed attempt, and loses its claim on the item.
+        The other arguments are as for `Queue.claim`.
         """
         handler = self._in_thread(work, partial(BlockingItem, self._driver), concurrency)
         self._slots.add(*routines.consumers(name, handler, concurrency, attempts, retry_delays, time_limit))
@@ -112,11 +117,10 @@ class BlockingSupervisor:
         )
 
     def run(self) -> None:
-        """Run the work, and return after `stop`. It leaves signals alone.
+        """Run the work, and return after `stop`. It installs no signal handlers.
 
-        An error that waiting cannot mend, such as `PermissionDenied`, stops it too, and is then raised.
-
-        An exception from a signal handler, such as Ctrl-C, hands all work over at once.
+        An error that retrying cannot fix, such as `PermissionDenied`, also stops the supervisor, and is then raised. An
+        exception from a signal handler, such as Ctrl-C, hands all work over to other processes at once.
         """
         portal = self._driver.portal
         try:
@@ -129,19 +133,21 @@ class BlockingSupervisor:
 
     @checked
     def stop(self, grace: float | None = None) -> None:
-        """Take nothing new, and let items and runs finish for `grace` seconds; None means the supervisor's.
+        """Stop taking new work, and give running items and jobs `grace` seconds to finish.
 
-        Then the rest is handed over, which uses no attempt. The work on partitions has no end of its own, so it is told
-        to end at once. The call does not wait.
+        None means the supervisor's own `grace`. Work that is still running then is handed over to other processes,
+        which uses no attempt. Work on partitions never finishes by itself, so it is told to end at once. The call does
+        not wait.
 
         Any thread may call it, and so may a signal handler.
         """
         self._driver.portal.post(partial(self._slots.stop, self._slots.grace_of(grace)))
 
     def main(self) -> None:
-        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`. A second Ctrl-C ends the grace.
+        """Run as the main program: like `run`, but SIGTERM and Ctrl-C call `stop`.
 
-        It sends warnings and errors to standard error, unless the program has set up `logging`.
+        A second Ctrl-C ends the grace period. Warnings and errors go to standard error, unless the program has set up
+        `logging`.
         """
         self._slots.takes_signals = True
         with as_main_program(lambda at_once: self.stop(0 if at_once else None)):
@@ -149,7 +155,8 @@ class BlockingSupervisor:
                 self.run()
             except ThreadsStuck as error:
                 limit_exit()
-                LOG.error("the process ends, because %s", error)  # it may not get as far as a traceback
+                # Log the error now, because the forced exit may come before a traceback is printed.
+                LOG.error("the process ends, because %s", error)
                 raise
 
     async def _serve(self, portal: Portal) -> None:
@@ -159,7 +166,10 @@ class BlockingSupervisor:
         )
 
     def _in_thread(self, work: Callable[[Any], object], twin_of: Callable[[Any], Held], slots: int = 1) -> Handler:
-        """Return a handler that runs `work` in a thread, with the blocking twin of what the handler holds."""
+        """Return an async handler that runs `work` in a pool thread, and waits for it.
+
+        `twin_of` wraps the held item, run or partition in its blocking counterpart, which is what `work` receives.
+        """
         require_plain(work)
         require_one_argument(work)
         stuck: set[Future[None]] = set()
@@ -175,7 +185,8 @@ class BlockingSupervisor:
                 await ended.wait()
             except BaseException:
                 twin.end(held._why_lost or "its supervisor stops")
-                # Until its thread has ended, a name must not move, and a slot must not take another item.
+                # Keep waiting for the thread, at most until the grace period ends. While it runs, its partition must
+                # not move to another worker, and its slot must not take another item.
                 with self._slots.until_grace_ends(loop.scope(shield=True)):
                     await ended.wait()
                     self._leave_running(held, outcome, stuck, slots)
@@ -188,7 +199,10 @@ class BlockingSupervisor:
         return handle
 
     def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]], slots: int) -> None:
-        """Count a thread until it ends, and fail at the bound. One stall of a database may hit all slots at once."""
+        """Track an abandoned work thread until it ends, and fail the supervisor if too many have piled up.
+
+        The limit is raised by the number of slots, because one database stall can make all of them hang at once.
+        """
         stuck.add(outcome)
         outcome.add_done_callback(stuck.discard)
         if (count := len(stuck)) >= STUCK_THREADS_MAX + slots:
@@ -197,7 +211,8 @@ class BlockingSupervisor:
 
 
 def _perform(work: Callable[[Any], object], held: Held) -> None:
-    # A handler of the log may be slow, and must not keep the client's thread from renewing leases.
+    # Log failures here, in the work's thread. A logging handler may be slow, and on the client's thread it would delay
+    # the renewal of leases.
     with logging_failure(held):
         result = work(held)
     if is_undone(result):
@@ -206,19 +221,19 @@ def _perform(work: Callable[[Any], object], held: Held) -> None:
 
 
 class _Pool:
-    """Threads that are used again, so that work keeps its thread's connections.
+    """A pool of daemon threads. They are reused, so that work keeps its thread-local database connections.
 
-    Python would wait for those of a `ThreadPoolExecutor` before it exits.
+    A `ThreadPoolExecutor` would not do, because Python waits for its threads at exit, even if they hang.
     """
 
     def __init__(self) -> None:
-        # The class is looked up now, because gevent may have replaced it since the import.
+        # Look up `queue.SimpleQueue` now and not at import time, because gevent may have patched it since.
         self._calls: queue.SimpleQueue[tuple[Future[None], Callable[[], None]] | None] = queue.SimpleQueue()
         self._threads = 0
         self._running: set[Future[None]] = set()
 
     def submit(self, call: Callable[[], None]) -> Future[None]:
-        """Run `call` in a thread at once. Only the client's thread may call this."""
+        """Run `call` in an idle thread, or in a new one if all are busy. Only the client's thread may call this."""
         if len(self._running) >= self._threads:
             threads.start(self._serve, name="coord work")
             self._threads += 1
@@ -229,7 +244,7 @@ class _Pool:
         return outcome
 
     def close(self) -> None:
-        """End each thread after its call."""
+        """Tell each thread to exit once it has finished its current call. This does not wait."""
         for _ in range(self._threads):
             self._calls.put(None)
 

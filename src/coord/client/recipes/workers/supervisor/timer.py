@@ -1,4 +1,7 @@
-"""Ends work at its time limit, and logs work that lasts long. One task does it, so that an item costs no timer."""
+"""Enforces the time limits of a supervisor's work, and warns about work that runs unusually long.
+
+A single task does this for all work, so that processing an item does not need a timer of its own.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +18,19 @@ from coord.client.recipes.workers.work.steps import TimeLimitExceeded
 from coord.runtime.loop import Loop, Nursery
 
 LONG_S: Final = 60.0
-"""Shorter work is never unusually long."""
+"""Work without a time limit is never reported as unusually long before it has run for this many seconds."""
 WIND_DOWN_S: Final = 1.0
-"""Work has this time to end after its limit, so that it does not overlap with the next owner's."""
+"""After its time limit, work gets this many seconds to stop before its item or lock is released anyway. That way it
+normally does not overlap with the next owner's work."""
 
 
 @define(eq=False)
 class Durations:
-    """How long the work of one queue or job may last, and how long it has lasted."""
+    """The time limit for the work of one queue or job, and the longest time that this work has taken so far."""
 
     limit_s: float | None
     longest_s: float = 0.0
-    """Of those that have succeeded."""
+    """The longest duration, in seconds, of any successful call of the work function."""
 
     def __attrs_post_init__(self) -> None:
         if self.limit_s is not None:
@@ -45,7 +49,7 @@ class _Timed:
 
 
 class Timer:
-    """Times all items and runs of a supervisor."""
+    """Tracks the running time of all queue items and job runs that a supervisor is working on."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -53,7 +57,7 @@ class Timer:
         self._sleep = loop.scope()
 
     async def run(self, nursery: Nursery) -> None:
-        """Act on the work that is due, until cancelled."""
+        """Sleep until some work reaches its time limit or warning threshold, handle it, and repeat until cancelled."""
         while True:
             due_at = min((timed.due_at for timed in self._timed.values()), default=math.inf)
             with self._loop.scope(deadline=due_at) as self._sleep:
@@ -65,7 +69,7 @@ class Timer:
 
     @contextmanager
     def timing(self, held: HeldWork, durations: Durations) -> Iterator[None]:
-        """Time the work in the block. Raises `TimeLimitExceeded` if it returns too late."""
+        """Time the work that runs inside this block. Raises `TimeLimitExceeded` if it returns after its limit."""
         began_at = self._loop.now()
         limit_s = durations.limit_s
         due_at = began_at + (max(LONG_S, 2 * durations.longest_s) if limit_s is None else limit_s)
@@ -76,7 +80,7 @@ class Timer:
         try:
             yield
         finally:
-            # Work that blocks the event loop also blocks the timer.
+            # Check the limit here too, because work that blocks the event loop also keeps the timer task from running.
             if limit_s is not None and self._loop.now() >= timed.due_at and not held._has_finished:
                 self._end(held, limit_s)
             held._set_limit(None)
@@ -86,7 +90,7 @@ class Timer:
         durations.longest_s = max(durations.longest_s, self._loop.now() - began_at)
 
     def when_stuck(self, held: object, call: Callable[[], object]) -> None:
-        """Call a function if the work on `held` has not ended in time after its limit."""
+        """Register `call` to run if the work on `held` is still running `WIND_DOWN_S` after its time limit."""
         if isinstance(held, HeldWork):
             self._timed[held].on_stuck = call
 
@@ -106,7 +110,8 @@ class Timer:
             LOG.error("the work on %s cannot be stopped, and goes on without its fence after %d s", held.name, lasted_s)
             if not timed.is_stuck:
                 timed.is_stuck = True
-                # The end of its block would record the failure, and may never come.
+                # Record the failure and release the key from here. Normally the exit of the work's block does that, but
+                # stuck work may never get there.
                 nursery.start_soon(held._session.leave, held._contender)
                 timed.on_stuck()
 

@@ -1,4 +1,4 @@
-"""Records the outcome of an `async with` block."""
+"""The async context manager for a queue claim or a job run, which records whether its block succeeded."""
 
 from __future__ import annotations
 
@@ -13,18 +13,20 @@ from coord.runtime.current import weak_task
 
 
 class HeldWork(Lock):
-    """An item or a run. It is lost at its time limit, which is a failure."""
+    """A claimed queue item or a job run. If it exceeds its time limit, it counts as lost, and as a failed attempt."""
 
     _limit: tuple[float, float] | None = None
-    """When its time is over, and how many seconds it had."""
+    """The time limit as (deadline on the event loop's clock, allowed seconds), or None if there is no limit."""
     _is_overdue = False
-    """True once a supervisor has seen its work last beyond the limit, also after another loss."""
+    """True once a supervisor has seen the work exceed its time limit, even if it was already lost for another
+    reason."""
     _has_finished = False
-    """True if the work itself is over, and only cleaning up remains. That has no time limit."""
+    """True if the work itself has finished and only cleanup remains, to which the time limit does not apply."""
 
     @property
     def _is_over(self) -> bool:
-        # Work that has blocked the event loop could write before a timer ends its fence.
+        # Check the time limit on every access. Work that has blocked the event loop could otherwise still write with
+        # its fence, before the timer task gets to run.
         limit = None if self._has_finished else self._limit
         if not super()._is_over and limit and self._session.driver.now() >= limit[0]:
             error = TimeLimitExceeded(limit[1])
@@ -44,7 +46,10 @@ class HeldWork(Lock):
 
 
 class WorkContext(LockContext[Owned]):
-    """Holds a `Work`. Its block ends without an error only if the cluster has recorded the success."""
+    """Holds a queue item or a job run during an `async with` block, and records the block's outcome.
+
+    The block exits without an exception only if the cluster has recorded the success.
+    """
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -55,7 +60,8 @@ class WorkContext(LockContext[Owned]):
             work = cast("Work", owned._contender)
             try:
                 work.note_outcome(error)
-                # A failure is recorded on leaving, where no cancellation can take the place of its error.
+                # Only a success is written here. A failure is written by the release, which is shielded, so that a
+                # cancellation cannot replace the work's exception.
                 if error is None:
                     await run(self._driver, work.record())
             except BaseException as raised:

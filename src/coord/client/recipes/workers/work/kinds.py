@@ -1,4 +1,8 @@
-"""Tells plain work from async work. The wrong kind would seem to succeed and do nothing, or work and seem to fail."""
+"""Checks that a work function is plain for the blocking client, and async for the async client.
+
+An async function in a thread would appear to succeed without running. A plain function on the async client would run,
+and then appear to fail.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,17 @@ TAKES_ASYNC: Final = "the async client takes an async function as its work"
 
 
 def require_plain(work: object) -> None:
-    """Raise `TypeError` unless a thread can run `work`."""
+    """Raise `TypeError` unless `work` is a plain callable, and not a coroutine function or a generator function."""
     code = _code_of(work)
     if not callable(work) or inspect.iscoroutinefunction(work) or (code and code.co_flags & (_YIELDS | _AWAITABLE)):
         raise TypeError(f"{TAKES_PLAIN}, not {work!r:.60}")
 
 
 def require_async(work: object) -> None:
-    """Raise `TypeError` if `work` cannot return an awaitable. A lambda or a wrapper around an async call can."""
+    """Raise `TypeError` if `work` certainly cannot return an awaitable.
+
+    A plain lambda or wrapper is accepted, because it may return the result of an async call.
+    """
     code = _code_of(work)
     if callable(work) and (code is None or code.co_flags & _AWAITABLE):
         return
@@ -32,20 +39,26 @@ def require_async(work: object) -> None:
 
 
 def is_undone(result: object) -> bool:
-    """Return whether work has returned code that has yet to run. That is dropped."""
+    """Return whether a work function returned a coroutine or a generator, whose body has therefore not run.
+
+    A coroutine is closed, to avoid the "never awaited" warning.
+    """
     if inspect.iscoroutine(result):
         result.close()
     return inspect.iscoroutine(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
 
 
 def require_done(result: object) -> None:
-    """Raise `TypeError` if plain work has returned code that has yet to run, as a lambda around an async call does."""
+    """Raise `TypeError` if plain work returned a coroutine or a generator, as a lambda around an async call does."""
     if is_undone(result):
         raise TypeError(f"{TAKES_PLAIN}, and does not run {result!r:.60}")
 
 
 def _code_of(work: object) -> CodeType | None:
-    """Return the code that a call runs first. It must not follow `__wrapped__`: a decorator may change the kind."""
+    """Return the code object that calling `work` executes first, or None if it is not written in Python.
+
+    This does not follow `__wrapped__`, because a decorator can turn an async function into a plain one, or the reverse.
+    """
     while isinstance(work, partial) or inspect.ismethod(work):
         work = work.func if isinstance(work, partial) else work.__func__
     function = work if inspect.isfunction(work) else inspect.getattr_static(type(work), "__call__", None)
@@ -53,7 +66,10 @@ def _code_of(work: object) -> CodeType | None:
 
 
 def _returns_only_constants(code: CodeType) -> bool:
-    """A function without `return` is among these. An instruction that this does not know counts as no constant."""
+    """Return whether the function's bytecode can only return constants, and so never an awaitable.
+
+    That includes a function without a `return` statement. If the bytecode is not recognized, the result is False.
+    """
     are_constant = [
         one.opname == "RETURN_CONST" or (before.opname == "LOAD_CONST" and not one.is_jump_target)
         for before, one in pairwise(dis.get_instructions(code))

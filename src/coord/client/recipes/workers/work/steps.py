@@ -1,4 +1,4 @@
-"""A contender that records how its block has ended, before it leaves. Pure."""
+"""A lock contender that writes the outcome of its block before it releases the lock. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from coord.errors import FenceLost
 
 
 class TimeLimitExceeded(TimeoutError):
-    """How the record of an item or a run says that its work has lasted too long."""
+    """The error that is stored for a queue item or a job run whose work exceeded its time limit."""
 
     def __init__(self, limit_s: float) -> None:
         super().__init__(f"it has passed its time limit of {limit_s:g} s")
@@ -27,35 +27,39 @@ class TimeLimitExceeded(TimeoutError):
 
 @define(eq=False)
 class Work(Contender):
-    """A contender for a piece of work."""
+    """The base class of queue claims and job calls: a lock contender that also records how its work ended."""
 
     unrecorded: list[Operation] | None = field(default=None, init=False)
-    """The writes of the outcome, until the cluster has them. They do no harm if they are applied twice."""
+    """The writes that record the work's outcome, until the cluster has confirmed them. They are safe to apply twice."""
 
     def clone(self, lease_deadline: LeaseDeadline) -> Self:
-        """Return a new contender like this one, under the current lease of its session."""
+        """Return a fresh contender with the same arguments, whose key uses the given lease."""
         return evolve(self, lease_deadline=lease_deadline)
 
     @property
     def guard(self) -> KeyFence:
-        """The fence for its own writes."""
+        """The fence for the contender's own bookkeeping writes, so that they fail once it is no longer the owner."""
         return KeyFence(self.owner_key, self.create_revision)
 
     def note_outcome(self, error: BaseException | None) -> None:
-        """Set `unrecorded` for a block that has ended with `error`."""
+        """Prepare the writes, in `unrecorded`, for a block that raised `error`, or that succeeded if it is None."""
         raise NotImplementedError
 
     def record(self) -> Steps[None]:
-        """Write the outcome, through any outage. Raises `SessionLost` or `FenceLost`."""
+        """Write the prepared outcome, retrying through outages. Raises `SessionLost` or `FenceLost`."""
         if self.unrecorded is not None:
             yield from call_until_lost(self, self._fenced(self.unrecorded))
             self.unrecorded = None
 
     def leave(self) -> Steps[object]:
-        """Remove the key with the outcome, or a cancellation would make the next owner repeat finished work."""
+        """Delete the contender's key, together with writing any outcome that is not yet recorded.
+
+        Otherwise a cancellation right after the work finished would make the next owner repeat that work.
+        """
         if self.unrecorded is not None:
             with suppress(FenceLost):
-                # S53: with this delete it is a release, which waits at no limit.
+                # S53: including the delete of the key makes this transaction a lock release, which no rate limit
+                # delays.
                 yield from call(self._fenced([*self.unrecorded, op.delete(self.key)]))
             self.unrecorded = None
         return (yield from super().leave())

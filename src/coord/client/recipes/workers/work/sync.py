@@ -1,4 +1,4 @@
-"""Records the outcome of a `with` block."""
+"""The blocking context manager for a queue claim or a job run, which records whether its block succeeded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from coord.errors import CoordError
 
 
 class BlockingWorkContext(AcquirableLock[Owned]):
-    """Holds a `Work`; like `WorkContext`, for threads."""
+    """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
 
     def __init__(self, session: BlockingLeaseHolder, kind: type[Owned], work: Work, wait: float | None) -> None:
         super().__init__(session.driver, session._begin, kind, Terms([work], wait))
@@ -36,11 +36,11 @@ class BlockingWorkContext(AcquirableLock[Owned]):
         super().__exit__(kind, error, trace)
 
     def acquire(self) -> Owned:
-        """Refuse, because only the end of a block says whether the work has succeeded."""
+        """Raise `TypeError`. Work needs a `with` block, because only its exit shows whether the work succeeded."""
         raise TypeError(f"hold the {self._terms.templates[0].name} by a `with` block, whose end records the outcome")
 
     async def __aenter__(self) -> Owned:
-        """Refuse, because the end of its block would not record the outcome."""
+        """Raise `TypeError`, because the inherited `__aexit__` would not record the outcome of the work."""
         raise TypeError(f"hold the {self._terms.templates[0].name} by a plain `with` block, or use coord.connect")
 
     def _record(self, error: BaseException | None) -> None:
