@@ -1,1 +1,5 @@
-"""A local copy of a key range, kept current by list and watch. Observers, discovery and settings build on it."""
+"""A local copy of a key range, kept current by a read followed by a watch. All views build on it.
+
+Read `aio.py` first: `RangeCache` reads and watches the range, and `Informer` drives it from a background task.
+`state.py` holds the copy itself, and `sync.py` has the versions for threads.
+"""

@@ -18,16 +18,16 @@ from coord.types import KeyValue, prefix_end
 
 
 class RangeCache:
-    """The pairs of a key range, kept current by a read and a watch that starts after it.
+    """A local copy of the key-value pairs in a range, kept current by a read and a watch that starts after it.
 
         async with RangeCache(driver, b"api/", b"api0", None) as cache:
             while not cache.kvs:
                 await cache.next()
 
-    Entering reads the pairs, and raises what a read raises. After that, no error of the cluster is raised. During an
-    outage, or when the watch needs compacted revisions, the copy stays as it is. `is_live` is then False until a new
-    read succeeds. While a limit of the user refuses the watch, it reads again and again. Only one task at a time may
-    wait.
+    Entering reads the range, and raises the errors of that read. After that, no error of the cluster is raised. During
+    an outage, or when the watch needs compacted revisions, the copy stays as it is, and `is_live` is False until the
+    watch is running again. While a per-user limit rejects the watch, the cache polls with repeated reads. Only one task
+    at a time may wait in `next`.
     """
 
     def __init__(
@@ -60,40 +60,45 @@ class RangeCache:
 
     @property
     def kvs(self) -> dict[bytes, KeyValue]:
-        """The pairs by key, with all changes that have arrived."""
+        """The cached key-value pairs by key, after applying all watch events that have arrived so far."""
         if self._watch is not None:
             self._state.apply(self._watch.take())
         return self._state.kvs
 
     @property
     def state(self) -> CacheState:
-        """The pairs and their revision."""
+        """The cached key-value pairs, together with the revision that they reflect."""
         return self._state
 
     @property
     def was_read(self) -> bool:
-        """False until a read has succeeded. Empty `kvs` mean nothing before."""
+        """True once a read of the range has succeeded.
+
+        Until then, an empty `kvs` does not mean that the range is empty.
+        """
         return self._state.cluster_id != 0
 
     @property
     def is_live(self) -> bool:
-        """True while a node reports changes as they happen."""
+        """True while the watch is connected, so that changes arrive as they happen."""
         return self._watch is not None and self._watch.is_live
 
     async def next(self) -> None:
-        """Wait until the pairs or `is_live` may have changed. Raises `ClientClosed`."""
+        """Wait until the cached pairs or `is_live` may have changed. Raises `ClientClosed`."""
         self._driver.require_own_run()
         try:
             if self._watch is not None:
                 self._state.apply(await self._watch.news())
                 return
-            # A range that needed a longer timeout at first needs that again after a gap (S45).
+            # Read the range again with the longer of the client's and the view's timeout. A range that needed a long
+            # timeout for its first read needs it this time too (S45).
             await self._read(max(self._driver.seconds(None), self._driver.seconds(self._timeout)))
             await self._follow(None)
         except ClientClosed:
             raise
         except Exception:
-            # An old copy is better than none, and any error may be transient.
+            # Swallow the error, and start over with a new read on the next call. Stale data is better than none, and
+            # any error may be transient.
             if self._watch is None:
                 await self._driver.loop.sleep(RELIST_PAUSE_S)
             self.close_watch()
@@ -108,16 +113,17 @@ class RangeCache:
         self._watch = await watch.__aenter__()
 
     def close_watch(self) -> None:
-        """Stop following. The next wait reads again."""
+        """Close the watch. The next call of `next` reads the whole range again, and starts a new watch."""
         if self._watch is not None:
             self._watch.close(ClientClosed("the watch was closed"))
             self._watch = None
 
 
 class Informer:
-    """Follows the keys below a prefix in a task, and wakes the tasks that wait for a change of their view.
+    """Keeps a `RangeCache` of a prefix current in a background task, and wakes tasks that wait for a change.
 
-    `refresh` updates the view from `cache`, and returns whether it has changed. `on_stop` is called when the task ends.
+    `refresh` is called after each update of `cache`. It rebuilds the owner's view, and returns whether that has
+    changed. `on_stop` is called when the background task ends.
     """
 
     def __init__(
@@ -139,20 +145,20 @@ class Informer:
         self._changed = self._loop.event()
 
     def start(self) -> None:
-        """Start the task. The caller has entered `cache`, and the task leaves it."""
+        """Start the background task. The caller must already have entered `cache`, and the task exits it at its end."""
         self._scope = self._loop.scope()
         self._stopped = self._loop.event()
         self._notify()
         self._nursery.start_soon(self._run)
 
     async def stop(self) -> None:
-        """End the task and wait for that, even if the caller is cancelled."""
+        """Cancel the background task, and wait until it has ended, even if the caller is cancelled."""
         self._scope.cancel()
         with self._loop.scope(shield=True):
             await self._stopped.wait()
 
     async def wait(self, is_changed: Callable[[], bool], closed_text: str) -> None:
-        """Return once `is_changed` returns True. Raises `ClientClosed` if the task ends first."""
+        """Wait until `is_changed` returns True. Raises `ClientClosed` if the background task ends first."""
         await self._loop.checkpoint()
         while not is_changed():
             if self._stopped.is_set():

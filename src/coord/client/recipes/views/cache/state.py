@@ -1,4 +1,4 @@
-"""A copy of a key range, made of a read and the events after it. Pure."""
+"""The data of a cached key range: the result of a read, plus the watch events since. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -11,16 +11,19 @@ from coord.client.responses import Batch, RangeResponse
 from coord.types import FIRST_REVISION, EventType, KeyValue, Revision
 
 RELIST_PAUSE_S: Final = 0.5
-"""The pause before a read that failed is repeated. All views read whole ranges after an outage, so it is not short."""
+"""The pause before a failed read of the range is retried. It is fairly long, because after an outage all views of all
+clients read their whole ranges again."""
 CATCH_UP_S: Final = 2.0
-"""In an outage, a new process gets the last known view after this time: its parent's, or that of a file."""
+"""A new process waits at most this long for current data. In an outage, it then falls back to the last known view: the
+one inherited from its parent, or the one in the settings' cache file."""
 
 
 @define(eq=False)
 class CacheState:
-    """The pairs as they were at `revision`.
+    """The key-value pairs of a range, as they were at `revision`.
 
-    It goes back only with its cluster (S57). Other older reads and events change nothing.
+    Older reads and events are ignored, so the revision only goes back if the cluster itself was restored or rolled back
+    (S57).
     """
 
     kvs: dict[bytes, KeyValue] = field(factory=dict)
@@ -28,7 +31,8 @@ class CacheState:
     cluster_id: int = 0
     _rollbacks: int = 0
     _written: list[tuple[bytes, bytes | None]] | None = None
-    """None until somebody takes these, so that the list does not grow for those who never do."""
+    """The writes that events have made since the last `take_written`. It is None until the first such call, so that the
+    list does not grow without bound if nobody consumes it."""
 
     def take_written(self) -> list[tuple[bytes, bytes | None]]:
         """Return each key that an event has written since the last call, with its value, or None for a delete."""
@@ -37,7 +41,11 @@ class CacheState:
         return written
 
     def replace(self, response: RangeResponse, rollbacks: int = 0) -> None:
-        """Replace all pairs by those of a read. The client has found `rollbacks` times that its cluster went back."""
+        """Replace all pairs with the result of a read, unless that read is older than the cached state.
+
+        `rollbacks` is how many times the client has detected that its cluster went back to an earlier state. If that
+        count or the cluster id has changed, an older read is accepted too.
+        """
         is_other_history = response.header.cluster_id != self.cluster_id or rollbacks != self._rollbacks
         if response.header.revision >= self.revision or is_other_history:
             self._rollbacks = rollbacks
@@ -46,7 +54,7 @@ class CacheState:
             self.cluster_id = response.header.cluster_id
 
     def apply(self, batches: Iterable[Batch]) -> None:
-        """Apply the events that came after the read."""
+        """Apply batches of watch events, skipping those at revisions that the cache already reflects."""
         for batch in batches:
             if batch.revision <= self.revision:
                 continue

@@ -24,7 +24,10 @@ from coord.types import KeyValue, prefix_end
 
 
 class BlockingRangeCache:
-    """The blocking form of a `RangeCache`. Its pairs change only during `next`. Only one thread at a time may wait."""
+    """The blocking form of a `RangeCache`: a local copy of a key range.
+
+    The copy changes only during a call of `next`, which only one thread at a time may make.
+    """
 
     def __init__(self, driver: BlockingDriver, start: bytes, end: bytes, timeout: float | None) -> None:
         self._driver = driver
@@ -45,7 +48,10 @@ class BlockingRangeCache:
             self._driver.post(inner.close_watch)
 
     def _own(self) -> RangeCache | None:
-        """S21: the watch of a parent process is no use to its child, which reads again."""
+        """Return the underlying `RangeCache`, or None if there is none or it was inherited through a fork.
+
+        S21: a child process cannot use its parent's watch, and has to read the range again.
+        """
         inner = self._inner
         return inner if inner is not None and inner._driver.core is self._driver.portal.core else None
 
@@ -56,35 +62,39 @@ class BlockingRangeCache:
 
     @property
     def kvs(self) -> dict[bytes, KeyValue]:
-        """The pairs by key."""
+        """The cached key-value pairs, by key."""
         return self._state.kvs
 
     @property
     def state(self) -> CacheState:
-        """The pairs and their revision."""
+        """The cached key-value pairs, together with the revision that they reflect."""
         return self._state
 
     @property
     def was_read(self) -> bool:
-        """False until a read has succeeded. Empty `kvs` mean nothing before."""
+        """True once a read of the range has succeeded.
+
+        Until then, an empty `kvs` does not mean that the range is empty.
+        """
         return self._state.cluster_id != 0
 
     @property
     def is_live(self) -> bool:
-        """True while a node reports changes as they happen."""
+        """True while the watch is connected, so that changes arrive as they happen."""
         return (inner := self._own()) is not None and inner.is_live
 
     @property
     def header(self) -> Header:
-        """The revision of the pairs, and the node that reported it."""
+        """A response header with the revision of the cached pairs, and the ids of the cluster and the watched node."""
         watch = self._inner and self._inner._watch
         node = (watch and watch.header()) or Header(self._state.cluster_id, 0, self._state.revision, 0)
         return Header(node.cluster_id, node.member_id, self._state.revision, node.raft_term)
 
     def next(self, timeout: float, until: float = math.inf) -> None:
-        """Wait until the pairs or `is_live` may have changed, for at most `timeout` seconds. Raises `ClientClosed`.
+        """Wait up to `timeout` seconds until the cached pairs or `is_live` may have changed. Raises `ClientClosed`.
 
-        A new read may take the client's timeout, but ends at `until`. Within `timeout` it might never succeed (S45).
+        If the range must be read again, that read is limited only by its own timeout and by the deadline `until`. With
+        a short `timeout`, a large read might never finish (S45).
         """
 
         async def wait(driver: Driver) -> None:
@@ -96,10 +106,11 @@ class BlockingRangeCache:
 
 
 class BlockingInformer:
-    """Like `Informer`, with a thread of its own. `refresh` and `on_stop` are called with `lock` held.
+    """Keeps a cached prefix current from a dedicated thread, and wakes the threads that wait for a change.
 
-    `refresh` may run the program's code, such as the constructor of its settings. In the client's thread that could
-    delay the renewal of leases.
+    `refresh` and `on_stop` are called with `lock` held. `refresh` may run the program's code, such as the constructor
+    of its settings class. That is why it does not run on the client's thread, where it could delay the renewal of
+    leases.
     """
 
     def __init__(
@@ -122,10 +133,10 @@ class BlockingInformer:
         forks.register(self)
 
     def reset_after_fork(self) -> None:
-        """S21: a forked process has lost the thread. It starts one when the view is next used."""
+        """Reset the thread state in a forked child, which starts a new thread when the view is next used (S21)."""
         self._is_behind = True
-        """The view is as old as the fork, and its next reader waits."""
-        # Reentrant, because a signal handler may read the view while its thread does.
+        """True after a fork, until the view has caught up with the cluster. The next reader waits briefly for that."""
+        # The lock is reentrant, because a signal handler may read the view on a thread that is already reading it.
         self.lock = threads.rlock()
         """Held while the program's view is changed or read."""
         self._changed = threads.event()
@@ -133,24 +144,27 @@ class BlockingInformer:
         self._thread = 0
 
     def start(self) -> None:
-        """Start the thread if this process has none."""
+        """Start the thread that updates the view, unless it is already running in this process, or was stopped."""
         forks.count()
         if not self._is_running and not self._is_stopped:
-            # Without a thread the view stays as it is. The next use tries again.
+            # If no thread can be started, the view just stays stale, and its next use tries again.
             with suppress(RuntimeError):
                 threads.start(self._run, name=self._name)
 
     def resume(self) -> None:
-        """Start the thread. After a fork, also wait until the view is current: once, for at most `CATCH_UP_S`."""
+        """Make sure that the update thread is running.
+
+        On the first call after a fork, also wait up to `CATCH_UP_S` until the view is current.
+        """
         self.start()
-        # `refresh` may read the view, and its thread must not wait for itself.
+        # Do not wait on the update thread itself. It gets here if `refresh` reads the view, and would wait for itself.
         if self._is_behind and self._thread != threading.get_ident():
             with suppress(TimeoutError, ClientClosed, RuntimeError):
                 self.wait(lambda: not self._is_behind, CATCH_UP_S, "", "")
             self._is_behind = False
 
     def wait(self, is_changed: Callable[[], bool], timeout: float | None, timeout_text: str, closed_text: str) -> None:
-        """Return once `is_changed` returns True. Raises `TimeoutError`, or `ClientClosed` if it is stopped first."""
+        """Wait until `is_changed` returns True. Raises `TimeoutError`, or `ClientClosed` if the view is closed."""
         until = ends_at(timeout)
         changed = self._changed
         while not is_changed():
@@ -163,7 +177,7 @@ class BlockingInformer:
             changed = self._changed
 
     def stop(self) -> None:
-        """Stop following, and wake all threads."""
+        """Stop updating the view, and wake all threads that are waiting for a change."""
         forks.count()
         with self.lock:
             self._is_stopped = True
@@ -178,7 +192,8 @@ class BlockingInformer:
             if self._is_running:
                 return
             self._is_running, self._thread = True, threading.get_ident()
-        # A green thread outlives a fork. The child starts one of its own.
+        # Exit the loop in a forked child. Unlike a real thread, a greenlet survives a fork, and the child starts its
+        # own.
         fork_count = forks.count()
         try:
             while not self._is_stopped and forks.count() == fork_count:

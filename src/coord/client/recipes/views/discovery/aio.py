@@ -35,7 +35,8 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
         super().__init__(service, random, clock)
         self._how_to_enter = "async with client.discover(…) as view:"
         self._driver = driver
-        # A program that keeps the view after its block still has the last list, as in an outage.
+        # When the updates stop, mark the view as stale but keep its instances. A program that uses it after its block
+        # sees the last known list, as in an outage.
         self._informer = Informer(driver, nursery, self._prefix, timeout, self._refresh, lambda: self._set_live(False))
         self._users = 0
         self._entry_lock = driver.loop.lock()
@@ -75,7 +76,7 @@ class Discovery(ServiceView, AbstractAsyncContextManager["Discovery"]):
         """
         self._driver.require_own_run()
         if not self._entry_lock.locked():
-            # A view that another task is entering needs no warning.
+            # Warn if the view was never entered, unless another task is entering it right now.
             self._before_read()
         known = self._version if since is None else integer(since, "since")
         await self._informer.wait(lambda: self._version != known, "the view of the service was closed")

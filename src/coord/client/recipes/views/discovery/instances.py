@@ -1,7 +1,8 @@
-"""The instances of a service, and their keys in the store. Pure.
+"""The `Instance` class, and how the instances of a service are stored. This module does no I/O.
 
 An instance is the key `service/instance/` + the id of its lease in lower-case hex, and disappears with the lease. The
-part `instance/` keeps it apart from contenders: a leader of the election `db` may also be an instance of `db`.
+`instance/` part keeps these keys apart from those of locks and elections, because the leader of the election `db` may
+also be an instance of the service `db`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Instance:
     key: bytes = field(default=b"", eq=False)
     lease: LeaseId = field(default=LeaseId(0), eq=False)
     revision: Revision = field(default=Revision(0), eq=False)
-    """The create revision of its key."""
+    """The create revision of the instance's key, which says when it was registered."""
 
     def __str__(self) -> str:
         return self.address
@@ -61,7 +62,7 @@ def instance_key(service: Key, lease: int) -> bytes:
 
 
 def decode_instance(prefix: bytes, kv: KeyValue) -> Instance | None:
-    """Return the instance in a pair; None if the pair is not an instance."""
+    """Decode the `Instance` that a key-value pair describes, or return None if the pair is not a valid instance."""
     if not kv.lease or kv.key != b"%s%x" % (prefix, kv.lease) or not (document := decode_document(kv.value)):
         return None
     return _instance(*document, kv.key, kv.lease, kv.create_revision)

@@ -1,4 +1,4 @@
-"""A service's instances as a program sees them: whether they are current, and how one is picked. Pure."""
+"""The local list of a service's instances, and the load-balancing policies that pick one. It does no I/O."""
 
 from __future__ import annotations
 
@@ -50,11 +50,11 @@ class Picker:
 
     def _next(self, instances: Sequence[Instance]) -> Instance:
         if self._last is None:
-            # Clients that start together must not all start with the same instance.
+            # Start at a random instance, so that clients that start together do not all pick the same one first.
             chosen = self.random.choice(instances)
         else:
-            # Go on from the last address, not by position. So no instance is skipped or repeated when others come and
-            # go.
+            # Continue after the address that was picked last, instead of keeping an index. That way no instance is
+            # skipped or repeated when others are added or removed.
             place = bisect_right(instances, self._last, key=lambda instance: instance.address)
             chosen = instances[place % len(instances)]
         self._last = chosen.address
@@ -73,7 +73,7 @@ class Picker:
 
 
 class ServiceView:
-    """The last known instances of `service`; the discoveries of both clients inherit from it."""
+    """The last known instances of a service. This is the base class of `Discovery` and `BlockingDiscovery`."""
 
     def __init__(self, service: Key, random: Random, clock: Callable[[], float]) -> None:
         self._service = key_bytes(service)
@@ -85,7 +85,8 @@ class ServiceView:
         self._version = 0
         self._stale_since: float | None = None
         self._how_to_enter = ""
-        """How to enter the view, if nobody has: it knows no instances then. Empty afterwards."""
+        """The statement that error messages suggest for entering the view. It is cleared on entry, so a non-empty value
+        also means that the view has not been entered yet."""
 
     @property
     def service(self) -> str:
@@ -100,7 +101,7 @@ class ServiceView:
 
     @property
     def version(self) -> int:
-        """How often the instances have changed in this view; for `changed`."""
+        """A counter that increases whenever the instances change. Pass it to `changed` as `since`."""
         self._before_read()
         return self._version
 
@@ -123,7 +124,7 @@ class ServiceView:
 
     @property
     def stale_since(self) -> float | None:
-        """The time since which it is stale, on the client's clock; None if it is not."""
+        """The time at which the view became stale, on the client's clock; None if it is current."""
         self._resume()
         return self._stale_since
 
@@ -142,13 +143,16 @@ class ServiceView:
     def use(
         self, policy: Policy = "least_used", *, where: Callable[[Instance], bool] | None = None
     ) -> AbstractContextManager[Instance]:
-        """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
+        """Pick an instance, and count it as in use for `least_used` while the `with` block runs.
+
+        Raises `NoInstance`.
+        """
         return self._picker.using(self.pick(policy, where=where))
 
     def _before_read(self) -> None:
-        """Warn if nobody has entered the view, because it looks like a service without instances.
+        """Warn if the view has not been entered, because it would look like a service without instances.
 
-        This is no error: a program may read a view before it enters it.
+        This is only a warning, because a program may legitimately read a view before entering it.
         """
         if self._how_to_enter:
             warnings.warn(self._why_none(), RuntimeWarning, stacklevel=3)
@@ -156,14 +160,16 @@ class ServiceView:
             self._resume()
 
     def _resume(self) -> None:
-        """Follow the cluster again after a fork. Only the blocking client can."""
+        """Restart the updates after a fork. This hook does nothing here; the blocking client overrides it."""
 
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
-        """Adopt the instances in `kvs`, which are all keys below the prefix. Return whether they have changed.
+        """Rebuild the list of instances from `kvs`, all keys of the service, and return whether it has changed.
 
-        An instance that restarted or lost its lease has two keys until the old lease expires. The newer one is right.
+        An instance that restarted or lost its session has two keys with the same address until the old lease expires.
+        The newer key wins.
         """
-        # Only changed keys are decoded. To decode a large service at each change would cost more than everything else.
+        # Decode only the keys that have changed. Decoding all instances of a large service on every change would
+        # dominate the cost.
         self._decoded = {
             kv.key: known
             if (known := self._decoded.get(kv.key)) is not None and known[0] == kv.mod_revision

@@ -42,10 +42,10 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         forks.register(self)
 
     def reset_after_fork(self) -> None:
-        """S21: in a forked process, the view follows the cluster again when it is next used."""
+        """Mark the view as stale in a forked child. Its updates restart when it is next used (S21)."""
         if not self._how_to_enter:
             self._set_live(False)
-        # Otherwise all workers of a server would start with the same instance.
+        # Reseed the random generator. Otherwise all forked workers of a server would pick the same first instance.
         self._random.seed()
         self._picker = Picker(self._random)
 
@@ -65,7 +65,8 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         return self
 
     def __exit__(self, *_: object) -> None:
-        # A program that keeps the view still has the last list, as in an outage.
+        # The instances are kept, so a program that uses the view after its block sees the last known list, as in an
+        # outage.
         self._informer.stop()
 
     def pick(self, policy: Policy = "round_robin", *, where: Callable[[Instance], bool] | None = None) -> Instance:
@@ -83,10 +84,14 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
     def use(
         self, policy: Policy = "least_used", *, where: Callable[[Instance], bool] | None = None
     ) -> Iterator[Instance]:
-        """Pick an instance for a `with` block, which counts for `least_used` while it runs. Raises `NoInstance`."""
+        """Pick an instance, and count it as in use for `least_used` while the `with` block runs.
+
+        Raises `NoInstance`.
+        """
         self._resume()
         with self._informer.lock:
-            # Count it before another thread can pick.
+            # Count the instance as in use while still holding the lock, so that the next thread's pick takes it into
+            # account.
             using = super().use(policy, where=where)
             instance = using.__enter__()
         try:
@@ -116,7 +121,8 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         def is_changed() -> bool:
             nonlocal has_waited
             if has_waited:
-                # Another thread may enter the view in the meantime, so the warning comes only now.
+                # Warn about a view that was never entered only after the first wait, because another thread may be
+                # about to enter it.
                 self._before_read()
             has_waited = True
             return self._version != known

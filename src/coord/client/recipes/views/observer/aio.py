@@ -60,14 +60,14 @@ class Observation(AbstractAsyncContextManager["Observation"]):
 
     @property
     def is_stale(self) -> bool:
-        """True while the cluster cannot be reached: there may be another owner."""
+        """True while the cluster cannot be reached, so that the last reported owner may be out of date."""
         return not self._cache.is_live
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Owner | None:
-        """Return the next owner, or the same one with a new value."""
+        """Wait until the owner or its value changes, and return the owner, or None if there is none."""
         await self._loop.checkpoint()
         while True:
             owner = owner_among(self._prefix, self._cache.kvs.values())

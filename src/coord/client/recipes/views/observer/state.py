@@ -1,4 +1,4 @@
-"""Who owns a lock or an election, as an observer sees it. Pure."""
+"""Determines the owner of a lock or an election from its keys, for an observer. This module does no I/O."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
 
     @property
     def is_stale(self) -> bool:
-        """True while the cluster cannot be reached: there may be another owner."""
+        """True while the cluster cannot be reached, so that the last reported owner may be out of date."""
         return not self._cache.is_live
 
     def __iter__(self) -> Self:
@@ -69,9 +69,10 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
         return self.next()
 
     def next(self, timeout: float | None = None) -> Owner | None:
-        """Return the next owner, or the same one with a new value.
+        """Wait until the owner or its value changes, and return the owner, or None if there is none.
 
-        Raises `TimeoutError` after `timeout` seconds; None waits forever.
+        The first call returns the current owner at once. Raises `TimeoutError` after `timeout` seconds; None waits
+        forever.
         """
         until = ends_at(timeout)
         while True:

@@ -64,7 +64,10 @@ class View(PrefixView, AbstractAsyncContextManager["View"]):
 
 
 class _Changes(AsyncIterator[ViewChange]):
-    """A class and not a generator, so that a cancelled wait loses no change and does not end the iteration."""
+    """The iterator that `View.changes` returns.
+
+    It is a class and not an async generator, so that a cancelled wait neither loses a change nor ends the iteration.
+    """
 
     def __init__(self, view: View, unread: Unread) -> None:
         self._view = view

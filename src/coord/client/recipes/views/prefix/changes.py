@@ -1,4 +1,4 @@
-"""The changes of a view that one reader has not taken yet. Pure."""
+"""Buffers the changes of a view that one `changes()` iterator has not yielded yet. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -20,20 +20,24 @@ class ViewChange(NamedTuple):
 
 
 class Unread:
-    """Keeps each change up to a bound. Beyond that it keeps one change for each key, until the reader has caught up."""
+    """The changes of a view that one reader has not consumed yet.
+
+    Every change is queued, up to a limit on count and size. Beyond that, changes are merged into one per key, until the
+    reader has caught up.
+    """
 
     def __init__(self, existing: dict[bytes, bytes]) -> None:
         self._existing = deque(sorted(existing.items()))
         self._queue: deque[ViewChange] = deque()
         self._queued_bytes = 0
         self._merged: OrderedDict[bytes, ViewChange] = OrderedDict()
-        """These are all newer than the changes in the queue."""
+        """The changes that overflowed the queue, merged into one per key. All are newer than those in `_queue`."""
 
     def __bool__(self) -> bool:
         return bool(self._existing or self._queue or self._merged)
 
     def add(self, change: ViewChange) -> None:
-        """Add a change that follows all earlier ones."""
+        """Append the newest change, or merge it by key if the queue has overflowed."""
         if not self._merged and len(self._queue) < _QUEUED_MAX and self._queued_bytes < _QUEUED_BYTES_MAX:
             self._queue.append(change)
             self._queued_bytes += _size_of(change)

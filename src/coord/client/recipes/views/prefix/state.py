@@ -1,4 +1,4 @@
-"""The mapping behind the views of both clients, and how it follows the cache of its prefix. Pure."""
+"""The mapping behind the views of both clients, and how it is updated from the cached prefix. It does no I/O."""
 
 from __future__ import annotations
 
@@ -26,12 +26,14 @@ class PrefixView(Mapping[bytes, bytes]):
         self._usage = usage
         self._is_entered = False
         self._values: dict[bytes, bytes | None] = {}
-        """A deleted key has None for a moment, because an `update` cannot remove keys."""
+        """The current value of each key. A deleted key is briefly mapped to None, because a revision must be applied by
+        one atomic `dict.update`, which cannot remove keys."""
         self._count = 0
         self._revision = Revision(0)
         self._is_live = False
         self._source: dict[bytes, KeyValue] | None = None
-        """The pairs of the cache. The cache makes a new dict whenever it reads the prefix again."""
+        """The cache's dict as of the last update. The cache creates a new dict whenever it reads the prefix again, so
+        comparing identities detects a re-read."""
         self._readers: WeakSet[Unread] = WeakSet()
 
     def __getitem__(self, key: Key) -> bytes:
@@ -46,7 +48,7 @@ class PrefixView(Mapping[bytes, bytes]):
     def get(self, key: Key, /, default: bytes | Default) -> bytes | Default: ...
 
     def get(self, key: Key, /, default: object = None) -> object:
-        """Return the value of a whole key, which may be text or bytes, or `default` if the key is absent."""
+        """Return the value of `key`, or `default` if it is absent. The key, text or bytes, includes the prefix."""
         self._before_read()
         value = self._values.get(key_bytes(key))
         return default if value is None else value
@@ -115,11 +117,11 @@ class PrefixView(Mapping[bytes, bytes]):
         self._is_live = False
 
     def _follow(self, cache: CacheState, *, is_live: bool) -> bool:
-        """Adopt what the cache has learned since the last call. Return whether a key has changed."""
+        """Apply the cache's changes since the last call to this view, and return whether any key has changed."""
         has_changed = False
         is_read_again = cache.kvs is not self._source
-        # A process that was forked in the middle of a revision has only a part of its events, and is not live until it
-        # has read the prefix again.
+        # Apply events only while the cache is live. A process that was forked in the middle of a revision has only some
+        # of that revision's events, and its cache is not live until it has read the prefix again.
         if is_read_again or is_live:
             written = cache.take_written()
             if is_read_again:

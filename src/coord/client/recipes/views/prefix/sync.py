@@ -53,8 +53,9 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
 
     def keys(self) -> KeysView[bytes]:
         """Return the keys as they are now, at one revision."""
-        # `dict(view)` and `{**view}` call this and then look up each key, all within one instruction of their caller.
-        # The view may change meanwhile, so the lookups of that same instruction are served from the same copy.
+        # `dict(view)` and `{**view}` call `keys()` and then look up each key, all within one bytecode instruction of
+        # the caller. The view may change in between. So remember this snapshot, and let `__getitem__` use it for
+        # lookups that come from that same instruction.
         copy = self._copy()
         self._this_thread.copying = _instruction_of_caller(), copy
         return copy.keys()
@@ -87,7 +88,7 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
         self._informer.resume()
 
     def _is_following(self) -> bool:
-        # After a fork, the last refresh was that of the parent.
+        # Check the cache too, because after a fork `_is_live` still has the value from the parent's last update.
         return self._is_live and self._informer.cache.is_live
 
     def _refresh(self) -> bool:
@@ -100,7 +101,10 @@ def _instruction_of_caller() -> tuple[CodeType, int] | None:
 
 
 class _Changes(Iterator[ViewChange]):
-    """A class and not a generator, so that the iteration can go on after a timeout."""
+    """The iterator that `BlockingView.changes` returns.
+
+    It is a class and not a generator, so that the iteration can continue after a `TimeoutError`.
+    """
 
     def __init__(self, informer: BlockingInformer, unread: Unread, timeout: float | None) -> None:
         self._informer = informer

@@ -39,7 +39,8 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         super().__init__(registrar, session.lease_deadline.lease)
         self._session = session
         self._current: LeaseHolder | None = None
-        """The session whose lease the instance has now."""
+        """The session whose lease the instance's key currently uses. After a loss, this is a replacement for
+        `_session`."""
         self._thread = thread
         self._loop = session.driver.loop
         self._health = health
@@ -60,8 +61,9 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         try:
             self._move_to(session)
             if self._schedule is None:
-                # Permanent errors are raised at once. An outage must not keep a service from starting, nor must a lease
-                # that the cluster has just ended (S28).
+                # Without a health check, register right now, so that permanent errors are raised to the caller. An
+                # outage, or a lease that the cluster has just ended, must not keep the service from starting (S28). The
+                # background task retries those.
                 try:
                     await run(session.driver, registrar.reconcile())
                 except CoordError as error:
@@ -100,17 +102,21 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
         self._is_entered = False
         self._scope.cancel()
         with self._loop.scope(shield=True):
-            # This takes no longer than revoking its own lease.
+            # This shielded wait is short: at most, the background task has to revoke the lease of a replacement
+            # session.
             await self._ended.wait()
         await self._session.leave(self._claim)
 
     def stop(self) -> None:
-        """End it soon, without waiting for that."""
+        """Cancel the background task that keeps the instance registered, without waiting for it to end."""
         self._scope.cancel()
 
     @property
     def why_not(self) -> str:
-        """Why it is not registered: the result of the last check, or the last error. Empty if it is registered."""
+        """Why the instance is not registered: the last check's failure, or the last error.
+
+        Empty if it is registered.
+        """
         if self.is_registered:
             return ""
         if not self.is_healthy:
@@ -178,7 +184,7 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
             await self._loop.sleep(PAUSE_S)
 
     async def _keep_under(self, session: LeaseHolder) -> None:
-        """Keep the instance registered under a session's lease, until that is lost."""
+        """Keep the instance registered under the lease of `session`, and return when that session is lost or closed."""
         async with self._loop.nursery() as nursery:
             nursery.start_soon(self._reconcile, session)
             await session.wait_lost()

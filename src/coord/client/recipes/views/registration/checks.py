@@ -1,4 +1,4 @@
-"""Health checks: how they are written and run, and when their results deregister an instance."""
+"""Health checks of a registered instance: parsing them, running them, and deciding when the instance is unhealthy."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ from coord.transport.tcp import connect, write_all
 Result = TypeVar("Result")
 
 HEAD_BYTES_MAX: Final = 8 * 1024
-"""How much of the answer to an HTTP check is read."""
+"""At most about this many bytes of the response to an HTTP health check are read."""
 HUNG_RUNS_MAX: Final = 4
-"""With so many runs that have not ended, a check fails without another. One alone must not keep an instance out."""
+"""If this many earlier runs of a health check are still hanging, the check fails without starting another run. The
+limit is above 1, so that a single hung run does not keep the instance deregistered."""
 HUNG: Final = f"{HUNG_RUNS_MAX} earlier runs have not ended"
 
 
@@ -43,7 +44,7 @@ class HttpCheck:
     host: str
     port: int
     target: str
-    """Path and query."""
+    """The path and query string of the URL to request."""
     tls: ssl.SSLContext | None = field(default=None, eq=bool)
 
     def __str__(self) -> str:
@@ -63,9 +64,9 @@ class HttpCheck:
         return "\r\n".join((*lines, "", "")).encode()
 
     def failure_in(self, head: bytes) -> str:
-        """Return why the answer means that the instance is not healthy; empty if it is healthy.
+        """Return why the HTTP response that starts with `head` fails the check, or an empty string if it passes.
 
-        Only the first line is needed.
+        Only the status line is needed.
         """
         parts = head.split(b"\r\n", 1)[0].split(maxsplit=2)
         if len(parts) < 2 or not parts[0].startswith(b"HTTP/1.") or not parts[1].isdigit():
@@ -75,7 +76,7 @@ class HttpCheck:
 
 
 Check: TypeAlias = TcpCheck | HttpCheck | Callable[[], object]
-"""A function passes unless it returns False or raises."""
+"""A health check: a TCP connect, an HTTP GET, or a function, which passes unless it returns False or raises."""
 
 
 @frozen
@@ -92,7 +93,10 @@ class CheckSchedule:
 
 
 def schedule_of(check: str | Callable[[], object], interval_s: float, timeout_s: float | None) -> CheckSchedule:
-    """Return the check that `register` asks for. The default timeout is the interval. Raises `ValueError`."""
+    """Build a `CheckSchedule` from the arguments of `register`. Raises `ValueError`.
+
+    The timeout defaults to the interval.
+    """
     what = parse_check(check) if isinstance(check, str) else check
     return CheckSchedule(what, interval_s, interval_s if timeout_s is None else timeout_s)
 
@@ -105,7 +109,7 @@ def _name_of(check: Check) -> str:
 
 
 def _failure_of(check: Check, result: object) -> str:
-    """Return why the result or the error of a function means that the instance is not healthy; empty if it is."""
+    """Return the failure message for a check function's return value or exception, or an empty string for a pass."""
     if isinstance(result, BaseException):
         try:
             return f"{_name_of(check)}: {type(result).__name__}: {result}"
@@ -155,7 +159,7 @@ class Health:
     pass_after: int
     is_healthy: bool = field(default=False, init=False)
     why_not: str = field(default="it has not been checked yet", init=False)
-    """The result of the last check if it failed; empty if it passed."""
+    """Why the last health check failed; empty if it passed."""
     _is_decided: bool = field(default=False, init=False)
     _contrary_results: int = field(default=0, init=False)
 
@@ -164,11 +168,11 @@ class Health:
             raise ValueError("fail_after and pass_after must be 1 or more")
 
     def clone(self) -> Health:
-        """Return a copy with the same limits, and without results."""
+        """Return a new `Health` with the same thresholds, and no recorded results."""
         return Health(self.fail_after, self.pass_after)
 
     def record(self, why_not: str) -> bool:
-        """Record the result of a check, which is empty for a pass. Return whether `is_healthy` has changed."""
+        """Record a check's failure message, or an empty string for a pass. Return whether `is_healthy` has changed."""
         self.why_not = why_not
         passed = not why_not
         if passed is self.is_healthy:
@@ -259,7 +263,7 @@ async def _call(check: CheckFunction) -> str:
         if inspect.isawaitable(result):
             result = await result
     except (Exception, SystemExit) as error:
-        # An error is the result of the check, and must not end the program.
+        # An exception from the check function is just a failed check, and must not end the program.
         return _failure_of(check, error)
     return _failure_of(check, result)
 
@@ -272,7 +276,8 @@ async def watch_health(
     running: set[Event] = set()
 
     async def run(ended: Event, results: list[str]) -> None:
-        # Under asyncio, a check that awaits a cancelled task ends its own task too.
+        # Clean up in `finally`, because this task can end without a result: under asyncio, a check that awaits a
+        # cancelled task gets `CancelledError` too.
         try:
             results.append(await run_check(check, timeout))
         finally:
@@ -284,7 +289,8 @@ async def watch_health(
             due = loop.now() + interval
             results = [f"{_name_of(check)}: {HUNG}"]
             if len(running) < HUNG_RUNS_MAX:
-                # Each run has a task, because it may outlast its cancellation, as Trio's wait for a thread does.
+                # Run each check in its own task, because it may ignore its timeout. For example, Trio's wait for a
+                # thread cannot be cancelled.
                 results = [_no_answer(check, timeout)]
                 running.add(ended := loop.event())
                 nursery.start_soon(run, ended, results)

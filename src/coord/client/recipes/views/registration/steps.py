@@ -1,4 +1,4 @@
-"""The key of a registered instance: its desired state, and the steps that reconcile the cluster with it. Pure."""
+"""The desired state of a registered instance, and the steps that make its key match that state. It does no I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from coord.types import LeaseId
 
 @frozen
 class InstanceClaim:
-    """The key of an instance under the session that it was registered with."""
+    """Reserves an instance's key within the session that it was first registered with.
+
+    This keeps two tasks from registering the same service under one session.
+    """
 
     key: bytes
     lease: int
@@ -29,35 +32,36 @@ class InstanceClaim:
     advice: ClassVar[str] = "a session registers one instance of a service, so use a session for each task"
 
     def leave(self) -> Steps[None]:
-        """Remove the key."""
+        """Delete the instance's key from the store."""
         yield from remove_key(self.key, self.lease)
 
 
 def instance_claim(service: Key, lease: int) -> InstanceClaim:
-    """Return the claim of an instance of `service` under a lease."""
+    """Return the `InstanceClaim` that reserves the key of an instance of `service` under `lease`."""
     shown = key_bytes(service).decode(errors="backslashreplace")
     return InstanceClaim(instance_key(service, lease), lease, f"registration of {shown}")
 
 
 @define(eq=False)
 class Registrar:
-    """An instance of a service, under one lease after another. It is deregistered while it is not healthy.
+    """Keeps one service instance's key in the desired state: present while it is healthy, and absent otherwise.
 
-    This describes a desired state, not an ownership (S28). `reconcile` may run at any time.
+    The key moves to a new lease whenever a session is lost. Unlike a lock, a registration confers no ownership (S28),
+    so it is safe to run `reconcile` at any time.
     """
 
     service: Key
     address: str
     metadata: Mapping[str, Any] | None = None
     is_healthy: bool = True
-    """If False, the instance is deregistered."""
+    """Whether the instance passes its health checks. If False, `reconcile` deletes its key."""
     lease: int = 0
-    """The lease of the key; `move_to` sets it."""
+    """The id of the lease that the instance's key is attached to, or 0 while there is none. `move_to` sets it."""
     _document: bytes = b""
     _actual: bytes | None = field(default=None, init=False)
-    """The value of the key; None if the key is absent."""
+    """The value that the instance's key was last known to have in the cluster; None if the key is absent."""
     _is_certain: bool = field(default=True, init=False)
-    """True if `_actual` is right, and no write in flight can change it."""
+    """True if `_actual` is reliable. It is False while a write is in flight, and after one has failed."""
 
     def __attrs_post_init__(self) -> None:
         instance_key(self.service, 0)
@@ -70,7 +74,7 @@ class Registrar:
 
     @property
     def is_registered(self) -> bool:
-        """True if the instance is in the registry as desired."""
+        """True if the instance is healthy, and its key is known to hold the current address and metadata."""
         return self.is_healthy and self.is_reconciled
 
     @property
@@ -83,7 +87,7 @@ class Registrar:
         return self._document if self.is_healthy else None
 
     def held_keys(self) -> list[bytes]:
-        """Return the key of the instance, if it is in the registry."""
+        """Return the instance's key in a list, or an empty list if it is not registered."""
         return [] if self._actual is None else [self.key]
 
     def set_metadata(self, metadata: Mapping[str, Any] | None) -> None:
@@ -98,7 +102,7 @@ class Registrar:
         self._is_certain = True
 
     def reconcile(self) -> Steps[None]:
-        """Bring the registry to the desired state, with changes that come meanwhile."""
+        """Put or delete the instance's key until it matches the desired state, which may change in the meantime."""
         while not self.is_reconciled:
             desired = self._desired
             self._is_certain = False
@@ -110,9 +114,9 @@ class Registrar:
             self._is_certain = True
 
     def confirm(self) -> Steps[None]:
-        """Check whether the key is still there.
+        """Read the instance's key, so that the next `reconcile` repairs it if it is missing or was changed.
 
-        Keys get deleted by mistake, and a restored backup may have only the lease.
+        Keys get deleted by mistake, and a restored backup may contain the lease but not the key.
         """
         reply = yield from call(requests.range_(self.key, {}, 0))
         kvs = reply.answer.kvs
@@ -120,7 +124,7 @@ class Registrar:
 
 
 class RegistrationState(ABC):
-    """What the registrations of both clients report."""
+    """The base class of the registrations of both clients, with the properties that report their status."""
 
     def __init__(self, registrar: Registrar, lease: int) -> None:
         self._registrar = registrar
@@ -152,10 +156,10 @@ class RegistrationState(ABC):
 
     @property
     def is_healthy(self) -> bool:
-        """True if its checks pass, or if it has none."""
+        """True if the instance's health checks pass, or if it has none."""
         return self._registrar.is_healthy
 
     @property
     @abstractmethod
     def why_not(self) -> str:
-        """Why it is not registered."""
+        """Why the instance is not registered; empty if it is."""

@@ -46,11 +46,11 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         self._schedule = schedule
         self._checking: set[Future[object]] = set()
         self._inner: Registration | None = None
-        """The registration itself, which the client's thread keeps."""
+        """The async `Registration` that does the work on the client's thread; None until this object is entered."""
         forks.register(self)
 
     def reset_after_fork(self) -> None:
-        """S21: the registration belongs to the parent."""
+        """Treat the instance as unregistered in a forked child, because its key belongs to the parent (S21)."""
         self._registrar.move_to(0)
 
     def _bridge(self) -> Entered[Registration]:
@@ -64,7 +64,11 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
         return Registration(self._session._holder_on(portal), self._registrar, self._health, schedule, task)
 
     async def _check_in_thread(self, check: Callable[[], object]) -> object:
-        """Run a check. Its timeout ends only the wait, so the thread counts until it has ended."""
+        """Run a check function in a new thread, and return its result.
+
+        A timeout cancels only this wait, not the thread. So the thread counts towards `HUNG_RUNS_MAX` until it really
+        ends.
+        """
         if len(self._checking) >= HUNG_RUNS_MAX:
             raise TimeoutError(HUNG)
         self._checking.add(outcome := start_thread(check, "coord check"))
@@ -89,7 +93,10 @@ class BlockingRegistration(RegistrationState, Bridged[Registration], AbstractCon
 
     @property
     def why_not(self) -> str:
-        """Why it is not registered: the result of the last check, or the last error. Empty if it is registered."""
+        """Why the instance is not registered: the last check's failure, or the last error.
+
+        Empty if it is registered.
+        """
         if self._is_inherited:
             return "it belongs to the process that this one was forked from"
         return "it was not entered" if self._inner is None else self._inner.why_not

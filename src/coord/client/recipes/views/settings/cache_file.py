@@ -16,17 +16,17 @@ from coord.types import KeyValue, LeaseId, Revision
 
 @frozen
 class CacheFile:
-    """The values of the settings below `prefix`, as JSON. Any number of processes may share it."""
+    """A local JSON file with the values of the settings below `prefix`. Any number of processes may share it."""
 
     path: Path
     prefix: bytes
 
     def exists(self) -> bool:
-        """Return whether there is a file. Unlike `Path.exists`, it never raises."""
+        """Return whether the file exists and is readable. Unlike `Path.exists`, this never raises."""
         return os.access(self.path, os.R_OK)
 
     def read(self) -> dict[bytes, KeyValue]:
-        """Return the pairs by key. Raises `OSError` or `ValueError`."""
+        """Return the saved settings as key-value pairs, by full key. Raises `OSError` or `ValueError`."""
         match json.loads(self.path.read_bytes()):
             case {"prefix": str(prefix), "values": dict(values)} if _bytes(prefix) == self.prefix:
                 pairs = ((self.prefix + _bytes(name), _bytes(value)) for name, value in values.items())
@@ -40,7 +40,7 @@ class CacheFile:
         try:
             if not self.exists() or self.path.read_bytes() != text.encode():
                 self.path.parent.mkdir(parents=True, exist_ok=True)
-                # Settings may be secrets.
+                # Only the owner may read the file, because settings may contain secrets.
                 write_atomically(self.path, text, 0o600, writer=os.urandom(8).hex())
         except OSError as error:
             LOG.warning("the settings below %s are not saved in %s: %s", _text(self.prefix), self.path, error)

@@ -27,12 +27,12 @@ from coord.types import KeyValue
 
 Model = TypeVar("Model")
 _PYDANTIC_METHOD: Final = "model_validate"
-"""Only models of pydantic have this method. To import pydantic would make it a dependency."""
+"""A pydantic model is recognized by this method, so that coord need not import or depend on pydantic."""
 _CONCRETE: Final[dict[Any, type]] = {Sequence: tuple, Mapping: dict, Set: frozenset}
 
 
 class Schema(Generic[Model]):
-    """The arguments that a class takes, each with its type in `hints`."""
+    """Describes a settings class by the parameters of its constructor, whose types are in `hints`."""
 
     def __init__(self, kind: type[Model]) -> None:
         self._kind = kind
@@ -44,14 +44,15 @@ class Schema(Generic[Model]):
         }
         if not self._parameters:
             raise TypeError(f"{kind.__name__} takes no arguments: make it a dataclass, or a class of attrs or pydantic")
-        # The constructors that attrs makes do not know the names of the class's module.
+        # Resolve the annotations in the namespace of the class's module. The `__init__` that attrs generates does not
+        # have that module's globals.
         known = {} if self._validates_itself else get_type_hints(kind.__init__, vars(sys.modules[kind.__module__]))
         self.hints = {name: known.get(name, one.annotation) for name, one in self._parameters.items()}
 
     def build(self, found: Mapping[str, Any]) -> Model:
-        """Return an object of the class. Raises `ValueError`, which names the argument.
+        """Construct the settings class from the values in `found`. Raises `ValueError`, which names the bad argument.
 
-        Other names in `found` do not matter: they may be for another release of the program.
+        Names that the class does not take are ignored, because they may be meant for another release of the program.
         """
         given = {name: found[name] for name in self._parameters if name in found}
         if not self._validates_itself:
@@ -72,8 +73,8 @@ class Schema(Generic[Model]):
 
 
 def convert(found: Any, kind: Any) -> Any:
-    """Return what was read from JSON as an object of the declared type. Raises `ValueError`."""
-    kind = getattr(kind, "__supertype__", kind)  # of a `NewType`
+    """Convert the decoded JSON value `found` to the declared type `kind`. Raises `ValueError` if it does not fit."""
+    kind = getattr(kind, "__supertype__", kind)  # unwrap a `NewType`
     origin = get_origin(kind) or kind
     inner = get_args(kind)
     if origin in (Any, Parameter.empty) or (type(found) is origin and not inner):
@@ -93,7 +94,10 @@ def convert(found: Any, kind: Any) -> Any:
 
 
 def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
-    """Return `found` as an object of a class. Raises `ValueError`, or another error if it does not fit at all."""
+    """Convert `found` to the class `kind`, whose type arguments are `inner`.
+
+    Raises `ValueError` for an invalid value, and an error such as `TypeError` if the value has the wrong shape.
+    """
     if isinstance(found, list) and kind in (list, tuple, set, frozenset):
         is_homogeneous = kind is not tuple or ... in inner or not inner
         kinds = (inner or (Any,))[:1] * len(found) if is_homogeneous else inner
@@ -106,7 +110,7 @@ def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
     if kind is float and type(found) is int:
         return float(found)
     if kind.__module__ == "builtins":
-        # Do not call it: `bool("no")` is True.
+        # Never convert by calling a builtin type, which would accept wrong values: `bool("no")` is True.
         raise TypeError
     if has(kind) or is_dataclass(kind) or hasattr(kind, _PYDANTIC_METHOD):
         if not isinstance(found, dict):
@@ -116,16 +120,16 @@ def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
 
 
 def _reason(error: Exception) -> str:
-    """Return in one line why a class refuses its arguments."""
-    if callable(errors := getattr(error, "errors", None)):  # pydantic's
+    """Return a one-line reason from the exception that a settings class's constructor raised."""
+    if callable(errors := getattr(error, "errors", None)):  # pydantic's `ValidationError`
         first = errors()[0]
         return ": ".join((*map(str, first["loc"]), first["msg"]))
-    # attrs adds the field and the value to the text.
+    # Use only the first argument, because the validators of attrs pass the field and the value as further ones.
     return str(error.args[0]) if error.args else type(error).__name__
 
 
 class SettingsView(Generic[Model]):
-    """The newest valid settings below `name/`. The settings of both clients inherit from it."""
+    """The newest valid settings below `name/`. This is the base class of `Settings` and `BlockingSettings`."""
 
     _current: Model
 
@@ -135,9 +139,11 @@ class SettingsView(Generic[Model]):
         self._saved: dict[str, KeyValue] | None = None
         self._schema = Schema(kind)
         self._how_to_enter = how_to_enter
-        """How to enter the view, if nobody has: it knows no settings then. Empty afterwards."""
+        """The statement that error messages suggest for entering the settings. It is cleared once they are loaded, so a
+        non-empty value also means that they have not been entered yet."""
         self._why_invalid = ""
-        """Why the keys make no valid settings, as it was logged; empty if they do."""
+        """Why the current keys are not valid settings, or empty if they are. It is kept so that each problem is logged
+        only once."""
 
     @property
     def current(self) -> Model:
@@ -148,14 +154,18 @@ class SettingsView(Generic[Model]):
         return self._current
 
     def _resume(self) -> None:
-        """Follow the cluster again after a fork. Only the blocking client can."""
+        """Restart the updates after a fork. This hook does nothing here; the blocking client overrides it."""
 
     def _require_new(self) -> None:
         if not self._how_to_enter:
             raise ValueError("settings are entered only once: make others with client.settings()")
 
     def _first_timeout(self, timeout: float | None) -> float | None:
-        """Return how long entering waits. With a file, a server's worker must start before its master gives up."""
+        """Return the timeout for the first read of the settings.
+
+        If a cache file exists and the caller gave no timeout, it is short. During an outage, a web server's worker must
+        start from the file before its master process gives up on it.
+        """
         return CATCH_UP_S if timeout is None and self._file is not None and self._file.exists() else timeout
 
     def _load_first(self, kvs: Mapping[bytes, KeyValue]) -> None:
@@ -168,7 +178,10 @@ class SettingsView(Generic[Model]):
         self._save(kvs)
 
     def _load_last_known(self, error: BaseException) -> bool:
-        """Start from the file if `error` is an outage or a wrong value. Return whether that has worked."""
+        """Load the settings from the cache file, if the first read failed with an outage or an invalid value.
+
+        Return whether that succeeded.
+        """
         if self._file is None or not (isinstance(error, ValueError) or is_outage(error)):
             return False
         try:
@@ -183,14 +196,15 @@ class SettingsView(Generic[Model]):
     def _save(self, kvs: Mapping[bytes, KeyValue]) -> None:
         if self._file is None:
             return
-        # A reader with another class, such as the next release, would take a missing name for its default.
+        # Save every key that could be a setting, not only those that this class uses. A process with another class,
+        # such as the next release, may share the file, and would silently use its default for a missing name.
         named = ((key.removeprefix(self._prefix).decode(errors="replace"), pair) for key, pair in kvs.items())
         if (pairs := {name: pair for name, pair in named if name.isidentifier()}) != self._saved:
             self._saved = pairs
             self._file.write(pairs)
 
     def _update(self, kvs: Mapping[bytes, KeyValue]) -> bool:
-        """Adopt the settings if they are valid, and return whether they have changed."""
+        """Build new settings from `kvs`, and return whether they have changed. Invalid ones are logged and ignored."""
         try:
             found = self._read(kvs)
             why_invalid = ""
@@ -219,11 +233,11 @@ class SettingsView(Generic[Model]):
 
 
 def _value(pair: KeyValue, hint: Any) -> Any:
-    """Return a value as JSON, or as text: `coord put api/colour green` needs no quotes."""
+    """Decode a setting as JSON, or else as plain text, so that `coord put api/colour green` needs no quotes."""
     try:
         found = pair.json()
     except ValueError:
         return pair.value.decode(errors="backslashreplace")
-    # A colour may be called 7.
+    # For a `str` setting, keep text that happens to be valid JSON, such as `7`, as text.
     is_text = hint is str or (hint == (str | None) and found is not None)
     return pair.value.decode() if is_text and not isinstance(found, str) else found

@@ -78,7 +78,8 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         Raises `TimeoutError` after `timeout` seconds; None waits forever.
         """
         if known is None:
-            # After a fork, `current` catches up, and that change counts.
+            # Read `_current` directly. After a fork, `current` would first catch up with the cluster, and a change that
+            # it picked up would then go unreported.
             known = self.current if self._how_to_enter else self._current
         _ = self.current
         timeout_text = f"the settings below {self._prefix_text} have not changed"
