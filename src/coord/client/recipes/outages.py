@@ -1,4 +1,4 @@
-"""Which errors a wait without a limit outlasts, and how it says what it waits for (S45)."""
+"""Helpers for recipes that wait through outages: which errors are retried, and how the wait is logged (S45)."""
 
 from __future__ import annotations
 
@@ -16,31 +16,38 @@ from coord.limits import USER_WAIT_S_MAX
 
 WAIT_LOG: Final = LOG.getChild("waits")
 PAUSE_S: Final = 0.5
-"""Between two tries. Each may cost the cluster an entry, and the end of an outage should be noticed soon."""
+"""The pause between two attempts during an outage. It is not shorter because each attempt may cost the cluster a Raft
+entry, and not longer so that the end of the outage is noticed soon."""
 
 
 def why_unanswered(core: ClientCore) -> str:
-    """Say why a call has no answer. A wait can end before the call fails, and must not look like contention then."""
+    """Return a text that explains why a pending request has had no response yet.
+
+    A wait for a lock can time out before its request fails, and its error must not look like contention then.
+    """
     if core.active is None:
         return core.rotation.why_not_ready or f"no endpoint can be reached: {core.rotation.explain()}"
     return "the cluster has not answered"
 
 
 def report_wait(name: str, error: BaseException, before: BaseException | None) -> None:
-    """Log what `name` waits for, unless the try `before` has failed in the same way."""
+    """Warn that `name` is waiting for the cluster, unless the previous error, `before`, had the same type."""
     if type(error) is not type(before):
         WAIT_LOG.warning("%s waits for the cluster: %s", name, error)
 
 
 class LimitWait:
-    """Lets a call with a timeout wait at a limit of its user for as long as it would wait in an outage (S53)."""
+    """Decides whether to retry a request that a per-user limit rejected (S53).
+
+    Such a request is retried until its timeout, just as it would be during an outage.
+    """
 
     def __init__(self, deadline: float) -> None:
         self.deadline = deadline
         self._refusal: BaseException | None = None
 
     def goes_on(self, error: BaseException, now: float) -> bool:
-        """Return whether the call is to be made again after `PAUSE_S`."""
+        """Return whether to retry after `PAUSE_S`: `error` came from a per-user limit, and enough time is left."""
         if not is_at_limit(error) or now + PAUSE_S + USER_WAIT_S_MAX >= self.deadline:
             return False
         report_wait("a call", error, self._refusal)
@@ -50,7 +57,10 @@ class LimitWait:
 
 @contextmanager
 def polling_at_limit() -> Iterator[None]:
-    """Go on without the watch that the block creates, if a limit of the user refuses it."""
+    """Suppress and log the error if a per-user limit rejects the watch that the block creates.
+
+    The view then works without a watch, by polling.
+    """
     try:
         yield
     except errors.ResourceExhausted as error:
@@ -64,7 +74,10 @@ def _is_transient(error: BaseException) -> bool:
 
 
 def raise_unless_transient(name: str, error: BaseException, before: BaseException | None) -> BaseException:
-    """Log and return a loss or an outage, after which `name` begins again. Raise any other error."""
+    """Log and return `error` if it is an outage or a lost session or lock, so that the caller can start over.
+
+    Raise any other error. `name` says who starts over, and `before` is its previous error, to avoid repeated warnings.
+    """
     while isinstance(error, BaseExceptionGroup):
         if (rest := error.split(_is_transient)[1]) is not None:
             raise rest from rest.__cause__
@@ -78,7 +91,10 @@ def raise_unless_transient(name: str, error: BaseException, before: BaseExceptio
 
 
 def read_with_retry(request: Request[Answer], check: Callable[[], None] = lambda: None) -> Steps[Answer]:
-    """Read, and retry through any outage or limit. `check` is called before each try, and may raise."""
+    """Send a request that is safe to repeat, and retry it through any outage or rate limit.
+
+    `check` is called before each attempt, and may raise to stop the retries.
+    """
     while True:
         check()
         try:

@@ -1,4 +1,4 @@
-"""Runs the steps of recipes on an event loop."""
+"""Drives a recipe's generator on an event loop, by carrying out the requests, watches and pauses that it yields."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ async def run(
     shielded_s: float = math.inf,
     when_sent: Callable[[], object] | None = None,
 ) -> Outcome:
-    """Run a recipe to its end, and return its outcome. Raises what the recipe raises.
+    """Run a recipe's generator to its end, and return its result. Raises what the recipe raises.
 
-    With `shielded_s`, its calls go on even if the caller is cancelled, for this many seconds in all. Then
-    `StepsTimeout` is raised. This costs less than a cancel scope, and is only for steps that wait for no change.
-    `when_sent` is called after the first call was sent, before the wait for its answer.
+    With `shielded_s`, its requests continue even if the caller is cancelled, for at most this many seconds in total,
+    after which `StepsTimeout` is raised. This is cheaper than a shielded cancel scope, but only works for recipes that
+    never wait on a watch. `when_sent` is called after the first request is sent, before its response is awaited.
     """
     is_shielded = shielded_s != math.inf
     deadline = driver.now() + shielded_s if is_shielded else math.inf
@@ -56,9 +56,11 @@ async def run(
             except CoordError as error:
                 if is_shielded and driver.now() >= deadline:
                     raise StepsTimeout from error
-                # S53: the wait in the queue of a limit counts as a pause. During another one, later writes would pass.
+                # S53: a request that a rate limit rejected has already waited in the node's queue. Subtract that time
+                # from the next pause, because a further full pause would let later writes overtake this one.
                 queued_s = driver.now() - began if is_at_limit(error) else 0.0
-                # Steps that choose a timeout have their own way through an outage.
+                # Retry a request that a per-user limit rejected, but only if it uses the default timeout. A recipe that
+                # sets its own timeout handles outages and limits itself.
                 if isinstance(step, CallCluster) and timeout is None:
                     at_limit = at_limit or LimitWait(began + driver.timeout)
                     if at_limit.goes_on(error, driver.now()):
@@ -126,17 +128,19 @@ async def _call_all(driver: Driver, step: CallAll) -> list[Reply[Any] | CoordErr
 async def _await_change(driver: Driver, step: AwaitChange) -> None:
     state = WatchState(0, step.key, step.range_end, step.since, no_put=step.only_deletes)
     subscription = Subscription(state)
-    # If the watch cannot be created, or its start is compacted, the recipe goes on with a read. That read waits for the
-    # cluster, and raises any permanent error.
+    # If the watch cannot be created, or its start revision is compacted, just return. The recipe reads again after
+    # every wait, and that read waits out an outage and raises any permanent error.
     with suppress(ApiError, ConnectionFailed):
         try:
             await driver.subscribe(subscription, None)
         except ResourceExhausted:
-            # The user is at its limit of watches, and the read would succeed. So this would be a busy loop.
+            # The user has reached the limit on watches. The recipe's next read would succeed at once and lead back
+            # here, so pause to avoid a busy loop.
             await driver.loop.sleep(PAUSE_S)
             return
         try:
-            # A watch that is created again ends the wait too, because the connection broke in between.
+            # Wait for the first event, unless one has already arrived. The wait also ends if the watch is re-created
+            # after a broken connection, so that the recipe reads the current state again.
             if not subscription.batches and subscription.error is None:
                 await driver.wait_update(subscription)
         finally:

@@ -1,7 +1,7 @@
-"""The bridge over which threads use the async recipes, which run on the client's thread.
+"""Lets the program's threads use async recipes, which run on the blocking client's background thread.
 
-The state of a recipe belongs to that thread alone. So Ctrl-C cannot interrupt a change of it, and a forked process,
-which gets a new thread, begins without any.
+Only that thread touches a recipe's state. So Ctrl-C, which Python raises in the main thread, cannot interrupt an update
+of the state halfway. A forked child gets a new background thread, and starts without any such state.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ Value = TypeVar("Value")
 
 
 class Entered(Generic[Value]):
-    """One `async with` block on the client's thread, which other threads enter and leave.
+    """A handle by which other threads enter and exit one async context manager on the client's background thread.
 
-    `make` returns the context manager. `undo` returns the request that takes the place of its exit at the end of the
-    interpreter, where the client's thread no longer runs.
+    `make` creates the context manager. `undo` returns a request that is sent instead of running its `__aexit__` during
+    interpreter shutdown, when the client's thread no longer runs.
     """
 
     def __init__(
@@ -53,38 +53,47 @@ class Entered(Generic[Value]):
         self._forks = forks.count()
         self.portal = driver._usable_portal() or driver._new_portal(has_thread=False)
         self._turn = self.portal.driver.loop.lock()
-        """Makes the exit wait for an entry that is being cancelled."""
+        """Serializes entry and exit, so that the exit waits until a cancelled entry has finished unwinding."""
         self._open: tuple[AbstractAsyncContextManager[Value], Value] | None = None
         self._at_end: object = None
         self.is_abandoned: Callable[[], bool] = lambda: False
-        """Tells any thread whether the block's task can never leave it, also before the client's thread has noticed."""
+        """Returns whether the task that entered the block can never exit it, because its event loop was closed. Any
+        thread may call this, even before the client's thread has noticed."""
         self._check_task: Callable[[], object] | None = None
         self._entering: Scope | None = None
         self._kept: tuple[weakref.ref[Any], object] | None = None
-        """The task of `keep_alive`, and its coroutine."""
+        """A weak reference to the task that was passed to `keep_alive`, and a strong reference to its coroutine."""
 
     def keep_alive(self, task: weakref.ref[Any]) -> None:
-        """Keep the caller's task from the garbage collector while the block lasts. Call this before entering.
+        """Protect the caller's asyncio task from garbage collection until the block is exited.
 
-        asyncio refers to a waiting task only weakly. The collector would close its coroutine, which leaves the block
-        while the program goes on. The coroutine is what this keeps, because that refers to the task only while the task
-        waits. To keep a task that has failed would also keep its traceback, and the locks of generators in it.
+        Call this before entering.
+
+        asyncio holds only a weak reference to a waiting task. If the collector closed its coroutine, that would exit
+        the block unexpectedly while the program goes on. This keeps the coroutine and not the task, because the
+        coroutine refers to the task only while it waits. Keeping a failed task would also keep its traceback, and with
+        it any generators that still hold locks.
         """
-        if (get_coroutine := getattr(task(), "get_coro", None)) is not None:  # Trio keeps its tasks itself
+        # Only asyncio's tasks have `get_coro`. Trio needs no help, because it keeps its tasks alive itself.
+        if (get_coroutine := getattr(task(), "get_coro", None)) is not None:
             self._kept = task, get_coroutine()
 
     def _check_kept_task(self) -> None:
-        """Let go of the task once it cannot run any more. While this is polled, the client refers to the block."""
+        """Drop the reference to the caller's coroutine once its task has finished or its event loop is closed.
+
+        This method is polled, and being on the poll list is what keeps this object, and so the coroutine, alive.
+        """
         task = None if self._kept is None else self._kept[0]()
         if task is None or task.done() or task.get_loop().is_closed():
             self._kept = None
             self.portal.stop_polling(self._check_kept_task)
 
     def end_with_event_loop(self, report: Callable[[Value | None], object]) -> None:
-        """Give the block or its entry up if the caller's event loop is closed under it. Call this before entering.
+        """Arrange to exit the block, or cancel its entry, if the caller's event loop is closed in the meantime.
 
-        The client's thread then calls `report` first, with the block's value if it is entered. A task that ends inside
-        the block has left it to a later one on purpose, as with an `AsyncExitStack` or an `asynccontextmanager`.
+        Call this before entering. The client's thread then first calls `report`, with the block's value, or None if it
+        was not entered yet. A task that has finished inside the block does not count: it deliberately left the exit to
+        another task, as with an `AsyncExitStack` or an `asynccontextmanager`.
         """
         loop = current_loop()
         is_closed = loop.closed_check()
@@ -99,7 +108,7 @@ class Entered(Generic[Value]):
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None
             if is_abandoned():
-                self.is_abandoned = lambda: True  # the answer must outlast the task
+                self.is_abandoned = lambda: True  # stay True even after the task is garbage collected
                 report(None if self._open is None else self._open[1])
                 if (caller := task()) is not None:
                     loop.forget(caller)
@@ -110,21 +119,27 @@ class Entered(Generic[Value]):
         self._check_task = check
 
     def _check_event_loop(self) -> None:
-        """Give the block up now if it is abandoned. No event loop announces its closing, so this is polled."""
+        """Exit the block now if the event loop of the task that entered it has been closed.
+
+        Event loops have no hook for their closing, so this method is polled.
+        """
         if self._check_task is not None:
             self._check_task()
 
     def if_not_left_by(self, statement: Statement | None, clean_up: Callable[[], object]) -> None:
-        """Have a function called if the program's `with` statement ends without leaving the block."""
+        """Have `clean_up` run if the program's `with` statement ends without calling `leave`, as after Ctrl-C."""
         if statement is not None:
             self._at_end = statement.at_end(clean_up)
 
     def enter(self) -> Value:
-        """Enter the block. If this raises, the caller has to `leave` it all the same."""
+        """Enter the context manager on the client's thread, and return its value.
+
+        If this raises, the caller must still call `leave`, because the entry may have succeeded on that thread.
+        """
         return self.portal.run(self._enter)
 
     def leave(self, *, has_failed: bool = False) -> None:
-        """Leave the block if it is entered, and wait for that. Raises what the exit raises."""
+        """Exit the context manager if it was entered, and wait until that is done. Raises what `__aexit__` raises."""
         self._at_end = None
         portal = self.portal
         if self._is_gone:
@@ -142,23 +157,29 @@ class Entered(Generic[Value]):
                 portal.close()
 
     async def enter_async(self) -> Value:
-        """Do the same as `enter` for a task of the program's event loop."""
+        """Enter the context manager on the client's thread, without blocking the calling task's event loop."""
         return await self.portal.run_async(self._enter)
 
     async def leave_async(self) -> None:
-        """Do the same as `leave` for a task of the program's event loop, also if the task is cancelled."""
-        self.leave_soon()  # the program's event loop may end before this wait does
+        """Exit the context manager without blocking the calling task's event loop, even if that task is cancelled."""
+        self.leave_soon()  # schedule the exit first, in case the caller's event loop stops during the wait
         if not self._is_gone:
             with current_loop().scope(shield=True), suppress(ClientClosed):
                 await self.portal.run_async(self._leave, True)
 
     @property
     def _is_gone(self) -> bool:
-        """S21: what a forked process has inherited stays the parent's. A closed client has revoked its leases."""
+        """True if there is nothing to exit, because the process has forked or the client is closed.
+
+        S21: what a forked child inherits still belongs to the parent. A closed client has already revoked its leases.
+        """
         return self._forks != forks.count() or self._driver.is_closed or not self.portal.is_running
 
     def leave_soon(self) -> None:
-        """S26: finish in the background what Ctrl-C has interrupted."""
+        """Start exiting the context manager on the client's thread, without waiting for it.
+
+        S26: this ensures that keys are deleted even if the caller cannot wait, as after Ctrl-C.
+        """
         self._at_end = None
         if not self._is_gone:
             self.portal.begin(self._leave, True)
@@ -182,7 +203,9 @@ class Entered(Generic[Value]):
 
     async def _leave(self, has_failed: bool) -> None:
         async with self._turn:
-            self._check_event_loop()  # the garbage collector may end an abandoned block before the next poll
+            # Check for a closed event loop first. The garbage collector may exit an abandoned block before the next
+            # poll, and the problem should still be reported.
+            self._check_event_loop()
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None
             if self._kept is not None:
@@ -191,24 +214,31 @@ class Entered(Generic[Value]):
             if self._open is not None:
                 manager, _ = self._open
                 self._open = None
-                # The error itself stays behind, because its methods are the program's code.
+                # Pass only a generic exception type. The program's real exception stays on its own thread, because its
+                # methods are the program's code, which the client's thread must not run.
                 await manager.__aexit__(Exception if has_failed else None, None, None)
 
 
 class Bridged(ABC, Generic[Value]):
-    """The blocking form of an async context manager that has one block at a time."""
+    """The base class of blocking context managers that wrap an async one, which runs on the client's thread.
+
+    An instance supports only one active `with` block at a time.
+    """
 
     _entered: Entered[Value] | None = None
 
     @abstractmethod
     def _bridge(self) -> Entered[Value]:
-        """Return the next block, to be entered."""
+        """Return a new, not yet entered handle for the async context manager.
+
+        This is called for each `with` statement.
+        """
 
     def _adopt(self, value: Value) -> None:
-        """Take over what the entry has returned."""
+        """Receive the value that the async context manager's `__aenter__` returned. Subclasses override this hook."""
 
     def _after_success(self) -> None:
-        """Check the end of a block that has not raised."""
+        """Run final checks after a `with` block has exited without an exception. Subclasses override this hook."""
 
     def __enter__(self) -> Self:
         statement = take_statement(self)
@@ -224,7 +254,7 @@ class Bridged(ABC, Generic[Value]):
 
     @watched_exit
     def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
-        # There is no call before the `try`, because Ctrl-C could interrupt it.
+        # Make no function call before the `try`: Ctrl-C could interrupt it, and the exit would be skipped.
         if (entered := self._entered) is not None:
             try:
                 entered.leave(has_failed=kind is not None)
@@ -252,7 +282,10 @@ def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math
 
 
 def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:
-    """Run async code. If Ctrl-C cancels it, wait for its cleanup, because the program may end right after this call."""
+    """Run `work` on the client's thread, and block until it has finished.
+
+    If Ctrl-C cancels it, still wait for its cleanup, because the program may exit right after this call.
+    """
     turn = portal.driver.loop.lock()
 
     async def in_turn(step: Callable[[], Awaitable[object]]) -> None:
@@ -268,19 +301,19 @@ def run_to_end(portal: Portal, work: Callable[[], Awaitable[None]]) -> None:
 
 
 async def in_thread(work: Callable[[], Value], name: str) -> Value:
-    """Call a function in a new thread, so that the event loop goes on. A cancellation leaves it running."""
+    """Run a blocking function in a new thread, and await its result. Cancelling the caller does not stop the thread."""
     return await result_of(start_thread(work, name))
 
 
 def start_thread(work: Callable[[], Value], name: str) -> Future[Value]:
-    """Call a function in a new thread."""
+    """Call a function in a new thread, and return a future for its result."""
     outcome: Future[Value] = Future()
     threads.start(settle, outcome, work, name=name)
     return outcome
 
 
 async def result_of(outcome: Future[Value]) -> Value:
-    """Wait for a thread without blocking the event loop."""
+    """Await the result of a future that another thread completes, without blocking the event loop."""
     has_ended = current_loop().event()
     wake = from_any_thread(has_ended.set)
     outcome.add_done_callback(lambda _: wake())

@@ -1,8 +1,9 @@
-"""Ends a `with` block whose `__exit__` Ctrl-C has interrupted at its very start (S26).
+"""Cleans up after a `with` block whose `__exit__` was interrupted by Ctrl-C before its first line ran (S26).
 
-Python handles signals when a function starts, which is before any `try` in it. But a `with` statement looks `__exit__`
-up before it enters, and drops it when it ends in any way. So each statement gets an `__exit__` of its own, and a weak
-reference to that reports the end.
+Python checks for signals when a function starts, before any `try` in that function can catch the exception. The
+workaround relies on the fact that a `with` statement looks up `__exit__` before entering, and drops that reference
+however it ends. So each statement gets its own `__exit__` object, and a weak reference callback on that object signals
+that the statement has ended.
 """
 
 from __future__ import annotations
@@ -18,27 +19,36 @@ from types import FrameType, MethodType
 from typing import Final, TypeVar, cast
 
 Method = TypeVar("Method", bound=Callable[..., None])
-_LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")  # the latter since Python 3.14
+_LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")  # Python 3.14 uses LOAD_SPECIAL
 _latest: Final = threading.local()
-"""Its `statement` is a weak reference to the one that this thread is about to enter."""
+"""Thread-local state. Its `statement` attribute is a weak reference to the `Statement` of the `with` statement that
+this thread is about to enter."""
 
 
 class Statement(partial[None]):
-    """The `__exit__` of one `with` statement. Python would drop a bound method before calling it."""
+    """The `__exit__` callable of one execution of a `with` statement, which lives exactly as long as that statement.
+
+    A bound method would not do, because Python unpacks and frees it before making the call.
+    """
 
     frame: FrameType
 
     @property
     def is_in_coroutine(self) -> bool:
-        """True if the statement stands in an `async def`, and so needs its event loop to reach its end."""
+        """True if the `with` statement is in an `async def`, so that it can only end while its event loop runs."""
         return bool(self.frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR))
 
     def at_end(self, clean_up: Callable[[], object]) -> object:
-        """Have a function called at the end of the statement, unless the result is dropped before."""
+        """Arrange for `clean_up` to be called when the `with` statement ends.
+
+        The caller must keep the returned weak reference. Dropping it cancels the callback.
+        """
         frame = self.frame
 
         def end(_: object) -> None:
-            # The garbage collector reports a generator's statement before the rest of its block has run.
+            # Clean up only if the frame that runs the `with` statement dropped it. When a suspended generator is
+            # garbage collected, this callback fires before the rest of its block has run, and the normal exit is still
+            # to come.
             if sys._getframe().f_back is frame:
                 clean_up()
 
@@ -54,7 +64,9 @@ class _Exit:
             return self._method
         frame = sys._getframe(1)
         if frame.f_code.co_code[frame.f_lasti] != _LOOKUP_BY_WITH:
-            return MethodType(self._method, manager)  # other code may drop it while the block goes on
+            # The lookup does not come from a `with` statement. Other code may drop the method while the block is still
+            # running, so its lifetime means nothing.
+            return MethodType(self._method, manager)
         statement = Statement(self._method, manager)
         statement.frame = frame
         _latest.statement = weakref.ref(statement)
@@ -67,7 +79,10 @@ def watched_exit(method: Method) -> Method:
 
 
 def take_statement(manager: object) -> Statement | None:
-    """Return the statement that is entering `manager`, if any. Call it before a wait lets other greenlets run."""
+    """Return the `with` statement that is entering `manager` on this thread, or None if there is none.
+
+    Call this before anything that blocks, because another greenlet could then overwrite the thread-local record.
+    """
     reference = vars(_latest).pop("statement", None)
     statement: Statement | None = None if reference is None else reference()
     return statement if statement is not None and statement.args[0] is manager else None

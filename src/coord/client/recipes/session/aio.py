@@ -73,7 +73,7 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
         return self.was_closed
 
     def again(self) -> Session:
-        """Return a new session like this one, to be entered; it gets a lease of its own."""
+        """Return a new session with the same TTL. It gets a lease of its own when it is entered."""
         return Session(
             self.driver, self.nursery, self._keepalive, self._key_watchers, self._clock, self._requested_ttl_s
         )
@@ -111,11 +111,11 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     def double_barrier(self, name: Key, parties: int) -> DoubleBarrier:
         """Enter and leave a block together with others: `async with session.double_barrier("step-1", 3): ...`.
 
-        Entering waits until `parties` sessions have come. The end of the block waits until all of them have reached it.
-        Further sessions make the next round. All must give the same number.
+        Entering waits until `parties` sessions have arrived. The end of the block waits until all of them have reached
+        it. Further sessions form the next round. All must pass the same number.
 
         A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
-        Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
+        Entering raises `SessionLost` if the session is lost; a loss inside the block does not end the block.
         """
         return DoubleBarrier(self, party_of(self.lease_deadline, name, parties))
 
@@ -169,14 +169,15 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     async def partitions(
         self, group: Key, names: Iterable[Key], work: Callable[[Partition], Awaitable[object]]
     ) -> None:
-        """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
+        """Share `names` evenly among the workers of `group`, and run `work(partition)` for each name owned here.
 
-        Each name gets a task. It is cancelled, and has ended, before the name moves.
+        Each name gets a task, which is cancelled and has ended before the name moves to another worker. When a worker
+        joins or leaves, only its share moves. While the workers have different lists, a name goes to a worker that
+        lists it.
 
-        A worker that joins or leaves moves only its share. While lists differ, a name goes to a worker that lists it.
-        Work that returns keeps its name. If work raises, this worker leaves the group, and the call raises that error.
-
-        The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
+        If the work returns, this worker keeps the name. If the work raises, this worker leaves the group, and the call
+        raises that error. The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the
+        session is lost.
         """
         require_async(work)
         await work_on_share(self, self._key_watchers, worker_of(self.lease_deadline, group, names), work)

@@ -11,7 +11,10 @@ from coord.client.txn import Key
 
 
 class SessionLocks(Generic[Context]):
-    """The four kinds of locks. `Context` is what the program enters."""
+    """The `lock`, `read_lock`, `write_lock` and `semaphore` methods of a session.
+
+    `Context` is the type of context manager that they return, which differs between the async and the blocking client.
+    """
 
     lease_deadline: LeaseDeadline
 

@@ -1,6 +1,6 @@
 """The session of the blocking client, with a method for each recipe that needs a lease.
 
-A command loads the larger recipes when it uses them, so that `coord lock` starts sooner.
+The larger recipes are imported on first use, so that commands such as `coord lock` start faster.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
         return self.was_closed
 
     def again(self) -> BlockingSession:
-        """Return a new session like this one, to be entered; it gets a lease of its own."""
+        """Return a new session with the same TTL. It gets a lease of its own when it is entered."""
         return BlockingSession(self.driver, self._requested_ttl_s)
 
     def _lock(
@@ -83,11 +83,11 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
     def double_barrier(self, name: Key, parties: int) -> barrier_sync.BlockingDoubleBarrier:
         """Enter and leave a block together with others: `with session.double_barrier("step-1", 3): ...`.
 
-        Entering waits until `parties` sessions have come. The end of the block waits until all of them have reached it.
-        Further sessions make the next round. All must give the same number.
+        Entering waits until `parties` sessions have arrived. The end of the block waits until all of them have reached
+        it. Further sessions form the next round. All must pass the same number.
 
         A party whose block raises leaves at once, without waiting. One that crashes leaves when its lease expires.
-        Entering raises `SessionLost` if the session is lost; a loss inside the block does not end it.
+        Entering raises `SessionLost` if the session is lost; a loss inside the block does not end the block.
         """
         return barrier_sync.BlockingDoubleBarrier(self, barrier_steps.party_of(self.lease_deadline, name, parties))
 
@@ -154,14 +154,15 @@ class BlockingSession(SessionLocks[AcquirableLock[BlockingLock]], BlockingLeaseH
     def partitions(
         self, group: Key, names: Iterable[Key], work: Callable[[partitions_sync.BlockingPartition], object]
     ) -> None:
-        """Share `names` evenly with the other workers of `group`, and run `work(partition)` for each name of this one.
+        """Share `names` evenly among the workers of `group`, and run `work(partition)` for each name owned here.
 
-        Each name gets a thread. It has to return when `partition.lost` is set, and only then does the name move.
+        Each name gets a thread. The work must return when `partition.lost` is set, and only then does the name move to
+        another worker. When a worker joins or leaves, only its share moves. While the workers have different lists, a
+        name goes to a worker that lists it.
 
-        A worker that joins or leaves moves only its share. While lists differ, a name goes to a worker that lists it.
-        Work that returns keeps its name. If work raises, this worker leaves the group, and the call raises that error.
-
-        The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the session is lost.
+        If the work returns, this worker keeps the name. If the work raises, this worker leaves the group, and the call
+        raises that error. The call returns when the session is closed. It raises `LockLost` or `SessionLost` if the
+        session is lost.
         """
         work_kinds.require_plain(work)
         partitions_sync.work_on_share(self, partitions_steps.worker_of(self.lease_deadline, group, names), work)
