@@ -1,7 +1,7 @@
-"""What a connection does: its traffic in the last seconds, its leases and its watches.
+"""Statistics of one client connection: its traffic in the last few seconds, its leases and its watches.
 
-The connection adds to plain numbers for each frame. Rates need no clock there, because the node ends a period for all
-connections with traffic at once.
+For each frame, the connection only increments plain counters. It needs no clock to compute rates, because the node
+periodically ends the measuring period for all connections with traffic at once.
 """
 
 from __future__ import annotations
@@ -12,33 +12,35 @@ from typing import Final
 from attrs import define, field
 
 Traffic = tuple[int, int, int]
-"""`(requests, received_bytes, sent_bytes)`."""
+"""The traffic counters of one connection: `(requests, received_bytes, sent_bytes)`."""
 NO_TRAFFIC: Final[Traffic] = (0, 0, 0)
 _NEWEST_LEASES: Final = 1_024
-"""These are never pruned, because their grants may not be applied yet."""
+"""This many of a connection's newest leases are never pruned, because their grants may not be applied yet."""
 
 
 @define(eq=False)
 class Activity:
-    """The numbers are those of the current period. All sinks of a connection share one `Activity`."""
+    """Traffic counters of one connection for the current measuring period. All its sinks share one `Activity`."""
 
     requests: int = 0
     received_bytes: int = 0
     sent_bytes: int = 0
     before: Traffic = NO_TRAFFIC
-    """The period before."""
+    """The traffic of the previous measuring period."""
     leases: dict[int, None] = field(factory=dict)
-    """Those that it has asked for or renewed. Some may have ended."""
+    """The ids of the leases that this connection has requested or renewed. Some may have ended since."""
     watches: int = 0
     is_open: bool = False
-    """True while the client listener has the connection."""
+    """True while the connection is open, and registered with the client listener."""
     on_traffic: Callable[[Activity], None] | None = None
-    """Called once, at the next bytes. So the node need not visit idle connections."""
+    """A one-shot callback for the next time that bytes are read or written.
+
+    The node learns from it that an idle connection has become active, and so never has to poll idle connections."""
     _leases_max: int = 2 * _NEWEST_LEASES
 
     @property
     def traffic(self) -> Traffic:
-        """The sums of both periods."""
+        """The traffic of the current and the previous measuring period, added up."""
         requests, received_bytes, sent_bytes = self.before
         return requests + self.requests, received_bytes + self.received_bytes, sent_bytes + self.sent_bytes
 
@@ -51,7 +53,7 @@ class Activity:
             self.on_traffic = None
 
     def end_period(self, lease_exists: Callable[[int], bool]) -> None:
-        """Begin the next period. Ended leases are dropped when the table has doubled."""
+        """Start a new measuring period, and drop ended leases from `leases` if that table has doubled in size."""
         self.before = self.requests, self.received_bytes, self.sent_bytes
         self.requests = self.received_bytes = self.sent_bytes = 0
         if len(self.leases) > self._leases_max:
@@ -61,11 +63,11 @@ class Activity:
             self._leases_max = 2 * len(self.leases)
 
     def note_leases(self, leases: Iterable[int]) -> None:
-        """Note grants or renewals."""
+        """Record that this connection has requested or renewed these leases."""
         self.leases.update(dict.fromkeys(leases))
 
     def add_traffic(self, other: Activity) -> None:
-        """Add the traffic of another connection, period by period."""
+        """Add another connection's counters to these, for both the current and the previous measuring period."""
         self.requests += other.requests
         self.received_bytes += other.received_bytes
         self.sent_bytes += other.sent_bytes

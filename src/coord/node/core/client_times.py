@@ -1,7 +1,8 @@
-"""Sums up whose requests take the time of the main loop.
+"""Adds up how much time the main loop spends on the requests of each client.
 
-A slow request names a victim as readily as its cause, and traffic does not show a small request that costs much. So
-the parts report each costly step here, from times that they take anyway. An ordinary request never comes here.
+The log of slow requests cannot identify a client that overloads a node, because its victims' requests are slow too.
+Traffic counters miss small requests that are expensive to serve. So the parts of the node report each expensive
+processing step here, using clock readings that they take anyway. Ordinary requests are never reported.
 """
 
 from __future__ import annotations
@@ -19,16 +20,24 @@ from coord.protocol.entries import Frame
 from coord.types import program_of
 
 COSTLY_S: Final = 0.0005
-"""Shorter steps fill the loop only in such numbers that the traffic shows their client."""
+"""Processing steps shorter than this are not charged to a client.
+
+A client needs so many short steps to saturate a node that its request rate gives it away."""
 _STEP_S_MAX: Final = 0.25
-"""Work is done in far shorter steps. In a longer one the process was paused, which is not the client's doing."""
+"""A single step is charged to a client with at most this time.
+
+Real work is split into far shorter steps, so a longer one means that the process was paused, which is not the client's
+fault."""
 _KINDS_MAX: Final = 16
-"""Of one client."""
+"""At most this many distinct pairs of operation and key prefix are tracked for one client."""
 
 
 @frozen
 class ClientTime:
-    """The time that a program has taken. `operation` and `prefix` are those of its requests that took most."""
+    """The time that the main loop has spent on one client program.
+
+    `operation` and `prefix` describe the kind of request that accounts for most of that time.
+    """
 
     client: str | None
     user: str | None
@@ -47,12 +56,12 @@ class _Spent:
 
 @define
 class ClientTimes:
-    """The processes and connections of one program and user count together, if they are on one host."""
+    """Accumulates loop time by client. Connections with the same program name, user and host count as one client."""
 
     _spent: dict[tuple[str, str | None, str], _Spent] = field(factory=dict)
 
     def add(self, sink: Sink, code: int, arguments: Any, took_s: float) -> None:
-        """Count a step of a request that took `COSTLY_S` or more."""
+        """Charge the client for one processing step of a request. Callers report only steps of `COSTLY_S` or more."""
         if sink.login is SYSTEM:
             return
         who = client_of(sink)
@@ -69,11 +78,14 @@ class ClientTimes:
             spent.by_kind_s[kind] += took_s
 
     def add_writes(self, sink: Sink, frame: Frame, took_s: float) -> None:
-        """Count a step of an entry that has only this client's writes. The first stands for all."""
+        """Charge the client for a step in applying a log entry that contains only this client's writes.
+
+        The whole time is attributed to the operation and key prefix of the first write in `frame`.
+        """
         self.add(sink, *first_write(frame), took_s)
 
     def take(self) -> list[ClientTime]:
-        """Return the times since the last call."""
+        """Return the time that each client has used since the last call, and reset the totals."""
         times = [
             ClientTime(client or None, user, one.peer, *max(one.by_kind_s, key=one.by_kind_s.__getitem__), one.total_s)
             for (client, user, _), one in self._spent.items()

@@ -1,4 +1,4 @@
-"""What nearly all parts of a node need, so that each names only its own collaborators."""
+"""The objects that nearly all parts of a node need, bundled so that a part declares only its own dependencies."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from coord.store.port import StorePort
 
 @frozen(eq=False, repr=False)
 class Context:
-    """Exists before any part. `options` are those of the start."""
+    """The objects that all parts of a node share. It is created before any part.
+
+    `options` has the settings as they were when the node started.
+    """
 
     options: Options
     env: Environment
@@ -34,10 +37,10 @@ class Context:
     schedule: Schedule
     outbox: Outbox
     new_number: Callable[[], int]
-    """Makes the id of a ReadIndex round or a call. It is never used again, not even after a restart."""
+    """Returns a new id for a ReadIndex round or a call to another member. No id is reused, even after a restart."""
     life_cycle: LifeCycle
     on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
-    """Each is called when a client has gone. A part that keeps something for clients adds its `forget` here."""
+    """Callbacks for when a client disconnects. A part that keeps per-client state adds its `forget` method here."""
     client_times: ClientTimes = Factory(ClientTimes)
     line_rates: LineRates = Factory(lambda self: LineRates(self.env.log, self.env.clock), takes_self=True)
 
@@ -48,9 +51,9 @@ def _copied(path: str) -> Any:
 
 @define(eq=False, repr=False)
 class Part:
-    """A part of a node. It copies the context into attributes, which saves each request some lookups.
+    """The base class of a node's parts. It copies the context into attributes, to save lookups on each request.
 
-    Parts refer to each other in cycles. So each needs `repr=False`, or its repr would take gigabytes.
+    Parts refer to each other in cycles. So every subclass needs `repr=False`, or its repr would take gigabytes.
     """
 
     context: Context = field(repr=False)

@@ -1,11 +1,12 @@
-"""Bounds the log lines that clients cause by what they do. Pure: the clock is an argument.
+"""Rate-limits the log lines that clients' actions cause. Pure: the clock is an argument.
 
-Each line takes a token from three buckets: that of its user, that of its program, and that of the thing that it is
-about. So a program that clears one prefix all day silences neither its user's other programs nor its own other deletes.
+Each line takes a token from three buckets: one for the user, one for the client program, and one for the subject of the
+line, such as a key prefix. So a program that clears one prefix all day suppresses neither the lines of its user's other
+programs nor those of its own other deletes.
 
-A program is known by its name and its host, because all of etcd's clients in one language have the same name. Without
-authentication they also share one user, and a service on a few hosts could use up all lines of that user. So the last
-part of a user's bucket is kept for programs that have caused hardly any lines.
+A program is identified by its name and its host, because all etcd clients in one language have the same name. Without
+authentication they also share one user, and a service on a few hosts could use up all tokens of that user. So the last
+tokens in a user's bucket are reserved for programs that have caused hardly any lines.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ from coord.types import host_of, program_of
 
 @define(eq=False)
 class LineRates:
-    """Each bucket is stored as the time at which it will be full again."""
+    """Token buckets for log lines. Each bucket is stored as the time at which it will be full again."""
 
     log: Log
     clock: Callable[[], float]
     _full_at: OrderedDict[Hashable, float] = field(factory=OrderedDict)
 
     def admits(self, kind: str, user: str | None, client: str | None, peer: str | None, subject: Hashable) -> bool:
-        """Return whether a line may be written. Otherwise it is counted, as a repeat of `log.rate.reached`."""
+        """Return True if the rate limits allow this log line. If they do not, report `log.rate.reached` instead."""
         now = self.clock()
         of_user = kind, user or ""
         of_program = (*of_user, program_of(client or ""), host_of(peer or ""))
@@ -50,7 +51,8 @@ class LineRates:
         full_at = {key: max(self._full_at.get(key, now), now) + each_s for key, (_, each_s) in buckets.items()}
         if any(full_at[key] - now > burst * each_s for key, (burst, each_s) in buckets.items()):
             if of_program in self._full_at:
-                # A program that goes on causing lines must not count as quiet just because they are refused.
+                # A program that keeps causing lines must go on counting as busy while those lines are suppressed.
+                # Otherwise it would get the tokens that are reserved for quiet programs.
                 self._full_at[of_program] = max(self._full_at[of_program], busy_until + LINES_OF_PROGRAM[1])
             self.log("log.rate.reached", kind=kind, user=user or None, client=client or None)
             return False

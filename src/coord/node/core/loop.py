@@ -1,14 +1,14 @@
-"""Runs the turns of all parts of a node in one task.
+"""The main loop of a node, which runs the turns of all its parts in one task.
 
-A part has state, an inbox and a synchronous turn. Filling an inbox calls `wake`. The loop then runs the turns in a
-fixed order, once per pass of Trio's scheduler. So connections that became readable in one pass share one batch, one
-write to the log, and one frame of replies each.
+A part has state, an inbox, and a synchronous method, its *turn*, that handles the inbox. Whoever fills an inbox calls
+`wake`. The loop then makes a *pass*: it runs the turns in a fixed order, once per pass of Trio's scheduler. So
+connections that became readable together share one batch and one write to the log, and each gets one frame of replies.
 
-Most passes only serve clients' puts and gets. These wake the loop by `wake_for_requests`, and run only the turns whose
-inbox is filled. Everything else is rare, and runs all turns.
+Most passes only serve clients' puts and gets. These requests wake the loop with `wake_for_requests`, which runs only
+the turns whose inbox is not empty. All other work is rare, and runs all turns.
 
-If one task reads all connections, the turns run in its step, after the last connection. A separate step would take a
-tenth of a single request's time.
+If a single task (the poller) reads all connections, it calls the turns itself after reading the last connection.
+Switching to the loop's own task would add a tenth to the latency of a single request.
 """
 
 from __future__ import annotations
@@ -20,14 +20,16 @@ import trio
 from coord.runtime.poller import Poller, existing_poller
 
 _POLL_S = 0.005
-"""Only a shutdown polls, and this keeps it short."""
+"""How long `Loop.poll` sleeps. Only a shutdown polls, and a short interval keeps the shutdown quick."""
 STALL_S = 0.05
-"""Ten times a turn's budget. A longer one is only reported."""
+"""A turn that blocks the loop for this long is reported as a stall, but is not interrupted.
+
+This is ten times the time budget of a turn."""
 
 Turn = Callable[[], bool]
-"""Handles what is in a part's inbox. Returns True if it stopped early to let others run."""
+"""A method that handles a part's inbox. It returns True if it stopped with work left, to let other parts run."""
 Step = tuple[object, Turn]
-"""A turn, and before it the inbox that must be true for it to run in a pass for requests."""
+"""A pair `(inbox, turn)`. A pass that only serves puts and gets skips the turn unless `inbox` is truthy."""
 
 
 class Loop:
@@ -39,29 +41,29 @@ class Loop:
         self._steps: Sequence[Step] = ()
         self._is_steady: Callable[[], bool] = bool
         self.runs_all = True
-        """True if all remaining turns of this pass run."""
+        """True if the rest of the current pass runs every turn, and not only those whose inbox has work."""
         self._next_runs_all = True
         self._poller: Poller | None = None
         self._task: trio.lowlevel.Task | None = None
         self._is_dirty = False
         self._is_scheduled = False
-        """True if the poller runs the turns once it has read all sockets."""
+        """True if the poller task has agreed to run the next pass as soon as it has read all sockets."""
         self._failure: BaseException | None = None
         self.passes = 0
         self.stalls = 0
         """How many turns blocked the loop for `STALL_S` or more."""
 
     def wake(self) -> None:
-        """Run all turns soon, because an inbox was filled."""
+        """Schedule a pass that runs the turns of all parts. Call it after filling a part's inbox."""
         self.runs_all = self._next_runs_all = True
         self.wake_for_requests()
 
     def run_all(self) -> None:
-        """Run all remaining turns of this pass."""
+        """Make the current pass run all its remaining turns, even those that a pass for requests would skip."""
         self.runs_all = True
 
     def wake_for_requests(self) -> None:
-        """Run the turns that serve puts and gets soon."""
+        """Schedule a pass that needs to run only the turns that serve puts and gets."""
         self._is_dirty = True
         if self._task is None or self._is_scheduled:
             return
@@ -73,9 +75,10 @@ class Loop:
             trio.lowlevel.reschedule(task)
 
     async def run(self, steps: Sequence[Step], is_steady: Callable[[], bool]) -> None:
-        """Run until cancelled. An exception from a turn ends the node (law 7).
+        """Run passes until cancelled. An exception from a turn ends the node (law 7).
 
-        `is_steady` returns False while a part waits for the progress of others. Then every pass runs all turns.
+        `is_steady` returns False while some part is waiting for other parts to make progress. During that time, every
+        pass runs all turns.
         """
         self._steps = steps
         self._is_steady = is_steady
@@ -90,12 +93,12 @@ class Loop:
                 await trio.lowlevel.checkpoint()
 
     async def poll(self) -> None:
-        """Run all turns, and let a moment pass."""
+        """Schedule a pass of all turns, and sleep briefly so that it can run."""
         self.wake()
         await trio.sleep(_POLL_S)
 
     def run_pass(self) -> None:
-        """Run each turn once that may have work."""
+        """Make one pass: call, in order, the turn of each part that may have work."""
         self.passes += 1
         self.runs_all, self._next_runs_all = self._next_runs_all, False
         clock = self._clock
@@ -113,8 +116,11 @@ class Loop:
             self._next_runs_all = not self._is_steady()
 
     def _run_after_reading(self) -> None:
-        """Run the turns in the task that reads the sockets. Their errors end the node, not that task."""
-        # The loop may have been cancelled meanwhile.
+        """Run a pass inside the poller task, which reads the sockets.
+
+        An exception from a turn is stored for `run` to raise, so that it ends the node instead of the poller.
+        """
+        # The loop's task may have been cancelled since this call was scheduled.
         if self._task is not None:
             self._is_dirty = False
             try:

@@ -33,13 +33,15 @@ from coord.store.data_directory import DataDirectory
 from coord.store.snapshot.jobs import Translate
 
 TICKS_PER_HEARTBEAT = 5
-"""Raft's ticks are short, because the fast elections of voters are two of them apart (S10)."""
+"""A Raft tick is a fraction of the heartbeat interval, because it has to time fast elections.
+
+In a fast election, the voters campaign one after another, two ticks apart (S10)."""
 _FRAME_BITS = 40
 
 
 @frozen
 class Options:
-    """The settings of a node. Names are those of the flags, with the unit at the end."""
+    """The settings of a node. They are named after the command-line flags, with the unit as a suffix."""
 
     name: str
     member_id: int
@@ -50,21 +52,23 @@ class Options:
     incarnation: int = 1
     boot: int = 1
     nonce: int = 1
-    """These three name one start of one data directory (S1)."""
+    """Together, `incarnation`, `boot` and `nonce` identify one start of one data directory (S1)."""
     listing: Listing = field(factory=Listing)
     listen_urls: tuple[str, ...] = ()
-    """Where this node listens for members. Another member's log names these URLs if this one looks like a clone."""
+    """Where this node listens for other members. They log these URLs if this node appears to be a clone."""
     bootstrap_id: int = 0
-    """Equal for members with the same flags. 0 for a member that joined an existing cluster."""
+    """A hash that is equal for members that bootstrap with the same flags. 0 if this member joined a cluster."""
     is_joining: bool = False
-    """It joined an existing cluster, and is blank until its incarnation is published (S1)."""
+    """True if this member joined an existing cluster.
+
+    Its vote does not count until the Raft log records the id (incarnation) of its data directory (S1)."""
     auto_rejoin: bool = False
-    """As the leader, it replaces a member that answers with an empty data directory."""
+    """If True, this node, while it leads, replaces any member that comes back with an empty data directory."""
     heartbeat_s: float = 0.1
     election_s: float = 1.0
     suspicion_s: float = field()
     request_timeout_s: float = Factory(lambda options: 5.0 + 2 * options.peer_timeouts.slack_s, takes_self=True)
-    """For a request that names none. A write through a follower takes two round trips."""
+    """The timeout for requests that specify none. It allows for the two round trips of a write via a follower."""
     max_request_bytes: int = 1536 * 1024
     max_txn_ops: int = 128
     quota_bytes: int = 2 * 1024**3
@@ -74,39 +78,41 @@ class Options:
     snapshot_count: int = 10_000
     catch_up_entries: int = CATCH_UP_ENTRIES
     catch_up_entries_max: int = CATCH_UP_ENTRIES_MAX
-    """How many log entries stay in memory for members that lag behind, and at most for one that is being served."""
+    """The most log entries that stay in memory for a lagging member that is actively catching up.
+
+    `catch_up_entries` is the normal number that is kept for lagging members."""
     client_records_max: int = CLIENT_RECORDS_MAX
     progress_interval_s: float = WATCH_PROGRESS_INTERVAL_S_DEFAULT
     release: Release = OWN
     needs: int = 1
-    """The cluster version that the data directory needs."""
+    """The cluster version that a release must support to read this data directory."""
     finish_upgrade_after_s: float = FINISH_UPGRADE_AFTER_S_DEFAULT
     has_peer_tls: bool = False
-    """Peer links need a certificate of the cluster's CA."""
+    """True if links between members require a certificate from the cluster's CA."""
     key: bytes = b""
-    """That of this host, as in `Member.key`. Only a node with `HostFiles` has one."""
+    """Identifies this host's TLS key, in the form of `Member.key`. Empty unless the node uses `HostFiles`."""
     member_keys: MemberKeys | None = None
-    """What `HostFiles.member_keys` had at the start."""
+    """The members' registered keys, as `HostFiles.member_keys` had them when the node started."""
     seed_urls: tuple[str, ...] = ()
-    """Where to ask for members that are not at their peer URLs, from `coord renumber --member`."""
+    """Extra URLs at which to look for members that have changed address. Set by `coord renumber --member`."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
-    """How long a login lasts for connections that begin later."""
+    """How long the token from a login remains valid for new connections."""
     is_audited: bool = False
-    """Each change of a client is logged."""
+    """If True, every change that a client makes is written to the audit log."""
     is_audit_strict: bool = False
-    """Writes are refused while the log takes no lines."""
+    """If True, writes are refused while audit lines cannot be written to the log output."""
     records_authors: bool = True
     founds_newest: bool = False
-    """A new cluster begins with the newest cluster version that the members know who run by then."""
+    """If True, a new cluster starts at the newest cluster version that all its running members support."""
     hash_check_interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
-    """Time between hash checks. With 0, only when a member has come back."""
+    """The time between corruption checks. With 0, hashes are compared only when a member has come back."""
 
     backup_directory: Path | None = None
-    """Where this member writes scheduled backups, if it does."""
+    """The directory in which this member writes scheduled backups, or None if it writes none."""
     backup_interval_s: float = BACKUP_INTERVAL_S_DEFAULT
     backups_kept: int = BACKUPS_KEPT_DEFAULT
     archive: Path | None = None
-    """The directory for copies of the log."""
+    """The directory in which copies of the Raft log are archived, or None for no archive."""
 
     @suspicion_s.default
     def _default_suspicion(self) -> float:
@@ -118,14 +124,17 @@ class Options:
 
     @property
     def initial_configuration(self) -> Configuration | None:
-        """Who votes before there is a cluster. None for a member that joined one."""
+        """The voters before the cluster is bootstrapped. None for a member that joined an existing cluster."""
         if self.is_joining:
             return None
         return Configuration(frozenset(member.id for member in self.members))
 
     @property
     def first_number(self) -> int:
-        """Frames, ReadIndex rounds and calls get numbers above this. So none is used again after a restart."""
+        """The number above which this boot assigns ids to frames, ReadIndex rounds and calls to other members.
+
+        It is derived from the boot counter, so that no id is reused after a restart.
+        """
         return self.boot << _FRAME_BITS
 
     @property
@@ -135,7 +144,7 @@ class Options:
 
     @property
     def lease_ttl_s_min(self) -> int:
-        """The lower bound of etcd: a lease must outlive one election, or every change of leaders would end it."""
+        """The minimum TTL of a lease, as in etcd. A lease must outlive an election, or each one would end it."""
         return -int(-1.5 * self.election_s // 1)
 
     @property
@@ -146,11 +155,14 @@ class Options:
 
 @frozen
 class Environment:
-    """All that a simulator replaces (law 10): clock, randomness, threads, network, disk, log and metrics."""
+    """The node's access to the outside world, which a simulator replaces (law 10).
+
+    This covers the clock, randomness, threads, network, disk, logging and metrics.
+    """
 
     clock: Callable[[], float]
     new_id: Callable[[], int]
-    """Draws from 1 … 2⁶³−1."""
+    """Returns a random id between 1 and 2⁶³−1."""
     log: Log
     log_worker: Worker
     store_worker: Worker
@@ -162,32 +174,34 @@ class Environment:
     snapshots: Path
     """The directory for snapshot files."""
     randomness: random.Random
-    """For timeouts and backoff. What must not be guessed comes from `new_id`."""
+    """The random generator for timeouts and backoff. Values that must be unguessable come from `new_id`."""
     count_requests: Callable[[], int]
     count_plain_links: Callable[[], int]
     are_buffers_tight: Callable[[], bool]
-    """Returns True while the buffers of all clients have no capacity for a large reply."""
+    """Returns True while the memory budget that all clients' buffers share has no room for a large reply."""
     observe_sync: Callable[[float], None]
     observe_commit: Callable[[float], None]
     login_worker: Worker
-    """Hashes passwords."""
+    """The worker thread that hashes passwords."""
     archive_worker: Worker
-    """Writes the archive. Its disk may hang, so it should do nothing else."""
+    """The worker thread that writes the log archive. That disk may hang, so the thread should have no other jobs."""
     write_for_etcd: Translate | None
-    """Makes backups that etcd can restore."""
+    """Converts a backup into a snapshot file that etcd can restore."""
     backup_worker: Worker
-    """Writes backups by schedule, perhaps to a slow or dead network disk."""
+    """The worker thread that writes scheduled backups, possibly to a slow or dead network disk."""
     directory_worker: Worker
-    """Writes what the data directory remembers of other members. New links wait for it, so it has no long jobs."""
+    """The worker thread that saves what this node knows about other members to the data directory.
+
+    New peer links wait for these writes, so the thread must not be given long jobs."""
     authors: Path
-    """The file with the record of authors."""
+    """The file that records which client made each revision."""
     author_worker: Worker
-    """Writes and searches that file. Nothing else waits for it."""
+    """The worker thread that writes and searches the `authors` file. No other work waits for this thread."""
     is_log_stuck: Callable[[], bool]
     explain_stall: Callable[[float], dict[str, object]]
-    """See `StallCauses.explain`."""
+    """Given the length of a stall that has just ended, returns log fields on its cause (`StallCauses.explain`)."""
     wall_clock: Callable[[], float]
     due_pause_s: Callable[[], float]
-    """How long to pause after a slice of long work on the loop: see `Throttle`."""
+    """Returns how long a long-running job on the loop should pause after its latest slice. See `Throttle`."""
     cpu_usage: Callable[[], float]
-    """How much of the CPU time that the node can have it has used lately: see `CpuUsage`."""
+    """Returns the fraction of its available CPU time that the node has recently used. See `CpuUsage`."""

@@ -16,12 +16,12 @@ class Outbox:
     """Remembers which connections have something to send."""
 
     on_reply: Callable[[Sink, bytes], None] | None = None
-    """Sees each reply, while the audit waits for one."""
+    """A hook that is called with each reply. It is set only while the audit awaits the reply to an admin request."""
     touched: dict[Sink, None] = field(factory=dict)
 
     @property
     def touched_count(self) -> int:
-        """How many connections the next turn flushes."""
+        """How many connections have buffered output for the next turn to flush."""
         return len(self.touched)
 
     def touch(self, sink: Sink) -> None:
@@ -42,7 +42,7 @@ class Outbox:
         self.touched[sink] = None
 
     def turn(self) -> bool:
-        """Flush every connection that was touched."""
+        """Flush every connection for which something was buffered since the last turn."""
         if self.touched:
             touched = [*self.touched]
             self.touched.clear()

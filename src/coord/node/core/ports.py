@@ -39,10 +39,10 @@ class Sink(Protocol):
     """
 
     login: Login
-    """Who makes the requests that are answered here."""
+    """The authenticated identity of the client that makes requests on this connection."""
 
     def reply(self, reply: bytes) -> None:
-        """Buffer one encoded `reply` of coord.cddl, and count its request, or its run of requests, as closed."""
+        """Buffer one encoded `reply` of coord.cddl, and mark the request or requests that it answers as done."""
 
     def notify(self, notification: bytes) -> None:
         """Buffer one encoded `notification`."""
@@ -51,14 +51,14 @@ class Sink(Protocol):
         """Send what is buffered: at most one frame of replies and one of notifications."""
 
     def is_slow(self) -> bool:
-        """Return whether so much waits to be sent that watches should use history."""
+        """Return True if so much output is unsent that watches should pause, and catch up from history later."""
 
 
 class ConnectedClient(Protocol):
     """A connection of a client."""
 
     program: str
-    """What the client says of itself."""
+    """The name that the client reports for itself."""
     activity: Activity
 
     @property
@@ -67,52 +67,55 @@ class ConnectedClient(Protocol):
 
     @property
     def peer(self) -> str:
-        """Its address, with the port."""
+        """The client's network address, including the port."""
 
     @property
     def protocol(self) -> str:
-        """coord, gRPC or JSON."""
+        """The protocol that the client speaks: coord, gRPC or JSON."""
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits until the client reads."""
+        """How many bytes are buffered because the client has not read them yet."""
 
     def logins(self) -> Iterable[Login]:
-        """Return the logins under which requests have come."""
+        """Return the logins that requests on this connection have used."""
 
     def drop(self, reason: str) -> None:
         """Close the connection."""
 
 
 class LoginsPort(Protocol):
-    """What the server may know of users."""
+    """The interface through which the server asks the node about users and logins."""
 
     @property
     def connection_count(self) -> int:
-        """The open connections of all clients."""
+        """The number of open client connections."""
 
     def admit(self, login: Login) -> None:
-        """Raise `ApiError` if authentication is enabled and this login is invalid. Called before decoding."""
+        """Raise `ApiError` if authentication is enabled and this login is invalid.
+
+        The server calls this before it decodes the request.
+        """
 
     def admit_root(self, login: Login, what: str) -> None:
-        """Do the same for something that needs the role `root`."""
+        """Raise `ApiError` if authentication is enabled, unless this login is valid and has the role `root`."""
 
     def has_password(self, name: str) -> bool:
-        """Return True if there is such a user, and it is not one for certificates alone."""
+        """Return True if this user exists and can log in with a password, rather than only with a certificate."""
 
 
 @define
 class Defragmentation:
-    """The outcome of a repack that somebody asked for."""
+    """The outcome of a requested defragmentation, which repacks the store's file."""
 
     done: trio.Event = field(factory=trio.Event)
     failure: str = ""
 
 
 class NodePort(Protocol):
-    """The node, as the server sees it. The server decodes and checks, and the node decides.
+    """The node's interface to the server, which decodes and validates requests and then passes them on.
 
-    Answers come through the `Sink` in the node's own turn.
+    The node replies later, from its main loop, through the request's `Sink`.
     """
 
     @property
@@ -125,13 +128,16 @@ class NodePort(Protocol):
 
     @property
     def cluster_version(self) -> int:
-        """The cluster version: which formats the members write."""
+        """The cluster version, which determines the data formats that the members may write."""
 
     def first_revision(self) -> int:
-        """Return where this cluster began after a recovery or a restore that read the clock, or 0 (S55)."""
+        """Return the clock-derived revision at which a recovery or restore started this cluster, or 0 (S55)."""
 
     def choices(self) -> Sequence[tuple[int, int]]:
-        """Return the clusters over which this one was chosen, each with the number of that choice (S49)."""
+        """Return the rival clusters over which an operator has chosen this one (S49).
+
+        Each item is the id of a rival cluster and the sequence number of that choice.
+        """
 
     @property
     def name(self) -> str:
@@ -143,7 +149,7 @@ class NodePort(Protocol):
 
     @property
     def max_txn_ops(self) -> int:
-        """The most operations of a transaction."""
+        """The maximum number of operations in a transaction."""
 
     @property
     def is_auth_on(self) -> bool:
@@ -155,55 +161,64 @@ class NodePort(Protocol):
 
     @property
     def can_renew(self) -> bool:
-        """True if renewals reach a leader. Unlike `has_leader`, this does not depend on the disk (S54)."""
+        """True if lease renewals can reach a leader. Unlike `has_leader`, this ignores a stalled disk (S54)."""
 
     @property
     def is_leaderless(self) -> bool:
-        """True if it has had none for an election timeout. Clients that wait here should go elsewhere (S30)."""
+        """True if this member has had no leader for an election timeout, or has suspended its service.
+
+        Clients that are waiting here should move to another member (S30).
+        """
 
     @property
     def log(self) -> Log:
-        """The node's log."""
+        """The logger for the node's events."""
 
     @property
     def logins(self) -> LoginsPort:
-        """The users."""
+        """The interface for checking users and their logins."""
 
     @property
     def context(self) -> tuple[int, int, int]:
-        """What every frame carries: the cluster's id, the current term, and the leader's member id, or 0."""
+        """The header of every frame to a client: the cluster's id, the current term, and the leader's id or 0."""
 
     @property
     def revision(self) -> int:
         """The revision of the store as applied here."""
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        """Handle a frame of writes. `decoded` is `body` decoded.
+        """Handle a frame of writes from a client. `decoded` is the decoded form of `body`.
 
-        The node checks each write, answers the refused ones and proposes the rest. Each write gets one reply, and a run
-        of ids may get one for all.
+        The node validates each write, answers the ones that it refuses, and proposes the rest. Each write gets one
+        reply, but writes with consecutive request ids may share a single reply.
         """
 
     def request(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
-        """Handle any other request. One reply follows, except for CANCEL."""
+        """Handle a request that is not a write. Exactly one reply follows, except that CANCEL gets none."""
 
     def has_other_keys(self, prefix: bytes) -> bool:
-        """Return True if a key below the prefix of a lock is none of its contenders."""
+        """Return True if a lock's prefix contains any key that does not belong to one of the lock's contenders."""
 
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
-        """Note that a put which `writes` has just taken queues for a lock whose kind its key does not show."""
+        """Mark a put, just passed to `writes`, as a contender for a lock whose kind cannot be told from its key.
+
+        `permits` and `is_election` describe that kind, such as a semaphore or an election.
+        """
 
     def wait_for_lock(self, sink: Sink, request_id: int, wait: LockWait) -> None:
-        """Go on with a `lock-wait` for a write that the node is answering just now. One or two replies follow."""
+        """Start waiting for a lock on behalf of a client whose put of the contender key is being answered now.
+
+        One reply follows, or two if the client first has to queue.
+        """
 
     def announce_to(self, sink: Sink, send: Callable[[bytes], None], wants_members: bool) -> None:
-        """Call `send` with each notice, until `sink` is forgotten."""
+        """Subscribe a client to notices about the leader and the members, which `send` gets until `forget`."""
 
     def verify_token(self, token: str, address: str) -> Login:
-        """Return whom a token belongs to, and prolong it. Raises `ApiError`."""
+        """Return the login that an auth token belongs to, and extend the token's life. Raises `ApiError`."""
 
     def after_compaction(self, resume: Callable[[], None]) -> None:
-        """Call `resume` when the space of all compactions so far is free, and the quota knows that."""
+        """Call `resume` once all compactions so far have freed their space, and the quota reflects that."""
 
     def defragment(self) -> Defragmentation:
         """Repack the store, which shrinks its file."""
@@ -216,25 +231,25 @@ class NodePort(Protocol):
 
     @property
     def state(self) -> str:
-        """The name of the member's state."""
+        """The name of the member's life-cycle state, such as `serving` or `joining`."""
 
     @property
     def alarm_names(self) -> set[str]:
-        """The alarms that are on, of any member."""
+        """The names of the alarms that are active on any member of the cluster."""
 
     def health(self) -> dict[str, ApiError | None]:
         """Return the checks behind /livez and /readyz: name -> None if it passed, else why not."""
 
 
 class Log(Protocol):
-    """Logs an event of the catalogue."""
+    """A logger for the structured events that are listed in `observe/events.py`."""
 
     def __call__(self, event: str, /, **fields: Any) -> None:
         """Log `event`."""
 
 
 class Refused(Protocol):
-    """Called when a request other than a write was refused."""
+    """A callback that reports a refused request, other than a write, to the audit log."""
 
     def __call__(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError, /) -> None:
         """Record who asked for what, and why it was refused."""
@@ -250,17 +265,20 @@ class Worker(Protocol):
 
     @property
     def busy_for_s(self) -> float:
-        """How long the current job has run, or 0. The time that its completion waits for the loop does not count."""
+        """How long the current job has been running, or 0 if there is none.
+
+        The time for which a finished job waits for the loop to call its `done` callback is not included.
+        """
 
     @property
     def took_s(self) -> float:
-        """During a call of `done`: how long its job has run."""
+        """How long the job that has just finished ran. This is valid only inside that job's `done` callback."""
 
     def submit(self, job: Job, done: Done) -> None:
         """Run `job` on the worker, then `done` on the loop with the job's exception or None."""
 
     def close(self) -> bool:
-        """Finish what was submitted, and end. Return False if a job hangs on a disk that does not answer."""
+        """Finish the submitted jobs and stop. Return False if a job hangs on an unresponsive disk."""
 
 
 class Network(Protocol):
@@ -271,78 +289,87 @@ class Network(Protocol):
 
 
 class PeerHandler(Protocol):
-    """The node, as its links see it. All calls are plain functions that fill inboxes and wake the loop."""
+    """The callbacks through which peer links talk to the node. Most just queue work and wake the main loop."""
 
     def local_view(self) -> LocalView:
-        """Return what a hello, or the answer to one, is checked against."""
+        """Return this node's view of the cluster, against which peers' handshake messages are checked."""
 
     def hello(self, to: int, purpose: Purpose) -> Hello:
-        """Return this node's hello to `to`, or to an unknown member if that is 0."""
+        """Return the handshake message (hello) for the member `to`, which is 0 if the peer's id is unknown."""
 
     def remember_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Record a member's identity. Nothing may depend on it before `wait_remembered` has returned (S1)."""
+        """Record the data directory and boot that a peer presented in its handshake.
+
+        Nothing may rely on this record until `wait_remembered` has returned (S1).
+        """
 
     async def wait_remembered(self, member: int) -> None:
-        """Return when what is recorded of `member` is durable.
+        """Wait until the identity that `remember_peer` recorded for `member` is durable on disk.
 
-        Raises `DiskFullError`. Any other error of the disk ends the node.
+        Raises `DiskFullError`. Any other disk error ends the node.
         """
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
         """Handle a member's messages, in order."""
 
     def introduced(self, peer: Introduction) -> None:
-        """Note that a member said hello and was accepted. Its messages follow."""
+        """Note that a member has connected and its handshake was accepted. Its messages follow."""
 
     def receiving(self, member: int) -> None:
-        """Note that a long message of `member` is arriving."""
+        """Note that a long message from `member` is still arriving, which shows that the member is alive."""
 
     def link_up(self, member: int) -> None:
         """Note that this node's link to `member` is up."""
 
     def link_broken(self, member: int, is_refused: bool) -> None:
-        """Note that a link with `member` ended, in either direction. What was on it may be lost.
+        """Note that a link to or from `member` has ended. Messages in flight on it may be lost.
 
-        If `is_refused`, the link broke and the member's port refuses another one: its process has died (S10). That call
-        comes after one with False.
+        The first call has `is_refused=False`. If the member's port then refuses a new connection, its process has died
+        (S10), and a second call has `is_refused=True`.
         """
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Handle the welcome of a member that has a cluster. It lists the members that its sender knows (S1)."""
+        """Handle the handshake reply of a peer that is in a cluster. It lists the members that the peer knows (S1)."""
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """Note that a member refused this node's hello. Called at every try."""
+        """Note that a member refused this node's handshake. This is called again for every failed attempt."""
 
     def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
-        """Handle what a member reported of the logs, in case this node's disk was rolled back (S1)."""
+        """Handle a peer's report on the members' logs, which may reveal that this node's disk was rolled back (S1)."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
-        """Note that this node refused a member, though that is the process at the member's registered address."""
+        """Note that this node refused a peer's handshake, although the peer runs at its registered address."""
 
     def cluster_status(self, hello: Hello) -> ClusterStatus | None:
-        """Return what the answer to a probe says of this node's cluster (S49)."""
+        """Return the status of this node's cluster, to be included in the reply to a peer's probe (S49)."""
 
     def on_hello(self, hello: Hello, key: bytes) -> None:
-        """Note a hello before it is checked. `key` is that of the dialer's certificate."""
+        """Note an incoming handshake before it is validated. `key` is the key of the dialing peer's certificate."""
 
     def on_other_cluster(self, urls: Sequence[str]) -> None:
-        """Note that a member of another cluster has called. `urls` are its peer URLs, by its own word."""
+        """Note that a member of a different cluster has connected. `urls` are the peer URLs that it claims to have."""
 
     def on_keyless(self, known: Member, key: bytes) -> None:
-        """Note which key answers at the peer URL of a member that has none yet (S52)."""
+        """Note the TLS key presented at the peer URL of a member that has no registered key yet (S52)."""
 
     def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
-        """Note that a link was refused for its key. `hello` is None if this node has dialed."""
+        """Note that a link was refused because the peer's TLS key is not registered.
+
+        `hello` is None if this node dialed the link.
+        """
 
     def on_empty(self, known: Member, empty: Member) -> None:
-        """Note that an empty node answered at the peer URL of a member, which was `known` before the hello (S32)."""
+        """Note that a node with an empty data directory answered at the peer URL of an existing member.
+
+        `known` is that member as this node knew it before sending its handshake (S32).
+        """
 
     def report_unreachable(self, member: int) -> None:
         """Note that a member was dialed, and did not answer."""
 
 
 class ReplicatorOwner(Protocol):
-    """What a replicator needs from `Peers`."""
+    """The interface of `Peers` that a replicator, which maintains the link to one other member, depends on."""
 
     handler: PeerHandler
     log: Log
@@ -351,21 +378,24 @@ class ReplicatorOwner(Protocol):
     is_stopping: bool
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
-        """Return a new link to `member`, its welcome and the URL. Raises `LinkFailed`."""
+        """Dial `member`, and return the link, the handshake reply and the URL used. Raises `LinkFailed`."""
 
 
 class Prober(Protocol):
     """Finds out which process answers at a peer URL. `Peers` does this."""
 
     async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        """Probe every URL, and return the answers. Welcomes also go to `PeerHandler.on_welcome`."""
+        """Ask which process runs at each URL, and return the handshake replies.
+
+        Replies that accept the handshake are also passed to `PeerHandler.on_welcome`.
+        """
 
     async def find_responder(self, member: int) -> Responder | None:
         """Return the process that answers as `member` at its registered peer URLs, or None."""
 
 
 class ReceivingNode(Protocol):
-    """The node, as the receiver of a snapshot sees it."""
+    """The interface of the node that the code for receiving a snapshot depends on."""
 
     @property
     def member_id(self) -> int:
@@ -382,17 +412,17 @@ class ReceivingNode(Protocol):
     def snapshot_received(self, message: SnapshotReceived, done: Callable[[bool], None]) -> None:
         """Install a snapshot that is verified and staged beside the store. `StorePort.switch` switches to it.
 
-        `done` is called once: with True when it has become the state, or False if it is of no use. Until then, no other
-        is staged.
+        `done` is called once: with True when the snapshot has become the node's state, or with False if it is of no
+        use. No other snapshot is staged until then.
         """
 
 
 class SnapshotNode(ReceivingNode, Protocol):
-    """The node, as its snapshotter sees it."""
+    """The interface of the node that the snapshotter, which sends and receives snapshots, depends on."""
 
     @property
     def first_index(self) -> int:
-        """The first entry that the log still holds. A snapshot is of use only if it reaches the entry before."""
+        """The index of the log's oldest entry. A useful snapshot must cover at least the entry before it."""
 
     def snapshot_sent(self, member: int, index: int) -> None:
         """Note that `member` has installed a snapshot at `index`."""
@@ -402,24 +432,27 @@ class SnapshotNode(ReceivingNode, Protocol):
 
 
 class SnapshotLinkHandler(Protocol):
-    """Serves links that bring a snapshot."""
+    """Handles the incoming peer links over which a snapshot is sent."""
 
     async def receive(self, link: Link, sender: int) -> None:
-        """Receive a snapshot on a link whose hello is done. Return when that has ended."""
+        """Receive a snapshot on a link that has completed its handshake. Return when the transfer has ended."""
 
 
 class CaFiles(Protocol):
-    """Where a host keeps its CA. Each coroutine raises `ConfigError`."""
+    """The files in which a host keeps the cluster's CA. Each coroutine may raise `ConfigError`."""
 
     @property
     def hint(self) -> str:
-        """What the operator has to copy, because the node cannot write it."""
+        """The commands that the operator must run to update outdated CA files, which the node cannot write."""
 
     async def read(self) -> CaState:
-        """Return the state on the disk."""
+        """Return the state of the CA as it is stored on disk."""
 
     async def save(self, state: CaState) -> None:
-        """Write a state, and then the node's certificate by it."""
+        """Write the CA's state to disk, and then reissue the node's certificate according to that state."""
 
     async def new_successor(self, state: CaState) -> tuple[str, str, str]:
-        """Return the arguments of `CaState.begun`."""
+        """Create the next CA for a rotation, and return its certificate, key and cross-signed certificate.
+
+        These are the arguments of `CaState.begun`.
+        """

@@ -1,4 +1,4 @@
-"""Encodes replies (coord.cddl). Parts that are encoded already are copied into them."""
+"""Encodes replies to clients (coord.cddl). Results that are already encoded are copied in unchanged."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ def reply_answer(request_id: int, answer: Answer) -> bytes:
     """Return the reply that carries the state machine's answer."""
     revision, ok, payload = answer
     if payload is NULL and 0x100 <= request_id < 0x100000000 and 0x10000 <= revision < 0x100000000:
-        # The usual reply to a put, in one step: the same bytes as below, for numbers that take two or four.
+        # Fast path for the usual reply to a put. It packs the same CBOR bytes as the general case below, for a request
+        # id of two or four bytes and a revision of four bytes.
         if request_id < 0x10000:
             return _DONE_16.pack(0x83, 0x19, request_id, 0x1A, revision, 0xF6)
         return _DONE_32.pack(0x83, 0x1A, request_id, 0x1A, revision, 0xF6)

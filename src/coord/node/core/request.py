@@ -1,4 +1,4 @@
-"""A request that is no write, from its arrival until its reply, and the bound on the memory of those that wait."""
+"""Tracks a request other than a write from its arrival to its reply, and limits the memory of waiting requests."""
 
 from __future__ import annotations
 
@@ -19,42 +19,51 @@ from coord.node.core.replies import reply_error, reply_value
 from coord.protocol.requests import QUESTIONS, SHAPES
 
 Serve = Callable[[], bytes | Steps[bytes | None] | None]
-"""Makes the reply: at once, in slices, or later by itself (None)."""
+"""A function that serves a request.
+
+It returns the encoded result, or a generator that computes the result in slices, or None if it sends the reply itself
+later."""
 
 _RECOUNT_INTERVAL_S: Final = 0.02
-"""A count goes over all that waits, so a flood must not cause one for each request."""
+"""The minimum time between two recounts of the memory that waiting requests use.
+
+A recount visits every waiting request, so a flood of requests must not trigger one each."""
 
 
 @define(eq=False)
 class Request:
-    """The one record of a request, whether it waits for a ReadIndex round, for the leader, or for a change."""
+    """A pending request. The same object is used while it waits for ReadIndex, for the leader, or for a change."""
 
     sink: Sink
     request_id: int
     deadline: float
     method: int = 0
     arguments: list[Any] = field(factory=list)
-    """What the client has asked for. Its permissions are checked when it is served, by the state that it sees."""
+    """The request's arguments. Permissions for them are checked when it is served, against the state that it reads."""
     serve: Serve = field(init=False)
-    """The reader sets and calls it. It should not refer to this record: a cycle keeps large arguments in memory."""
+    """The function that produces the result. The reader sets and calls it.
+
+    It should not refer back to this request, because a reference cycle would keep large arguments in memory."""
     min_revision: int = 0
     revision: int = 0
-    """The revision that is shown by a read in slices."""
+    """The revision that a multi-slice read pinned when it started, and reports in its reply."""
     key: bytes = b""
-    """The key, if this is a plain get. Most reads are, and so two comparisons check their permission."""
+    """The key, if this is a plain get. Most reads are, and the key lets two comparisons check their permission."""
     is_due: Callable[[int], bool] | None = None
-    """Makes a read urgent: it is served when this is true for the index of its round, whatever is applied."""
+    """If set, the read is urgent (a lease renewal), and need not wait until its ReadIndex is applied.
+
+    It is served as soon as this function returns True for the confirmed index."""
     size_bytes: int = 0
-    """The memory of its arguments, if these can be large."""
+    """The memory that the request's arguments take. It is set only for requests whose arguments can be large."""
     slices: int = 0
-    """How many slices a read has done since it last began."""
+    """How many slices of work a long read has run since it was last started or restarted."""
     since: float = 0.0
-    """When its time was last charged, or else when it came."""
+    """When `charge` last accounted for this request's time, or when the request arrived if it never did."""
     spent_s: dict[str, float] | None = None
-    """By stage. Only a read that has waited has it."""
+    """The time spent in each stage, for the log of slow requests. None unless the read has had to wait."""
 
     def charge(self, stage: str, now: float) -> dict[str, float]:
-        """Count the time since the last call for a stage, and return the times of all."""
+        """Add the time since the last call to `stage`, and return the totals of all stages."""
         spent_s = self.spent_s = self.spent_s or {}
         if now > self.since:
             spent_s[stage] = spent_s.get(stage, 0.0) + now - self.since
@@ -64,20 +73,20 @@ class Request:
 
 @define(eq=False)
 class CallbackSink:
-    """Stands for a connection where the node itself, or another member, asks."""
+    """A stand-in for a client connection, for requests that come from the node itself or from another member."""
 
     login: Login
     on_reply: Callable[[bytes], None]
 
     def reply(self, reply: bytes) -> None:
-        """Call back."""
+        """Pass the reply to the callback `on_reply`."""
         self.on_reply(reply)
 
     def notify(self, notification: bytes) -> None:
-        """Do nothing: no such request leads to notifications."""
+        """Do nothing, because requests from this node or from other members never cause notifications."""
 
     def flush(self) -> None:
-        """Do nothing: the links to members are flushed by their owner."""
+        """Do nothing, because the links to other members are flushed separately."""
 
     def is_slow(self) -> bool:
         """Return False, because nothing is buffered here."""
@@ -86,23 +95,28 @@ class CallbackSink:
 
 @define(eq=False, repr=False)
 class Responder(Part):
-    """Ends requests, and decides which errors end the node instead (law 7)."""
+    """Sends the final reply to a request, and decides which exceptions are fatal to the node instead (law 7)."""
 
     on_refused: Refused
 
     def answer(self, request: Request, result: Any) -> None:
-        """Reply with a result that is not encoded yet."""
+        """Encode `result`, and send it as the reply to a request."""
         self.outbox.reply(request.sink, reply_value(request.request_id, self.machine.revision, result))
 
     def answer_with(self, request: Request, make: Callable[..., Any], *arguments: Any) -> None:
-        """Reply with what `make` returns or raises."""
+        """Call `make(*arguments)` and reply with its result, or with an error if it raises."""
         try:
             self.answer(request, make(*arguments))
         except Exception as error:
             self.refuse(request, error)
 
     def refuse(self, request: Request, error: Exception) -> ApiError:
-        """Reply with an error, and return it as sent. Raises errors of log and store, and bugs outside of questions."""
+        """Reply to a request with an error, and return the `ApiError` that was sent.
+
+        Failures of the log or the store are re-raised, which ends the node. So are unexpected exceptions, unless the
+        request is a purely informational one (`QUESTIONS`): then the bug is logged, and the client gets an internal
+        error.
+        """
         if not isinstance(error, ApiError):
             if isinstance(error, NodeError) or request.method not in QUESTIONS:
                 raise error
@@ -114,7 +128,7 @@ class Responder(Part):
 
 
 def size_of(arguments: list[Any]) -> int:
-    """Return the memory of decoded arguments, or somewhat more. That can be thirty times their size on the wire."""
+    """Return an upper estimate of the memory of decoded arguments, which can be 30 times their size on the wire."""
     size = 0
     level = arguments
     while level:
@@ -125,10 +139,10 @@ def size_of(arguments: list[Any]) -> int:
 
 @define
 class ByteBudget:
-    """Bounds the memory of requests that wait. `count` returns the sum of their sizes.
+    """Limits the memory of waiting requests. `count` returns the sum of their sizes.
 
-    A request can leave in many ways, and one forgotten release would refuse requests for good. So nothing is released:
-    the sum only grows, and is counted again when it seems too high.
+    A request can end in many ways, and a single forgotten release would leak budget until all requests are refused. So
+    nothing is ever released: the running total only grows, and is recomputed with `count` when it reaches the limit.
     """
 
     count: Callable[[], int]
@@ -137,7 +151,10 @@ class ByteBudget:
     _counted_at: float = -inf
 
     def admit(self, size_bytes: int, *, is_urgent: bool = False) -> bool:
-        """Return True if a large request may wait. Urgent ones have a reserve, so that no flood ends a lease."""
+        """Return True if the budget has room for a large request to wait, and count the request.
+
+        Urgent requests (lease renewals) have a higher limit, so that a flood of reads cannot make a lease expire.
+        """
         limit = 2 * READS_PENDING_BYTES_MAX if is_urgent else READS_PENDING_BYTES_MAX
         if self._bytes >= limit and self.clock() - self._counted_at >= _RECOUNT_INTERVAL_S:
             self._bytes = self.count()

@@ -1,4 +1,4 @@
-"""The periodic jobs of a node. All run from its ticks, so that none wakes an idle node by itself."""
+"""The periodic jobs of a node. All are driven by the node's ticks, so no job wakes an idle node on its own."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ from trio.lowlevel import ParkingLot
 
 @define(eq=False, repr=False)
 class Period:
-    """Calls its jobs, and wakes the tasks that wait for it."""
+    """A recurring event, such as a tick. Each time it fires, it calls its jobs and wakes the tasks waiting for it."""
 
     jobs: list[Callable[[], object]] = field(factory=list)
     _tasks: ParkingLot = field(factory=ParkingLot)
 
     def add(self, *jobs: Callable[[], object]) -> None:
-        """Call `jobs` for as long as the node runs."""
+        """Call `jobs` each time this period fires, for as long as the node runs."""
         self.jobs += jobs
 
     @contextmanager
     def calling(self, *jobs: Callable[[], object]) -> Iterator[None]:
-        """Call `jobs` until the block ends. At each tick, that costs far less than waking a task."""
+        """Call `jobs` each time this period fires, until the `with` block ends.
+
+        For work at every tick, a callback is far cheaper than waking a task.
+        """
         self.add(*jobs)
         try:
             yield
@@ -30,11 +33,11 @@ class Period:
             self.jobs = [job for job in self.jobs if job not in jobs]
 
     async def wait(self) -> None:
-        """Return at the next time."""
+        """Wait until this period next fires."""
         await self._tasks.park()
 
     def fire(self) -> None:
-        """Do what is due."""
+        """Call all jobs, and wake all waiting tasks."""
         for job in self.jobs:
             job()
         if self._tasks:
@@ -43,12 +46,15 @@ class Period:
 
 @define(eq=False, repr=False)
 class Schedule:
-    """`tick` leaves out the ticks that an idle node sleeps through. `late_s` is the delay of the current one."""
+    """The periods to which the parts of a node attach their recurring jobs.
+
+    `tick` does not fire for the ticks that an idle node sleeps through. `late_s` is how late the current tick is.
+    """
 
     clock: Callable[[], float]
     tick_s: float
     start: Period = field(factory=Period)
-    """Comes once, when the node begins to run."""
+    """Fires only once, when the node starts to run."""
     tick: Period = field(factory=Period)
     heartbeat: Period = field(factory=Period)
     heartbeat_or_stall: Period = field(factory=Period)
@@ -57,7 +63,7 @@ class Schedule:
     _next_second: float = 0.0
 
     def on_tick(self, is_heartbeat: bool, late_s: float) -> None:
-        """Take a tick of the ticker."""
+        """Handle one tick from the ticker, by firing each period that is due."""
         now = self.clock()
         self.late_s = late_s
         self.tick.fire()

@@ -21,7 +21,7 @@ from coord.protocol.write_batches import is_run
 _CANCEL: Final = int(Method.CANCEL)
 _STATUS: Final = int(Method.STATUS)
 _NO_REVISION: Final = 0
-"""The revision in an error reply to a request that neither the log nor a reader has seen (S19)."""
+"""The revision in the error reply to a request that was refused before it reached the log or the reader (S19)."""
 _UNKNOWN: Final = "unknown"
 _METHOD_NAMES: Final = {int(method): method.name.lower() for method in Method}
 _OP_NAMES: Final = {int(op): op.name.lower() for op in Op}
@@ -29,9 +29,9 @@ _PUT: Final = _OP_NAMES[int(Op.PUT)]
 
 
 class ClientSink(ABC):
-    """The requests of one client, and the `Sink` of their replies, which a subclass translates into its protocol.
+    """The base class of client connections, which checks a client's requests and is the `Sink` for their replies.
 
-    Whoever answers a request takes its id out of `open`.
+    A subclass translates the replies into its protocol. Whoever answers a request must remove its id from `open`.
     """
 
     __slots__ = (
@@ -60,18 +60,22 @@ class ClientSink(ABC):
         """The ids of requests that wait for their replies."""
         self.is_gone = False
         self.has_refused = False
-        """This object has answered a request itself, so its owner has to flush. The node will not."""
+        """True if this sink has refused a request itself. The node will not flush that reply, so the owner must."""
         self._has_cluster = False
-        """True once the node has a cluster. It keeps that for good."""
+        """Caches that the node has a cluster id. Once true, this never changes."""
 
     def submit_writes(self, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> bool:
-        """Pass on writes that came together, or refuse all of them and return False. `decoded` is `body` decoded."""
+        """Pass a frame of writes to the node, or refuse all of them and return False.
+
+        `decoded` is the decoded form of `body`.
+        """
         still_open = self.open
         new = set(ids.ids) if type(ids) is IdRun else {request_id for request_id, _ in ids}
         count = len(ids)
         self.activity.requests += count
         if len(new) < count or not still_open.isdisjoint(new):
-            # The replies could not be told apart from those still to come, so the refusal has id 0.
+            # A request id is used twice. A refusal under that id would be mistaken for the reply to the other request,
+            # so the refusal is sent with id 0.
             twice = new & still_open or {one for one, times in Counter(item[0] for item in ids).items() if times > 1}
             self.refuse([0], InvalidArgument(f"coord: request id {min(twice)} is already open"))
             return False
@@ -113,11 +117,11 @@ class ClientSink(ABC):
             self.node.request(self, request_id, method, timeout_ms, arguments)
 
     def refuse(self, ids: Iterable[int], error: ApiError) -> None:
-        """Answer requests that are invalid. The node does not see them."""
+        """Answer invalid requests with an error, without passing them to the node. A subclass may also log them."""
         self.reject(ids, error)
 
     def reject(self, ids: Iterable[int], error: ApiError) -> None:
-        """Answer requests that the node does not see."""
+        """Answer requests with an error, without passing them to the node and without logging them."""
         self.has_refused = True
         for request_id in ids:
             self.reply(reply_error(request_id, _NO_REVISION, error))
@@ -132,10 +136,10 @@ class ClientSink(ABC):
         return self._has_cluster
 
     def _refuse_without_cluster(self, ids: list[int]) -> None:
-        # Clients ask again several times a second, so nothing is logged.
+        # Clients retry several times a second, so this refusal is not logged.
         self.reject(ids, self.node.health()["linearizable_read"] or no_leader("there is no cluster yet"))
 
-    # ---- the node's Sink
+    # ---- The methods of `Sink`, which the node calls
 
     @abstractmethod
     def reply(self, reply: bytes) -> None:
@@ -151,4 +155,4 @@ class ClientSink(ABC):
 
     @abstractmethod
     def is_slow(self) -> bool:
-        """Return True if so much waits to be sent that watchers and ranges should wait."""
+        """Return True if so much output is unsent that watch events and large ranges should be held back."""

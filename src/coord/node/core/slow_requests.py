@@ -1,7 +1,8 @@
-"""Logs slow requests, with where their time went.
+"""Logs slow requests, with a breakdown of where their time went.
 
-The parts read the clock for each frame, entry or ReadIndex round. Only a request that is late already gets a record
-here. It is logged once its answer has left, or its client has not read for long.
+To keep this cheap, the parts of the node read the clock per frame, log entry or ReadIndex round, and report a request
+here only if it is already late. The request is logged once its reply has been sent, or once its client has failed to
+read the reply for several seconds.
 """
 
 from __future__ import annotations
@@ -25,11 +26,14 @@ from coord.protocol.requests import SHAPES, accessed
 from coord.protocol.write_batches import writes_of
 
 LATE_S: Final = SLOW_REQUEST_S / 2
-"""A request that has taken this long may become slow while its answer is sent."""
+"""A request that took this long to answer is tracked, because sending the reply may push it over the slow limit."""
 NOTED_S: Final = 0.01
-"""A shorter wait is not timed by itself. It counts for the next stage."""
+"""A wait shorter than this is not timed separately. Its time is attributed to the request's next stage."""
 READ_NOTED_S: Final = SLOW_REQUEST_S / 6
-"""The same for reads. These are timed one by one, and under full load most of them wait longer than `NOTED_S`."""
+"""A read's wait that is shorter than this is not timed separately, but attributed to its next stage.
+
+This is higher than `NOTED_S` because reads are timed one by one, and under full load most of them wait longer than
+`NOTED_S`."""
 _STAGES: Final = ("queue", "sync", "quorum", "apply", "send")
 _SEND_S_MAX: Final = 5.0
 _PREFIX_BYTES: Final = 64
@@ -38,7 +42,7 @@ _TIMES_KEPT: Final = 1024
 
 
 def client_of(sink: object) -> dict[str, str | None]:
-    """Return the fields of an event that name a client. The sinks of other members have no name and no address."""
+    """Return the log fields that identify a client. Requests from other members have no client name or address."""
     name, peer, login = (getattr(sink, one, None) for one in ("program", "peer", "login"))
     return {"client": name or None, "user": (login and login.name) or None, "peer": peer or None}
 
@@ -57,32 +61,34 @@ class _Sync:
     ended_at: float
     after_index: int
     earlier_s: float
-    """How long all noted writes before it took."""
+    """The total duration of all recorded log syncs before this one."""
 
 
 @define
 class SlowRequests:
-    """Owns the late requests whose answers are being sent, and the times of recent syncs and commits."""
+    """Tracks late requests until their replies are sent, and keeps the times of recent log syncs and commits."""
 
     log: Log
     clock: Callable[[], float]
     syncing: Callable[[], tuple[float, int] | None]
-    """Returns when the write of the log began that is under way, and the index before its entries."""
+    """Returns the start time of the log write in progress and the index just before its entries, or None."""
     sending: list[_Answered] = field(factory=list)
     commits: deque[tuple[int, float]] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
-    """Up to which index entries were committed, and when."""
+    """Recent commits, each as the new commit index and the time at which it was reached."""
     logged: int = 0
-    """How many requests were slow."""
+    """How many requests have been logged as slow."""
     _syncs: deque[_Sync] = field(factory=lambda: deque(maxlen=_TIMES_KEPT))
-    """In the order of time and of the log. So an overloaded node, whose requests are all late, scans nothing."""
+    """Recent slow log writes, sorted both by time and by log index.
+
+    The order allows a binary search, so an overloaded node, whose requests are all late, never scans the whole list."""
     _total_s: float = 0.0
     _second: int = 0
     _count: int = 0
 
     def synced(self, began_at: float, took_s: float, after_index: int) -> None:
-        """Note a write of the log that took `NOTED_S` or more. Its entries follow `after_index`."""
+        """Record a log write that took `NOTED_S` or more. It wrote the entries after the index `after_index`."""
         while self._syncs and self._syncs[-1].after_index > after_index:
-            self._total_s = self._syncs.pop().earlier_s  # a new leader has replaced its entries
+            self._total_s = self._syncs.pop().earlier_s  # a new leader has overwritten that sync's entries
         self._syncs.append(_Sync(began_at, began_at + took_s, after_index, self._total_s))
         self._total_s += took_s
 
@@ -97,14 +103,19 @@ class SlowRequests:
         index: int,
         error: ApiError | None = None,
     ) -> None:
-        """Note a late frame of writes. `times` say when it came and was proposed, or 0. `index` is 0 if unknown."""
+        """Record a frame of writes that was answered late.
+
+        `times` is when the frame was received and when it was proposed (0 if it never was). `index` is that of its log
+        entry, or 0 if unknown.
+        """
         now = self.clock()
         if not self._admits(now):
             return
         received_at = times[0]
         proposed_at = times[1] or now
         committed_at = self._committed_at(index, proposed_at) or now
-        # Other members sync meanwhile. `quorum` is the wait for them that is left after this member's own sync.
+        # The other members sync in parallel with this one. So the stage `quorum` is only the part of the wait for the
+        # commit that this member's own sync does not account for.
         sync_s = self._synced_s(index, committed_at) - self._synced_s(index, proposed_at)
         spent_s = {
             "queue": proposed_at - received_at,
@@ -126,17 +137,17 @@ class SlowRequests:
         size_bytes: int | None = None,
         error: ApiError | None = None,
     ) -> None:
-        """Note a request that is no write, and that is late or has a large answer."""
+        """Record a request other than a write that was answered late, or whose large reply may be slow to send."""
         now = self.clock()
         is_late = sum(spent_s.values()) >= LATE_S
-        # Large answers that are on time must not use up the records of a second.
+        # Large replies that are on time must not use up the per-second allowance for tracking late requests.
         has_room = self._admits(now) if is_late else len(self.sending) < SLOW_REQUESTS_PER_S_MAX
         if has_room and sink.login is not SYSTEM:
             fields = {**client_of(sink), **describe(method, arguments, error), "requests": 1, "bytes": size_bytes}
             self.sending.append(_Answered(sink, fields, spent_s, now))
 
     def turn(self) -> bool:
-        """Log the slow ones of those whose answers have left. This follows the turn of the outbox."""
+        """Log each tracked request whose reply has been sent, if it was slow. This runs after the outbox's turn."""
         now = self.clock()
         answered = list(self.sending)
         self.sending[:] = []
@@ -156,7 +167,7 @@ class SlowRequests:
         return self.commits[place][1] if place < len(self.commits) else None
 
     def _synced_s(self, index: int, until: float) -> float:
-        """Return how long the noted writes of the log up to `index` had taken in all, at the time `until`."""
+        """Return the total time that the recorded log writes of entries up to `index` had taken by `until`."""
         syncing = self.syncing()
         if syncing is not None and syncing[0] < until and syncing[1] < index:
             return self._total_s + until - syncing[0]
@@ -167,7 +178,10 @@ class SlowRequests:
         return sync.earlier_s + (max(0.0, until - sync.began_at) if sync.after_index < index else 0.0)
 
     def _admits(self, now: float) -> bool:
-        """Bound the work. Under overload every request is late, and to time them all would add to the load."""
+        """Return True if another late request may be tracked in the current second.
+
+        Under overload every request is late, and tracking them all would add to the load.
+        """
         if int(now) != self._second:
             self._second = int(now)
             self._count = 0
@@ -176,7 +190,7 @@ class SlowRequests:
 
 
 def first_write(frame: Frame) -> tuple[Any, Any]:
-    """Return the operation and the arguments of a frame's first write, unless it takes long to decode them."""
+    """Return the operation and arguments of a frame's first write, or `(0, ())` if decoding would be too slow."""
     if frame.decoded is None and len(frame.body) > _DECODED_BYTES_MAX:
         return 0, ()
     _, op, _, arguments = next(iter(writes_of(frame.decoded or decode_trusted(frame.body))))
@@ -184,10 +198,13 @@ def first_write(frame: Frame) -> tuple[Any, Any]:
 
 
 def describe(code: Any, arguments: Any, error: ApiError | None) -> dict[str, object]:
-    """Return what a request did. Of its arguments only a key is shown, because others hold values and passwords."""
+    """Return the log fields that describe a request: its operation, key prefix and outcome.
+
+    No other argument is shown, because arguments can contain values and passwords.
+    """
     shape = SHAPES.get(code) if isinstance(code, int) else None
     key = None
-    # A frame can hold writes that the check has refused.
+    # The arguments may be malformed, because a frame can contain writes that failed validation.
     with suppress(LookupError, TypeError, ValueError):
         if shape is not None and (shape.access is not None or code in (Op.TXN, Method.TXN, Method.LOCK_WAIT)):
             key = next((keys[0] for _, keys in accessed(code, list(arguments))), None)

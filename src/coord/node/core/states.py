@@ -95,7 +95,7 @@ Condition = Callable[[], bool]
 
 
 class State(StrEnum):
-    """`/readyz`, the log and `endpoint status` show these names."""
+    """The life-cycle states of a member. `/readyz`, log events and `endpoint status` show these names."""
 
     EMPTY = auto()
     STOPPED = auto()
@@ -116,7 +116,7 @@ class State(StrEnum):
 
 
 class Votes(Enum):
-    """What a member does in Raft."""
+    """Whether a member in a given state votes in Raft, and if not, why."""
 
     OFF = "no: Raft does not run"
     BLANK = "no: it counts in no quorum"
@@ -125,7 +125,7 @@ class Votes(Enum):
 
 
 class Serves(Enum):
-    """What a member does with clients."""
+    """Whether and how a member in a given state serves clients."""
 
     CLOSED = "no: it takes no clients"
     HOLDS = "reads wait"
@@ -136,7 +136,7 @@ class Serves(Enum):
 
 
 class Check(StrEnum):
-    """The checks of `/readyz`, in the order of its page."""
+    """The checks of `/readyz`, in the order in which its response lists them."""
 
     DATA_CORRUPTION = auto()
     SERIALIZABLE_READ = auto()
@@ -147,13 +147,15 @@ class Check(StrEnum):
 
 @frozen
 class Row:
-    """What a state allows, and what ends it."""
+    """One row of the state table: whether a member votes and serves in that state, and what ends the state."""
 
     votes: Votes
     serves: Serves
     until: str
     fails: Check | None = None
-    """The states of a start need none: until it takes clients, a member answers `/readyz` without its node."""
+    """The check of `/readyz` that fails in this state.
+
+    The startup states need none, because `/readyz` is answered without consulting the node until it accepts clients."""
 
 
 TABLE: Final[Mapping[State, Row]] = {
@@ -188,7 +190,7 @@ TABLE: Final[Mapping[State, Row]] = {
 
 @define(eq=False, repr=False)
 class LifeCycle:
-    """The states of one boot of a member. The parts of its node ask here what the table allows."""
+    """Tracks which states a member is in, from its start on. Other parts ask it what those states allow."""
 
     log: Log
     may_run_raft: trio.Event = field(factory=trio.Event)
@@ -204,7 +206,7 @@ class LifeCycle:
 
     @property
     def state(self) -> State:
-        """The first state of the table that this member is in."""
+        """The state to report. If the member is in several states, this is the one that comes first in `TABLE`."""
         return next(state for state in TABLE if self._is_in(state))
 
     def failed_checks(self) -> dict[Check, State]:
@@ -219,7 +221,7 @@ class LifeCycle:
         return state is self._entered or self._conditions.get(state, bool)()
 
     def enter(self, state: State) -> None:
-        """Go on to a state of the start, or end the start with `SERVING`."""
+        """Move to the next startup state, or finish the startup by entering `SERVING`."""
         self._entered = state
         if TABLE[state].votes is not Votes.OFF:
             self.may_run_raft.set()
@@ -228,11 +230,14 @@ class LifeCycle:
         self.log_change()
 
     def follow(self, conditions: Mapping[State, Condition]) -> None:
-        """Be in each of these states while its condition holds. They are asked each time, so no answer is stale."""
+        """Set the conditions under which the running member is in each state.
+
+        A condition is evaluated on every query, so the answer is never stale.
+        """
 
         def any_state(has_limit: Callable[[Row], bool]) -> Condition:
             found = [holds for state, holds in conditions.items() if has_limit(TABLE[state])]
-            # Each read asks, so a single condition gets no loop around it.
+            # Every read evaluates the result, so a single condition is returned directly, without the cost of `any`.
             return found[0] if len(found) == 1 else lambda: any(holds() for holds in found)
 
         self._conditions = conditions

@@ -1,7 +1,8 @@
-"""Counts a node's ticks. An idle node sleeps through those in which nothing is due.
+"""Generates a node's ticks. An idle node sleeps through the ticks in which nothing is due.
 
-Waking for every tick would be most of an idle node's cost. Raft still gets each tick: those that were slept through are
-counted before the next message is handled. If that message brings work, the next tick comes on time.
+Waking up for every tick would be most of an idle node's CPU cost. Raft still gets every tick, because the skipped ones
+are delivered before the next message is handled. If that message brings work, the sleep is cut short, so that the next
+tick comes on time.
 """
 
 from __future__ import annotations
@@ -16,9 +17,13 @@ from coord.node.core.options import TICKS_PER_HEARTBEAT
 from coord.raft.core import Raft
 
 _STALL_PASSES: Final = 5
-"""Passes after a stall in which readers read the sockets, before a tick is counted (S11)."""
+"""After a stall, yield to the scheduler this many times before ticking, so that the sockets are read first.
+
+Otherwise Raft could time out on heartbeats that have arrived but are still unread (S11)."""
 _IDLE_TICKS: Final = 3
-"""So many ticks after the last work, lazy followers have the entries and know that they are committed."""
+"""The node starts to skip ticks only after this many ticks without work.
+
+By then, even the followers that are updated just once per tick have all entries, and know that they are committed."""
 
 
 @define(eq=False)
@@ -29,14 +34,14 @@ class Ticker:
     clock: Callable[[], float]
     tick_s: float
     sleep_s_max: float
-    """`on_tick` is called at least this often, or for each tick."""
+    """The longest time between two calls of `on_tick`. If it is shorter than a tick, no tick is skipped."""
     on_tick: Callable[[bool, float], None]
     is_idle: Callable[[], bool]
-    """Returns True if nothing waits for a tick or a deadline, apart from Raft."""
+    """Returns True if no part of the node, apart from Raft, is waiting for a tick or a deadline."""
     work_done: Callable[[], int]
-    """Returns a number that changes with each request."""
+    """Returns a counter that changes whenever a request is handled, which shows that the node is not idle."""
     skipped: list[float] = field(factory=list)
-    """When the ticks are due that the node sleeps through, the latest first."""
+    """The due times of the ticks that the node is sleeping through, the latest first."""
     _sleep: trio.CancelScope = field(factory=trio.CancelScope)
     _work_seen: int = 0
     _idle_ticks: int = 0
@@ -50,12 +55,13 @@ class Ticker:
             quiet = self._quiet_ticks()
             began = trio.current_time()
             if began - ticked_at > self.tick_s:
-                quiet = 0  # the cause of a stall can be found only just after it
+                quiet = 0  # tick soon, because a stall can be diagnosed only right after it
             self.skipped[:] = [now + ticks * self.tick_s for ticks in range(quiet, 0, -1)]
             self._sleep = trio.CancelScope(deadline=began + (quiet + 1) * self.tick_s)
             with self._sleep:
                 await trio.sleep_forever()
-            # Counted from the last tick, because the process may have stalled in the middle of that.
+            # Lateness is measured from the previous tick, because the process may have stalled while handling that
+            # tick.
             due_at = self._sleep.deadline - (began - ticked_at)
             if trio.current_time() - due_at > self.tick_s:
                 for _ in range(_STALL_PASSES):
@@ -63,14 +69,15 @@ class Ticker:
             ticked_at = trio.current_time()
             self.catch_up()
             self._since_heartbeat += 1
-            # In step with Raft's heartbeats, so that an idle leader wakes once for both.
+            # Stay in step with Raft's heartbeats, so that an idle leader wakes only once for them and for its own
+            # heartbeat jobs.
             is_heartbeat = self._since_heartbeat >= TICKS_PER_HEARTBEAT or self.raft.ticks_to_heartbeat == 1
             if is_heartbeat:
                 self._since_heartbeat = 0
             self.on_tick(is_heartbeat, ticked_at - due_at)
 
     def catch_up(self) -> bool:
-        """Count the ticks that were slept through. This is the first turn of a pass."""
+        """Give Raft the ticks that were skipped while the node slept. This is the first turn of each loop pass."""
         now = self.clock()
         while self.skipped and self.skipped[-1] <= now:
             self.skipped.pop()
@@ -79,7 +86,7 @@ class Ticker:
         return False
 
     def end_sleep_if_busy(self) -> bool:
-        """Let the next tick come on time, if this pass has brought work. This is the last turn of a pass."""
+        """Stop skipping ticks if this pass of the loop has brought work. This is the last turn of each pass."""
         if self.skipped and (self.raft.quiet_ticks < len(self.skipped) or self._has_work()):
             self._sleep.deadline -= len(self.skipped) * self.tick_s
             self.skipped.clear()

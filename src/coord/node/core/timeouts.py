@@ -1,4 +1,4 @@
-"""How long a member waits for another one. All of it follows from the two timers of the settings (S45)."""
+"""Timeouts between members. All are derived from the heartbeat interval and the election timeout (S45)."""
 
 from __future__ import annotations
 
@@ -16,65 +16,87 @@ from coord.limits import (
 from coord.transport.link import PingTimeouts
 
 _ROUND_TRIP_S_DEFAULT: Final = 0.1
-"""The default timers, and all fixed timeouts, allow for this round trip."""
+"""The network round-trip time that the default timers and all fixed timeouts are designed for."""
 _HELLO_ROUND_TRIPS: Final = 10
-"""TCP, TLS, the WebSocket and the hello take up to five. The other member dials back before it answers (S1)."""
+"""The round trips that a handshake between two members can take.
+
+TCP, TLS, the WebSocket upgrade and the hello take up to five. The other member dials back before it answers (S1), which
+doubles that."""
 
 
 @frozen
 class PeerTimeouts:
-    """The manual asks for a heartbeat interval of one round trip, and an election timeout of ten."""
+    """Derives the timeouts for talking to other members from the two configured Raft timers.
+
+    The manual tells operators to set the heartbeat interval to one network round trip, and the election timeout to ten.
+    """
 
     heartbeat_s: float
     election_s: float
 
     @property
     def dial_s(self) -> float:
-        """For connecting and the handshakes, or for a whole probe: twice the round trips of a dial and its hello."""
+        """The timeout for connecting to a member and the transport handshakes, or for a whole probe.
+
+        It allows twice the round trips that a dial and its hello need.
+        """
         return max(PEER_DIAL_TIMEOUT_S, 2 * self.election_s)
 
     @property
     def hello_s(self) -> float:
-        """For a hello, or its answer, on an open link. It is long, since pings tell a busy member from a dead one."""
+        """The timeout for a hello, or the reply to it, on a link that is already open.
+
+        It can be generous, because pings detect a dead member sooner, and a busy member should get time.
+        """
         return PEER_HELLO_TIMEOUT_S * self.dial_s / PEER_DIAL_TIMEOUT_S
 
     @property
     def probe_s(self) -> float:
-        """For a probe that holds up a start, or the answer to a hello.
+        """The timeout for a probe that delays this node's start, or its reply to another member's hello.
 
-        Its five round trips may take 250 ms each, whatever the timers: a guard that hears nothing lets a member pass.
-        It is below `dial_s`, because the first releases wait only so long for a member that dials back.
+        Whatever the timers are, each of the probe's five round trips may take 250 ms, because a safety check that gets
+        no reply lets the member pass. The timeout is below `dial_s`, because the first releases wait only that long for
+        a member that dials back.
         """
         return 0.75 * self.dial_s
 
     @property
     def connect_s(self) -> float:
-        """For the name and TCP alone. TCP retries ever more rarely, and would miss a member's `listen_s`."""
+        """The timeout for name resolution and the TCP connect alone.
+
+        TCP backs off between its retries, so a longer attempt could miss the short time (`listen_s`) for which a
+        starting member listens.
+        """
         return max(PEER_DIAL_TIMEOUT_S, 4 * self.heartbeat_s)
 
     @property
     def listen_s(self) -> float:
-        """How long a member waits at its start for the hellos of members that it does not know (S34).
+        """How long a starting member listens for connections from members that it does not know about (S34).
 
-        A single node waits too. So this ignores the election timeout, which is often raised for a slow disk.
+        A single-node cluster waits too. So this does not grow with the election timeout, which operators often raise
+        because of a slow disk.
         """
         return 1.5 * PEER_REDIAL_S_MAX + _HELLO_ROUND_TRIPS * max(0.0, self.heartbeat_s - _ROUND_TRIP_S_DEFAULT)
 
     @property
     def break_s(self) -> float:
-        """A quorum that confirms no read for so long has had a break (S49). An election or a quick restart is none."""
+        """If a quorum confirms no read for this long, the cluster's service counts as interrupted (S49).
+
+        It is long enough that an election or a quick restart does not count.
+        """
         return 5 * max(self.election_s, 1.0)
 
     @property
     def pings(self) -> PingTimeouts:
-        """A link outlasts any silence that Raft does."""
+        """The ping timeouts of peer links. A link tolerates silence for at least one election timeout, as Raft does."""
         return PingTimeouts(PEER_PING_IDLE_S, max(PEER_PING_TIMEOUT_S, self.election_s))
 
     @property
     def slack_s(self) -> float:
-        """What to add to a fixed wait for another member's answer. It is 0 with the default timers.
+        """Extra time to add to a fixed timeout for another member's reply. It is 0 with the default timers.
 
-        A client waits meanwhile, so the election timeout alone stands for a round trip of one second at most.
+        The round-trip time is estimated from both timers. A client is waiting meanwhile, so the estimate from the
+        election timeout is capped at one second.
         """
         round_trip_s = max(self.heartbeat_s, min(self.election_s / 10, 1.0))
         return 2 * max(0.0, round_trip_s - _ROUND_TRIP_S_DEFAULT)
