@@ -1,6 +1,6 @@
-"""The audit of orders: requests that change the members, the leader or the cluster version, or copy everything.
+"""Audits admin requests ("orders"): changes of the members, the leader or the cluster version, and backups.
 
-An order is logged when it is given, so that no crash hides it, and again when it has ended.
+An order is logged when it arrives, so that a crash cannot hide it, and again with its outcome when it has ended.
 """
 
 from __future__ import annotations
@@ -22,12 +22,16 @@ _LEFT: Final = "unknown: its client has left, and it may still happen"
 _BACKUP: Final = SHAPES[Method.SNAPSHOT].name
 
 _Order = dict[str, Any]
-"""The fields of its lines."""
+"""The log fields that describe one admin request. The lines for its start and for its end share them."""
 
 
 @define
 class Orders:
-    """Learns how orders end from their replies, which many parts can give. It sees replies only while it must."""
+    """Logs the start and the outcome of admin requests.
+
+    Many different parts can answer such a request, so the outcome is taken from the reply as it passes through the
+    outbox. That hook is installed only while a request is open.
+    """
 
     log: Log
     outbox: Outbox
@@ -35,7 +39,10 @@ class Orders:
     _backups: dict[int, _Order] = field(factory=dict)
 
     def given(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
-        """Log an order. One that waited for a leader can come here twice."""
+        """Log that an admin request has arrived.
+
+        A request that waited for a leader can come twice, but is logged once.
+        """
         of_sink = self._open.setdefault(sink, {})
         if request_id not in of_sink:
             order = of_sink[request_id] = {
@@ -54,12 +61,13 @@ class Orders:
             self.log("client.order.ended", **order, outcome=failure or DONE)
 
     def forget(self, sink: Sink) -> None:
-        """End the orders of a connection that has closed. No reply will come."""
+        """Log an unknown outcome for the open admin requests of a closed connection, since no reply will follow."""
         for request_id in list(self._open.get(sink, ())):
             self.log("client.order.ended", **self._close(sink, request_id), outcome=_LEFT)
 
     def _on_reply(self, sink: Sink, reply: bytes) -> None:
-        # Other replies can be large, so only that of an order is decoded.
+        # Match the request id on the raw bytes, so that only replies to admin requests are decoded. Other replies can
+        # be large.
         request_id = next((one for one in self._open.get(sink, ()) if reply.startswith(uint(one), 1)), None)
         if request_id is None:
             return

@@ -1,9 +1,11 @@
-"""The applier gives committed entries to the state machine, and answers those who wait for them.
+"""The applier passes committed entries to the state machine, and replies to the clients that wait for them.
 
-A turn is bounded in time. The applier waits for the store when too much is applied and not flushed yet (law 4).
+Each turn has a time budget. The applier also pauses when too many applied changes are not yet flushed to the store (law
+4).
 
-S39: a large entry takes many turns, one slice in each. Nobody sees its changes before the last. If its records
-do not fit into memory, it waits between two slices until the flusher has spilled them to disk.
+S39: a large entry is applied over many turns, one slice in each, and its changes become visible only after the last
+slice. If its records do not fit into memory, the applier waits between two slices until the flusher has spilled them to
+disk.
 """
 
 from __future__ import annotations
@@ -50,33 +52,35 @@ class Applier(Part):
     compactor: Compactor
     archiver: Archiver | None
     hold_compaction: Callable[[Callable[[], None]], None]
-    """Delays the reply to any other compaction until the other members know of it."""
+    """Delays the reply to a non-physical compaction until the other members know that it is committed."""
     audit: Audit
     locks: LockWaits
     recorder: Recorder | None
     archive: Callable[[Entry], None] | None
-    """Receives each entry after it was applied."""
+    """A callback that archives each entry after it was applied, or None if the log is not archived."""
     must_wait: Callable[[], bool]
-    """Returns whether events must be sent first, or the entries may wait. A later pass asks again."""
+    """Returns True if applying should be deferred to a later pass of the loop, which calls this again.
+
+    That is the case if the watches must first send their backlog of events, or if a follower is batching entries."""
     applied_entries: int = 0
     began_at: float = 0.0
-    """When the last turn began that did not wait."""
+    """The start time of the last turn in which applying was not deferred."""
     slices: int = 0
-    """How often the apply of a large entry has paused."""
+    """How many times the applier has paused in the middle of a large entry. This shows progress within an entry."""
     is_held: bool = False
     """True while a snapshot replaces the state. Nothing is applied then."""
     queue: deque[Entry] = field(factory=deque)
     _steps: Steps[None] | None = None
-    """The rest of the first entry, if that is half applied."""
+    """The generator that finishes applying the first queued entry, or None unless that entry is partly applied."""
     _was_awaited: bool = False
     _writers: Sequence[Waiter] = ()
-    """Who waits here for the entry that is being applied."""
+    """The frames of this member's clients that are waiting for the entry that is being applied."""
     _nursery: trio.Nursery = field(init=False)
     _is_stopping: trio.Event = field(factory=trio.Event)
     _has_stopped: trio.Event = field(factory=trio.Event)
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        """Keep the store behind the applied entries. At a shutdown, sync it, so that a restart replays nothing."""
+        """Drive periodic flushes and compaction. At shutdown, sync the store, so that a restart replays nothing."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             with self.schedule.tick.calling(self.flusher.tick, self.compactor.tick):
@@ -87,15 +91,15 @@ class Applier(Part):
             if self.archiver is not None:
                 self.archiver.finish()
             self._has_stopped.set()
-            await trio.sleep_forever()  # turns go on until the node ends, and may still pause
+            await trio.sleep_forever()  # keep the nursery open, since later turns may call `wake_after`
 
     async def stop(self) -> None:
-        """Return when all that is applied is durable in the store."""
+        """Stop the applier's task, and wait until everything applied so far is durable in the store."""
         self._is_stopping.set()
         await self._has_stopped.wait()
 
     def wake_after(self, seconds: float) -> None:
-        """Run the loop after a pause in long work on the store."""
+        """Wake the loop after `seconds`. Long jobs on the store use this to pause between slices."""
 
         async def wake() -> None:
             await trio.sleep(seconds)
@@ -111,11 +115,11 @@ class Applier(Part):
             waiters.slow.commits.append((entries[-1][0], self.clock()))
 
     def halt(self) -> None:
-        """Apply and answer nothing more, because the node ends at once (S49)."""
+        """Stop applying entries and replying to writes, because the node is about to stop immediately (S49)."""
         self.is_held = True
 
     def drop(self) -> None:
-        """Forget the queued entries, because a snapshot holds all of them."""
+        """Discard the queued entries, because a snapshot that is being installed includes all of them."""
         self.queue.clear()
         self._steps = None
         self.waiters.lose_applying()
@@ -127,7 +131,7 @@ class Applier(Part):
 
     @property
     def lag(self) -> int:
-        """How many committed entries wait."""
+        """How many committed entries are waiting to be applied."""
         return len(self.queue)
 
     def turn(self) -> bool:
@@ -150,11 +154,13 @@ class Applier(Part):
             self._writers = ()
             index = self.machine.applied_index
             self._steps = None
-            # Reads and flushes have waited for a sliced entry. They get their turn before the next can begin.
+            # Stop after an entry that took several slices. Reads and flushes were blocked meanwhile, and must run
+            # before the next entry starts.
             if is_sliced or now >= ends:
                 break
             if not self._was_awaited and self.queue:
-                # Nobody waits here for this entry, but a client that was just answered elsewhere may need this CPU.
+                # No client of this member waits for the entry, so yield the CPU. A client on this host that another
+                # member has just answered may need it.
                 os.sched_yield()
                 now = self.clock()
         if index:
@@ -162,13 +168,16 @@ class Applier(Part):
         return self._steps is not None or (bool(self.queue) and self.store.overlay_bytes < OVERLAY_BYTES_MAX)
 
     def _charge(self, took_s: float) -> None:
-        """Count a costly step for its client. In an entry of several clients, a victim may have most of the writes."""
+        """Charge an expensive apply step to the client that wrote the entry, if there is only one such client.
+
+        If several clients share the entry, the one with most of its writes may not be the one that caused the cost.
+        """
         writers = self._writers
         if writers and (sink := writers[0].sink) is not None and all(one.sink is sink for one in writers):
             self.context.client_times.add_writes(sink, writers[0].frame, took_s)
 
     def _apply(self, index: int, term: int, data: bytes) -> Steps[None]:
-        """Apply the first entry, and take it from the queue."""
+        """Apply the entry at the head of the queue, reply to its clients, and remove it from the queue."""
         waiters = self.waiters
         machine = self.machine
         if term > machine.applied_term:
@@ -176,7 +185,8 @@ class Applier(Part):
         proposal = waiters.take_placed(term, index, data)
         entry = proposal.decoded if proposal is not None else read_entry(index, data)
         if proposal is None and entry[0] == EntryKind.WRITES and entry[1].origin == self.member_id:
-            # The leader has not said yet where it put this entry.
+            # This member forwarded the entry, but the leader's reply with its index has not arrived yet. So look it up
+            # by its number.
             proposal = waiters.take_applied(entry[1].number, data)
         waiters.applying = proposal
         self._was_awaited = proposal is not None
@@ -188,7 +198,8 @@ class Applier(Part):
         if self.locks.queues:
             yield from self.locks.follow(applied)
         before = machine.finish(index, term)
-        # An entry without clients, such as an expiry, has no origin. The writes that others took are theirs to record.
+        # Record the authors of writes that this member received, and of entries that no client made (origin 0), such as
+        # lease expiries. Other members record the writes that they received.
         if applied.changes and applied.origin in (0, self.member_id) and self.recorder is not None:
             self.recorder.record(applied, before, entry[2], waiters.writers_of(applied, data))
         self.queue.popleft()
@@ -201,7 +212,7 @@ class Applier(Part):
             if self.clock() - proposal.waiters[0].received_at >= LATE_S:
                 proposal.index = index
                 for waiter in proposal.waiters:
-                    # One that timed out was reported then.
+                    # Skip a frame that has already timed out, because it was reported as slow at that time.
                     if waiter.sink is None or not waiter.is_answered:
                         waiters.note_late(waiter, proposal)
         if applied.members_changed:
@@ -241,7 +252,7 @@ class Applier(Part):
             first = last
 
     def _answer_puts(self, revision: int, waiters: Sequence[Waiter]) -> None:
-        """Answer the frames of an entry that is one run of puts. The first put made `revision`."""
+        """Reply to the clients of an entry that has only plain puts, whose revisions count up from `revision`."""
         for waiter in waiters:
             sink = waiter.sink
             ids = waiter.ids
@@ -257,10 +268,13 @@ class Applier(Part):
             revision += len(ids)
 
     def _answer_later(self, physical: set[int], answers: list[Answer], waiter: Waiter, sink: Sink, first: int) -> None:
-        """Answer a frame of an entry with a compaction. A physical compaction is answered when the rows are gone.
+        """Queue delayed replies for one frame of an entry that contains a compaction.
 
-        S30: a member that learns of a compaction sends its watches a progress notification. If the answer came earlier
-        and the member then died, the watches would resume below the compacted revision.
+        A physical compaction is answered once the old records are removed. Other writes are answered once the other
+        members know of the commit.
+
+        S30: a member that learns of a compaction sends its watches a progress notification. If the reply came before
+        that, and the member then died, its watches would resume below the compacted revision.
         """
         for position, (request_id, _) in enumerate(waiter.ids, first):
             if request_id == ANSWERED:

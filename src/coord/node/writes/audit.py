@@ -39,20 +39,20 @@ from coord.protocol.write_batches import writes_of
 from coord.types import LEASE_ID_MAX, AlarmType, PermissionType
 
 _Sent = tuple[Frame, str, Sink | None]
-"""A frame, the address of its client, and that client if it is still connected."""
+"""A frame of writes, the address of the client that sent it, and the client's sink if it is still connected."""
 _KEYS_SHOWN: Final = 16
 _LEASES_SHOWN: Final = 64
 _LINE_WORK: Final = 10
 _CHANGE: Final = "client.change.made"
 _NOT_BROKEN: Final = dict.fromkeys(("lock", *TAKEN_FIELDS))
 _SUBJECT_FIELDS: Final = "operation", "lease", "locks", "services", "users", "of_role", "keys", "prefix"
-"""Lines that agree in their range, or else in these fields, are about the same thing."""
+"""The fields that identify the subject of a log line for rate limiting, if the line has no key range."""
 _LEADER_OPERATIONS: Final[dict[int, str]] = {
     EntryKind.EXPIRY: "lease_expire",
     EntryKind.NOOP: "lease_expire",
     EntryKind.IMPORT_STEP: "import",
 }
-"""Entries that change keys while no client asks."""
+"""The operation names to log for the kinds of entry that change keys without a client's request."""
 _PASSWORD_CHANGES: Final[dict[int, str]] = {
     OldPassword.ENDS: "a new password, and the old one ends",
     OldPassword.STAYS: "a new password, and the old one stays",
@@ -62,48 +62,53 @@ _PASSWORD_CHANGES: Final[dict[int, str]] = {
 
 @define(eq=False, repr=False)
 class Audit(Part):
-    """Logs applied entries and refused requests.
+    """Writes the audit log for applied entries and refused requests.
 
-    With `is_full`, it logs each change that this member's clients have made or were refused. Otherwise it logs only
-    denied permissions and what affects other clients, and the latter within `LineRates`.
+    With `is_full`, it logs every change that this member's clients have made or attempted. Otherwise it logs only
+    denied permissions, and actions that affect other clients. The latter are rate-limited by `LineRates`.
     """
 
     is_full: bool
     replay_to: int
-    """Entries up to this index were applied before the node started, and logged then."""
+    """Entries up to this index are replayed after a restart. They were audited before it, and are not logged again."""
     is_leader: Callable[[], bool]
     is_stuck: Callable[[], bool] | None
-    """Returns whether the log loses lines. With None, writes are accepted even then."""
+    """Returns True if the log output is dropping lines, in which case writes are refused. None disables this check."""
     on_limit_refused: Callable[[str, str], None]
-    """Called when apply has refused a client of this member by a limit of its user."""
+    """Called with the user and the limit when apply has refused a write, received here, for exceeding a user's
+    limit."""
     orders: Orders = field(init=False, default=Factory(lambda self: Orders(self.log, self.outbox), takes_self=True))
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.orders.forget)
 
     def allows_writes(self, sink: Sink, ids: Ids) -> bool:
-        """Return whether writes may be made. Refuse them if a strict audit could not log them."""
+        """Return True if writes may proceed. In strict mode, refuse them while the audit log cannot be written."""
         if self.is_stuck is None or not self.is_stuck():
             return True
-        # This line also finds out whether the log takes lines again.
+        # Trying to log this line also detects when the log output accepts lines again.
         self.log("client.write.postponed", peer=sink.login.address)
         self.outbox.refuse(sink, ids, Unavailable("coord: this node cannot write its audit log: use another node"))
         self.wake()
         return False
 
     def applied(self, applied: ApplyResult, data: bytes, waiters: Sequence[Waiter] | None) -> Steps[None]:
-        """Log what the writes of an entry did. `waiters` are this member's clients that made it, if they are known."""
+        """Log what the writes of an entry did. `waiters` are this member's clients that sent them, if still known."""
         budget = SliceBudget()
         for _ in self._lines(applied, data, waiters):
             if budget.should_yield(_LINE_WORK):
                 yield
 
     def _lines(self, applied: ApplyResult, data: bytes, waiters: Sequence[Waiter] | None) -> Iterator[None]:
-        """Yield after each line. The end of a lease has a line for every few of its keys."""
+        """Write the audit lines of an entry, and yield after each so that the caller can pause.
+
+        There can be many lines, because the end of a lease has one for every few of its keys.
+        """
         if waiters is not None:
             made: Iterable[_Sent] = [(one.frame, one.address, one.sink) for one in waiters]
         elif applied.origin == self.member_id and applied.index > self.replay_to:
-            # Nobody waits any more. But nobody escapes the audit by disconnecting.
+            # This member received the writes, but no client waits for them any more. Decode them from the entry, so
+            # that a client cannot escape the audit by disconnecting.
             _, header, body = decode_entry(data)
             made = [(frame, "", None) for frame in read_writes(header, body)[1]]
         else:
@@ -114,7 +119,7 @@ class Audit(Part):
         for position, ((frame, address, sink), write, answer) in enumerate(_written(made, applied.answers)):
             notes = applied.notable.get(position, ()) if applied.notable else ()
             if write[1] == Op.COMPACT and frame.principal == SYSTEM.name:
-                notes = ()  # the leader's own compaction is no action of a client
+                notes = ()  # automatic compactions are not logged as client actions
             deletions = applied.deletions.get(position, ())
             if not (self.is_full or notes or deletions or not answer[1]):
                 continue
@@ -142,14 +147,18 @@ class Audit(Part):
     def _log_action(self, actor: Actor, note: Note) -> None:
         event, fields = note
         subject = str(fields.get("start") or [fields.get(name) for name in _SUBJECT_FIELDS])
-        # A condition counts its repeats by itself.
+        # Events in `CONDITIONS` bypass the rate limit, because the logger already counts their repeats instead of
+        # printing each.
         if event in CONDITIONS or self.context.line_rates.admits(event, actor.user, actor.name, actor.address, subject):
             self.log(event, client=actor.name or None, user=actor.user, peer=actor.address or None, **fields)
 
     def _log_break(
         self, actor: Actor, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
     ) -> Iterator[None]:
-        """Log a revoke with a fence. Only `coord locks break` sends one, and no holder ends a lock that way."""
+        """Log that a lock was forcibly broken, which shows as a lease revoke with a fence.
+
+        Only `coord locks break` sends such a revoke. A holder never releases its own lock that way.
+        """
         assert deletion.revoked is not None
         lines = DeletionLines(self.machine, deletion)
         lease = deletion.revoked.lease
@@ -178,7 +187,8 @@ class Audit(Part):
         for note in chain.from_iterable((applied.notable or {}).values()):
             self._log_action(actor, note)
             yield
-        # An expiry has its own line for its locks, and an import leaves locks alone.
+        # Log only deleted ranges of keys here, not lost locks. A lease expiry logs its locks separately, and an import
+        # never touches locks.
         for deletion in chain.from_iterable(applied.deletions.values()):
             if deletion.ranges or deletion.keys >= LARGE_DELETE_KEYS:
                 _, fields = DeletionLines(self.machine, deletion).range_line()
@@ -186,7 +196,7 @@ class Audit(Part):
             yield
 
     def log_order(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
-        """Log a request to change the members, or to copy everything, and later how it has ended."""
+        """Log an admin request, such as a membership change or a backup, and later its outcome."""
         if not sink.login.address:
             return
         rates = self.context.line_rates
@@ -202,9 +212,9 @@ class Audit(Part):
     def log_lost_session(
         self, sink: Sink, *, lease: int, cause: str, reason: str, ago_ms: int, ttl_s: int, keys: Sequence[bytes]
     ) -> None:
-        """Log what a client says of its lost session. This is only its word, and changes nothing.
+        """Log a client's report that it has lost its session. The report is unverified, and changes no state.
 
-        The line names only keys that the user has or may write, so nobody reports the loss of another user's lock.
+        The line names only keys that the user owns or may write, so nobody can report the loss of another user's lock.
         """
         user = sink.login.name
         auth = self.machine.auth
@@ -227,19 +237,20 @@ class Audit(Part):
         self._log_action(actor, ("client.session.lost", fields))
 
     def log_seen_revision(self, sink: Sink, seen: int, found: int) -> None:
-        """Log that a client has seen more than the cluster has. This too is only its word."""
+        """Log a client's unverified report that it has seen a higher revision than the cluster now has."""
         actor = Actor(0, client_of(sink)["client"] or "", sink.login.name, sink.login.address)
         self._log_action(actor, ("client.revision.reported", {"seen": seen, "found": found}))
 
     def log_denied(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError) -> None:
-        """Log that a request which is no write was refused because of its user, or a renewal because of a limit."""
+        """Log a non-write request that failed authentication or authorization, or a lease renewal that hit a limit."""
         login = sink.login
         is_renewal = method == Method.LEASE_KEEP_ALIVE
         is_denied = is_auth_error(error) or (is_renewal and error.code == Code.RESOURCE_EXHAUSTED)
-        # Without an address, another member has forwarded the request, and logs this itself. So do `Logins`.
+        # A login without an address means that another member forwarded the request, and that member logs the refusal.
+        # Failed AUTHENTICATE requests are logged by `Logins`.
         if login.address and method != Method.AUTHENTICATE and is_denied:
             shape = SHAPES.get(method)
-            # A login is checked before the arguments are.
+            # The arguments may be malformed, because the login is checked before they are validated.
             asked = arguments[0] if is_renewal and arguments and type(arguments[0]) is list else []
             leases = [lease for lease in asked[:_LEASES_SHOWN] if type(lease) is int and 0 < lease <= LEASE_ID_MAX]
             key = arguments[0] if arguments and type(arguments[0]) is bytes else b""
@@ -261,7 +272,8 @@ class Audit(Part):
         if op == Op.REGISTER:
             return
         name = SHAPES[op].name if op in SHAPES else str(op)
-        # A write that changes no key has the revision of the one before it, whose changes are not its own.
+        # A write that changes no key reports the revision of the previous write. `pop` ensures that only the write that
+        # created a revision is credited with its changes.
         changed = changes.pop(revision, ()) if is_done or _is_gone(answer) else None
         if changed is None:
             yield from self._log_change(actor, name, [], revision, _error(answer)[1])
@@ -327,18 +339,20 @@ def _is_gone(answer: Answer) -> bool:
 
 
 def _branch(arguments: list[Any], answer: Answer, changed: Iterable[RawEvent]) -> tuple[str, Iterable[str]]:
-    """Return the branch of a transaction that has run, and the keys that it writes."""
-    # The result can be large. It begins with the head of a list, and whether the compares held.
+    """Return the name of the branch that a transaction executed, and the keys that this branch writes."""
+    # The result can be large, so it is not decoded. Its first byte is the CBOR list header, and its second says whether
+    # the compares succeeded.
     has_succeeded = answer[2][1:2] == encode(True) if answer[1] else _error(answer)[2][-1]
     name, operations = ("success", arguments[1]) if has_succeeded else ("failure", arguments[2])
     if any(op == Op.TXN for op, _ in operations):
-        # Which of the inner branches have run shows in what has changed.
+        # With nested transactions, the keys that actually changed are the simplest evidence of which inner branches
+        # ran.
         return name, _keys_of(changed)
     return name, dict.fromkeys(key for op, inner in operations if op != Op.RANGE for key in _subjects(op, inner))
 
 
 def _detail(op: int, arguments: list[Any], answer: Answer) -> str | None:
-    """Return what a write has done, where its keys do not say it."""
+    """Return a short description of a write whose keys do not show what it did, such as a lease grant, or None."""
     if op == Op.LEASE_GRANT:
         lease, ttl_s = decode_trusted(answer[2])
         return f"lease {lease:016x} for {ttl_s} s"
@@ -367,7 +381,7 @@ def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
 def _subjects(op: int, arguments: list[Any]) -> list[str]:
     """Return the keys that a write touches, or the users and roles that it changes."""
     if op == Op.IMPORT_PART:
-        # Its keys are logged when they are written.
+        # List only the part's other operations. The imported keys are logged later, when they are actually written.
         return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _subjects(*other)]
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
         role, *keys = arguments
@@ -381,6 +395,6 @@ def _subjects(op: int, arguments: list[Any]) -> list[str]:
         changed = zip(Limits._fields, arguments[1:], strict=False)
         return [arguments[0], *(f"{name} {value or 'none'}" for name, value in changed if value != KEEP)]
     if op in AUTH_CHANGES:
-        # The second argument can be the hash of a password.
+        # Leave out the second argument where it can be a password hash.
         return list(arguments[:1]) if op in (Op.USER_ADD, Op.USER_PASSWORD) else [str(one) for one in arguments[:2]]
     return list(dict.fromkeys(format_interval(start, end) for _, (start, end) in accessed(op, arguments)))

@@ -50,7 +50,7 @@ from coord.types import Role
 
 @define
 class ReadyHandlers:
-    """Where the parts of Raft's `Ready` go."""
+    """The callbacks that receive each component of Raft's `Ready`, such as messages and committed entries."""
 
     send: Callable[[Sequence[PeerMessage]], None]
     to_log: Callable[[Sequence[Entry], HardState, Sequence[RaftMessage]], None]
@@ -64,28 +64,32 @@ class ReadyHandlers:
 
 @define(eq=False, repr=False)
 class Consensus(Part):
-    """Drives Raft."""
+    """Drives Raft: feeds it messages, ticks and clients' writes, and dispatches its output."""
 
     handlers: ReadyHandlers
     start_read_index: Callable[[], int]
     """Returns the id of a new ReadIndex round if reads wait for one, else 0."""
     has_space: Callable[[int], bool]
-    """Returns whether the store may grow by so many bytes. Called only for frames that do that."""
+    """Returns True if the quota lets the store grow by this many bytes. Called only for writes that grow it."""
     has_allowance: Callable[[int], bool]
-    """Returns the same for a worker's write, if there is no space."""
+    """Returns True if this many bytes fit into the allowance beyond the quota.
+
+    When the store is full, that allowance keeps the small writes of locks and queue workers going."""
     waiters: Waiters
     forwarder: Forwarder
     resolve_auth_change: Callable[[int, list[Any]], tuple[Any, ...] | None]
-    """Returns what is resolved for a change of users, if anything."""
+    """For a change of users or roles, returns what this node decides before proposing it (S15).
+
+    That is a refusal, a new signing key for tokens, or None."""
     check_feature: Callable[[Feature, str], ApiError | None]
-    """Returns the refusal for writes that need a feature which is not enabled yet."""
+    """Returns an error if the cluster version does not enable a feature that a write needs yet, or else None."""
     refused: int = 0
     leader_changes: int = 0
     is_stopping: bool = False
     _last_number: int = field(init=False)
     _copies: CopyLimiter = field(init=False)
     has_heard: bool = False
-    """True if a message of Raft has come since the node last reset this."""
+    """True if a Raft message has arrived since the last heartbeat interval reset this flag."""
     _known_leader: int = 0
     _holds_writes: bool = False
     _is_tick_due: bool = False
@@ -94,7 +98,7 @@ class Consensus(Part):
     _internal: deque[bytes] = field(factory=deque)
     completions: deque[tuple[int, int, HardState]] = field(factory=deque)
     _from_peers: deque[tuple[Callable[..., object], tuple[Any, ...]]] = field(factory=deque)
-    """Steps to run, each with its arguments, in order."""
+    """Queued calls for peers' messages and link events, as `(function, arguments)` in the order of arrival."""
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.waiters.forget)
@@ -112,7 +116,7 @@ class Consensus(Part):
 
     @property
     def is_idle(self) -> bool:
-        """True if nobody waits for a write."""
+        """True if no client is waiting for a write."""
         return not self.waiters.placed and self.forwarder.is_idle and not self._inbox
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
@@ -121,18 +125,18 @@ class Consensus(Part):
         self.loop.wake_for_requests()
 
     def hold_writes(self, holds: bool) -> None:
-        """Leave the writes of clients in their queue, or let them pass again."""
+        """Pause (`holds=True`) or resume the proposing of clients' writes. While paused, they stay queued."""
         if self._holds_writes and not holds:
             self.wake()
         self._holds_writes = holds
 
     def note_lock(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> None:
-        """Note what kind of lock a queued put is for, because its key does not show it."""
+        """Record the kind of lock (semaphore or election) that a queued put is for. Its key does not show that."""
         if self._inbox and LEASE_HOLDERS.is_on(self.machine.version):
             self._permits[sink, request_id] = permits, is_election
 
     def propose_internal(self, entry: bytes) -> bool:
-        """Queue an entry that the node itself proposes. Return False if the reserved places are full (S11)."""
+        """Queue an entry that the node itself proposes. Return False if the queue for such entries is full (S11)."""
         if len(self._internal) >= INTERNAL_RESERVE:
             return False
         self._internal.append(entry)
@@ -154,33 +158,35 @@ class Consensus(Part):
             self.has_heard = True
             self._from_peers.append((self.raft.step, (message,)))
             if kind is TimeoutNow:
-                self.wake()  # S12: the campaign waits for apply, which a pass for requests may put off
+                self.wake()  # S12: apply must catch up before campaigning, so run all turns
         self.loop.wake_for_requests()
 
     def enqueue(self, step: Callable[..., object], *arguments: Any) -> None:
-        """Queue `step(*arguments)` after everything that other members have sent."""
+        """Queue the call `step(*arguments)`, to run after all peer messages that have arrived so far."""
         self._from_peers.append((step, arguments))
         self.wake()
 
     def tick(self) -> None:
-        """Count a tick: at once if nothing waits, else in the next turn that has handled all of the peers' messages."""
+        """Tick Raft now if no input is pending, or else in the first turn that has handled all peer messages."""
         if self._from_peers or self.completions or self._is_tick_due:
             self._is_tick_due = True
             self.loop.wake_for_requests()
             return
-        # Most ticks change nothing. A pass over all parts for each tick would be half the cost of an idle node.
+        # Tick directly, without waking the loop. Most ticks change nothing, and a pass over all parts for each would be
+        # half the CPU cost of an idle node.
         self.raft.tick()
         if self.dispatch_ready():
             self.loop.wake_for_requests()
 
     def turn(self) -> bool:
-        """Handle what waits, then dispatch one `Ready`. Return True if messages are left."""
+        """Feed pending input to Raft, then dispatch one `Ready`. Return True if peer messages are left."""
         raft = self.raft
         is_drained = self._drain_peers()
         while self.completions:
             raft.persisted(*self.completions.popleft())
         if self._is_tick_due and is_drained:
-            # S11: first the whole inbox, which may show that the leader lives. A stall counts as one tick.
+            # S11: tick only after all peer messages are handled, because they may show that the leader is alive.
+            # However long a stall was, it counts as one tick.
             self._is_tick_due = False
             raft.tick()
         if self._internal:
@@ -200,7 +206,7 @@ class Consensus(Part):
             return False
         self._dispatch(ready)
         if ready.snapshots_wanted:
-            # A snapshot that cannot be sent is reported at once, and then Raft may want something else.
+            # If a snapshot cannot be sent, Raft is told so synchronously, and may have produced another `Ready`.
             self.dispatch_ready()
         leader = self.raft.leader_id
         if leader not in (0, self._known_leader):
@@ -209,7 +215,7 @@ class Consensus(Part):
         return True
 
     def expire(self, now: float) -> None:
-        """Answer writes past their deadline."""
+        """Fail the pending writes that are past their deadline."""
         self.waiters.expire(now, self.raft.role is Role.LEADER)
         self.forwarder.expire(now)
 
@@ -217,7 +223,7 @@ class Consensus(Part):
         handlers = self.handlers
         for name, fields in ready.notes:
             self.log(name, **fields)
-            self.wake()  # other parts follow the role and the leader, and each change of them is an event
+            self.wake()  # other parts must see changes of role or leader, which all have a note
         if ready.messages:
             # Thesis §10.2.1: the leader's appends need not wait for its own disk.
             handlers.send(ready.messages)
@@ -250,7 +256,8 @@ class Consensus(Part):
 
     def _propose_internal(self) -> None:
         if self.raft.role is not Role.LEADER:
-            # Only a leader proposes these. It decides again when it next leads.
+            # Only a leader proposes internal entries, so drop them. If this member leads again, it decides afresh what
+            # to propose.
             self._internal.clear()
         while self._internal and self.raft.propose(self._internal[0]) is not None:
             self._internal.popleft()
@@ -283,12 +290,16 @@ class Consensus(Part):
                 waiter.received_at = now
                 self.forwarder.submit(waiter)
         if self._permits:
-            self._permits.clear()  # their writes were refused
+            self._permits.clear()  # any notes left over belong to writes that were refused
 
     def _admit(
         self, sink: Sink, ids: Ids, decoded: list[Any], size: int
     ) -> tuple[Resolutions | None, dict[int, Copied] | None]:
-        """Return what is resolved for a frame, and what its writes copy. If none can be proposed, answer them."""
+        """Validate a frame of writes, and return its resolutions and the sizes that its `ignore_value` puts copy.
+
+        Resolutions are the values that this node fixes for the log entry, such as lease ids. If no write can be
+        proposed, reply with the errors and return `(None, None)`.
+        """
         refusal = self._refusal(size)
         if refusal is not None:
             self.refused += len(ids)
@@ -298,7 +309,8 @@ class Consensus(Part):
         if self._permits and not is_run(decoded):
             resolved = {**self._resolve_permits(sink, ids), **resolved}
         if len(resolved) == len(ids) and all(one[0] == Resolved.REFUSED for one in resolved.values()):
-            # No entry is needed: what the check refuses once, it refuses always.
+            # Every write in the frame was refused, so nothing is left to propose. Reply with the errors now, without a
+            # log entry.
             for position, (request_id, _) in enumerate(ids):
                 self.outbox.reply(sink, reply_error(request_id, 0, ApiError.from_wire(resolved[position][1])))
             return None, None
@@ -316,7 +328,7 @@ class Consensus(Part):
         return {position: (Resolved.PERMITS, *note) for position, note in enumerate(found) if note}
 
     def _asker(self, sink: Sink) -> list[list[str]]:
-        """Return the optional last item of a lease's resolution: the client's name and address."""
+        """Return the client's name and address to append to a lease grant, or `[]` if no holder can be recorded."""
         if not isinstance(sink, ClientSink) or not LEASE_HOLDERS.is_on(self.machine.version):
             return []
         return [[sink.program, sink.peer]]
@@ -342,7 +354,8 @@ class Consensus(Part):
                 limit=limit,
             )
             return errors.request_too_large()
-        # A limit that release 0.2 allowed stays in force, or an upgrade would refuse what a program has always written.
+        # If the configured limit was already valid in release 0.2, honour it without requiring the feature. Otherwise
+        # an upgrade would refuse writes that a program has always made.
         if size_bytes > WRITE_BYTES_SAFE_FOR_0_2 and limit > MAX_REQUEST_BYTES_MAX_OF_0_2:
             return self.check_feature(LARGE_WRITES, f"writes above {WRITE_BYTES_SAFE_FOR_0_2 // MIB} MiB")
         return None
@@ -350,16 +363,18 @@ class Consensus(Part):
     def _resolve(
         self, sink: Sink, decoded: list[Any], count: int, size: int
     ) -> tuple[Resolutions, dict[int, Copied] | None]:
-        """Check each of `count` writes, and resolve what depends on this node, by position (S15).
+        """Validate each of `count` writes, and decide the values that depend on this node, such as lease ids (S15).
 
-        S16: without space, only writes that grow the store are refused. Deletes in the same frame are not.
+        The results are keyed by the write's position in the frame. S16: when the store is full, only writes that grow
+        it are refused. Deletes in the same frame still go through.
         """
         has_space: bool | None = None
         max_txn_ops = self.options.max_txn_ops
-        # Only a frame above the limit can hold a write above it, so smaller frames are not measured.
+        # A write cannot be larger than its frame, so single writes are measured only if the frame exceeds a size limit.
         is_measured = size > self.options.max_request_bytes or size > WRITE_BYTES_SAFE_FOR_0_2
         if is_run(decoded) and not is_measured:
-            # Most frames are runs of plain puts. These pass the check, and need nothing but space.
+            # Fast path: most frames are a compact run of plain puts. These are always valid, so only the space is
+            # checked.
             has_space = self.has_space(size + 256 * count)
             if has_space:
                 return NOTHING, None
@@ -391,5 +406,6 @@ class Consensus(Part):
     def _fits_allowance(self, write: list[Any], growth_bytes: int) -> bool:
         if not has_allowance(self.machine.version, write) or not self.has_allowance(growth_bytes):
             return False
-        # Apply checks what a large write adds only while the alarm is on.
+        # Apply limits what a large write adds only while the NOSPACE alarm is on. Without the alarm, allow only small
+        # writes.
         return self.machine.no_space or len(encode(write)) <= ALLOWANCE_WRITE_BYTES

@@ -1,8 +1,9 @@
-"""Bounds what the puts with `ignore_value` of one entry copy (S39).
+"""Limits how much data the puts with `ignore_value` in one log entry can copy (S39).
 
-Such a put is a few bytes long, and stores its key's value once more. So one frame can write gigabytes. Apply cannot
-refuse it, because older releases would not (S15). So the proposer counts the values against the quota. It also spreads
-such puts over several entries, because a member of 0.2 holds all that an entry writes in memory.
+Such a put is a few bytes long, but stores its key's current value again, so one frame could write gigabytes. Apply
+cannot refuse it, because members on older releases would accept it and diverge (S15). So the proposing member counts
+the copied values against the quota. It also spreads such puts over several entries, because a member on release 0.2
+holds everything that an entry writes in memory.
 """
 
 from __future__ import annotations
@@ -29,7 +30,11 @@ _TOO_MUCH: Final = ResourceExhausted(
 
 
 class Copied(NamedTuple):
-    """What a write copies: by the present values, and if the largest ones replace these before it is applied."""
+    """How many bytes a write's `ignore_value` puts copy.
+
+    `size_bytes` is based on the keys' current values. `worst_bytes` assumes that values of the maximum size replace
+    them before the write is applied.
+    """
 
     size_bytes: int
     worst_bytes: int
@@ -37,11 +42,11 @@ class Copied(NamedTuple):
 
 @define
 class CopyLimiter:
-    """Checks the frames of one turn. Call `begin` before each turn."""
+    """Checks how much the `ignore_value` puts in each frame copy. Call `begin` at the start of each turn."""
 
     value_bytes: Callable[[bytes], int]
     fits: Callable[[list[Any], int], bool]
-    """Returns whether a write may grow the store by so many bytes."""
+    """Returns True if the quota lets this write grow the store by this many bytes."""
     pending: Callable[[], Iterable[Waiter]]
     """Returns the frames of this member that are not applied yet."""
     max_request_bytes: int
@@ -50,14 +55,17 @@ class CopyLimiter:
     _pending_bytes: int | None = None
 
     def begin(self) -> None:
-        """Forget what was measured."""
+        """Discard the value sizes and totals that were cached during the previous turn."""
         if self._pending_bytes is not None:
             self._sizes = {}
             self._read_bytes = 0
             self._pending_bytes = None
 
     def check(self, writes: Sequence[list[Any]], resolved: dict[int, Any]) -> dict[int, Copied]:
-        """Return what checked writes copy, by position. Refuse in `resolved` those that copy too much."""
+        """Return how much each valid write copies, by its position. Mark those that copy too much as refused.
+
+        The refusals are added to `resolved`.
+        """
         copied: dict[int, Copied] = {}
         for position, write in enumerate(writes):
             if position in resolved or not (keys := _copied_keys(write[1], write[3])):
@@ -77,14 +85,17 @@ class CopyLimiter:
     def _size(self, key: bytes) -> int:
         if key not in self._sizes:
             if self._read_bytes > ENTRY_COPIED_BYTES_MAX:
-                return self.max_request_bytes  # to read more would stall the loop
+                return self.max_request_bytes  # assume the worst: reading more values would stall the loop
             self._sizes[key] = self.value_bytes(key)
             self._read_bytes += self._sizes[key]
         return self._sizes[key]
 
 
 def split_frame(whole: Waiter, copied: dict[int, Copied]) -> Iterator[Waiter]:
-    """Yield the parts of a frame, each of which copies no more than an entry may, or has one write that copies."""
+    """Split a frame into parts that each stay within one log entry's limit on copied bytes.
+
+    A write that exceeds the limit by itself is the only copying write in its part.
+    """
     begin = size_bytes = worst_bytes = 0
     for position, one in copied.items():
         if worst_bytes and worst_bytes + one.worst_bytes > ENTRY_COPIED_BYTES_MAX:
@@ -111,5 +122,6 @@ def _copied_keys(op: int, arguments: list[Any]) -> Sequence[bytes]:
         return arguments[:1] if len(arguments) > 4 and arguments[4] else ()
     if op != _TXN:
         return ()
-    # Plain puts have two arguments, and transactions three.
+    # Skip operations with at most two arguments, such as plain puts. Only a longer put can have `ignore_value`, and a
+    # nested transaction has three.
     return [key for branch in arguments[1:] for one in branch if len(one[1]) > 2 for key in _copied_keys(*one)]

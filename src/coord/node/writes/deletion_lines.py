@@ -1,6 +1,7 @@
-"""The log lines of a delete or a revoke: one for each holder that has lost something, and one for a range of keys.
+"""Builds the log lines for a delete or a lease revoke: one per holder that lost something, and one for the keys.
 
-One rule decides for all operations and APIs. What a holder has ended in order is not logged, and all else is.
+The same rule holds for all operations and APIs: the end of a lock or of a service registration is logged, unless its
+own holder released it cleanly.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ KEYS_DELETED: Final = "client.keys.deleted"
 
 
 class Actor(NamedTuple):
-    """Who has made a write. `id` is 0 for a client without one. `name` and `address` are empty if it has left."""
+    """The client that made a write.
+
+    `id` is 0 for a client that has not registered. `name` and `address` can be empty if the client has disconnected.
+    """
 
     id: int
     name: str
@@ -37,16 +41,16 @@ class Actor(NamedTuple):
 
 @define
 class DeletionLines:
-    """Makes the lines of one write, after its entry was applied."""
+    """Builds the log lines for one write that deleted keys, after its entry was applied."""
 
     machine: StateMachine
     deletion: Deletion
     _contenders_left: int = EXPIRY_CONTENDERS_EXAMINED
     _deleted: dict[bytes, list[int]] = field(factory=dict)
-    """The create revisions of the deleted contenders, by their prefix."""
+    """The create revisions of the lock contenders that this write deleted, by the lock's prefix."""
 
     def lines(self, actor: Actor) -> Iterator[Note]:
-        """Yield the events, without the fields that name the actor."""
+        """Yield the log events for this deletion. The caller adds the fields that identify `actor`."""
         deletion = self.deletion
         taken = [victim for victim in deletion.victims if not self._is_in_order(actor, victim)]
         if self._concerns_others(actor, taken):
@@ -59,7 +63,7 @@ class DeletionLines:
                 yield "client.lock.deleted", fields | lost
 
     def range_line(self) -> Note:
-        """Return the event for the keys as a whole."""
+        """Return the log event that summarizes all the deleted keys: their number, prefix and range."""
         deletion = self.deletion
         ends = [end for _, end in deletion.ranges if end is not None]
         return KEYS_DELETED, {
@@ -73,7 +77,7 @@ class DeletionLines:
         }
 
     def fields_of(self, victim: Victim) -> Iterator[dict[str, Any]]:
-        """Yield the fields that name a holder and what it has lost, for as many lines as those names need."""
+        """Yield the log fields that name a lease's holder and what it lost. Long lists take several lines."""
         losses = Losses(unexamined=victim.unexamined)
         for owned in victim.owned.values():
             losses.add(owned, is_held=self._has_held(owned))
@@ -93,13 +97,15 @@ class DeletionLines:
             return True
         if (revoked := deletion.revoked) is not None:
             return deletion.keys > len(revoked.owned) and not self._is_holder(actor, revoked)
-        # Some of etcd's clients release a lock by a delete of its key as a prefix.
+        # A range delete that removed only the client's own lock key is not logged, because some etcd clients release a
+        # lock by deleting its key as a prefix.
         return bool(deletion.ranges) and not (deletion.keys == 1 and deletion.victims and not taken)
 
     def _is_in_order(self, actor: Actor, victim: Victim) -> bool:
         deletion = self.deletion
         if deletion.revoked is None and deletion.keys > 1:
-            # A client with an id releases several names in one transaction, but never by a range.
+            # A delete of several keys is a clean release only if a registered client (one with an id) names the keys
+            # one by one. Such a client may release several locks in one transaction, but never by a range.
             is_in_range = any(
                 start <= key and (end is None or key < end) for start, end in deletion.ranges for key in victim.owned
             )
@@ -108,17 +114,22 @@ class DeletionLines:
         return self._is_holder(actor, victim)
 
     def _is_holder(self, actor: Actor, victim: Victim) -> bool:
-        # A client whose record was evicted registers again, and keeps its leases.
+        # Compare client ids only while the holder's id is still registered. A client whose record was evicted registers
+        # under a new id, but keeps its leases.
         if victim.client and self.machine.has_client(victim.client):
             return actor.id == victim.client
         if (holder := victim.holder) is None:
-            return True  # below the cluster version that stores holders, nothing tells
+            return True  # older cluster versions record no holder, so assume a match
         is_alike = actor.name in ("", holder.name) or (is_user_agent(actor.name) and is_user_agent(holder.name))
         is_near = not actor.address or host_of(actor.address) == host_of(holder.address)
         return is_alike and is_near and holder.user in ("", actor.user)
 
     def _has_held(self, owned: Owned) -> bool:
-        """Return False if enough older contenders are found. S47: their search is bounded for the whole write."""
+        """Return True if a deleted contender held its lock, and False if older contenders were ahead of it.
+
+        S47: only a limited number of contenders is examined for the whole write. Beyond that, the lock is assumed to
+        have been held.
+        """
         if not self._deleted:
             for key, one in chain.from_iterable(victim.owned.items() for victim in self.deletion.victims):
                 self._deleted.setdefault(prefix_of(key), []).append(one.note.fence)

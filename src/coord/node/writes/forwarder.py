@@ -1,14 +1,14 @@
-"""Brings writes into the log: the leader proposes them, and any other member forwards them to the leader (S14).
+"""Gets writes into the log: the leader proposes them, and any other member forwards them to the leader (S14).
 
-Frames wait in order until they can go. Then all that wait are merged into one entry, or a few. Each entry costs the
-log, the followers and apply something, often more than a small write in it.
+Frames of writes wait in a queue until they can be proposed or sent. All waiting frames are then merged into one entry,
+or a few, because the overhead of an entry for the log, the followers and apply often exceeds the cost of a small write.
 
-An entry is known by the number of its first frame. Its frames are sent again only after an answer that the entry was
-not proposed.
+An entry is identified by the number of its first frame. Its frames are sent again only if the leader has replied that
+it did not propose the entry.
 
-Writes of one connection reach the log in the order in which they were sent. But later entries may follow a refused one,
-because a member does not wait for answers. So after a refusal the leader refuses all entries of that member, until an
-empty `Propose` says that the member knows.
+Writes from one connection must reach the log in the order in which they were sent. But a member forwards entries
+without waiting for replies, so later entries may already be in flight when one is refused. So after a refusal the
+leader refuses all further entries from that member, until the member acknowledges the refusal with an empty `Propose`.
 """
 
 from __future__ import annotations
@@ -40,48 +40,56 @@ _BROKEN = OutcomeUnknown("etcdserver: leader changed: the link to the leader bro
 _UNANSWERED = OutcomeUnknown("etcdserver: leader changed: the former leader does not answer; the write may be applied")
 
 DECODED_BYTES_MAX: Final = MIB
-"""Frames that wait behind more bytes than this are decoded again when they are applied."""
+"""Once this many bytes of writes are pending, new frames drop their decoded form to save memory.
+
+Such frames are decoded again when they are applied."""
 
 
 @define(eq=False, repr=False)
 class Forwarder(Part):
-    """Owns the frames that are not in a log yet. `no_leader` makes the error for those that found no leader."""
+    """Queues frames of writes until they are proposed, by this member or by the leader.
+
+    `no_leader` creates the error for frames that time out without a leader.
+    """
 
     waiters: Waiters
     send: Callable[[Sequence[PeerMessage]], None]
     is_linked: Callable[[int], bool]
     no_leader: Callable[[], ApiError]
     former_leader_timeout_s: float
-    """How long a former leader may take to say which entries it did not propose."""
+    """After a change of leader, how long to wait for the old leader to report which entries it did not propose."""
     retry_s: float
     max_txn_ops: int
-    """Part of every entry, so that all members apply the same limit (S15)."""
+    """This node's limit on a transaction's operations. It is written into each entry, so all members apply it (S15)."""
     has_capacity: Callable[[], bool]
-    """Returns whether the log can take entries that other members forward. Until it can, they wait here."""
+    """Returns True if the log has room for entries that other members forward. Until then, they are held back."""
     is_leaving: Callable[[int], bool]
-    """Returns whether a member's removal may be in the log. The member would not learn of later outcomes."""
+    """Returns True if a member's removal may already be in the log.
+
+    Its forwarded writes are then refused, because it would never learn the outcome of entries after its removal."""
     wall_clock: Callable[[], float]
     _queue: deque[Waiter] = field(factory=deque)
     _queue_bytes: int = 0
     _target: int = 0
-    """The leader to which the sent entries went."""
+    """The leader to which the entries that still await a reply were forwarded."""
     _waits_since: float | None = None
     _retry_at: float = 0.0
     _refused_by: set[int] = field(factory=set)
-    """Members that refused an entry, and have not been told that this member knows."""
+    """Leaders that refused a forwarded entry, and to which this member has not acknowledged the refusal yet."""
     _refusing: set[int] = field(factory=set)
-    """Members that had an entry refused here, and have not said that they know."""
+    """Members whose forwarded entries are all refused, until they acknowledge an earlier refusal from this member."""
     _held: deque[Propose] = field(factory=deque)
-    """Forwarded entries that wait for capacity. Each member bounds what it sends without an answer."""
+    """Forwarded entries that wait for room in the log. This is bounded, since each sender limits its bytes in
+    flight."""
     _refusal: ApiError | None = None
-    """If set, frames no longer wait for a leader, and this answers those that are not proposed."""
+    """Set at shutdown. Frames that the leader refuses then fail with this error, instead of being retried."""
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.forget)
 
     @property
     def bytes(self) -> int:
-        """The size of what waits to be proposed, or to be answered by the leader."""
+        """The size of the writes that are queued here, or were forwarded and still await the leader's reply."""
         return self._queue_bytes + self.waiters.sent_load.bytes
 
     @property
@@ -108,13 +116,14 @@ class Forwarder(Part):
         self._queue_bytes += len(waiter.frame.body)
 
     def turn(self) -> None:
-        """Propose what waits, or send it to the leader."""
+        """Propose the queued frames if this member leads, or else forward them to the leader."""
         if self._held:
             self._propose_held()
         raft = self.raft
         if self.waiters.sent and (self._target != raft.leader_id or self._target in self._refused_by):
-            # Later frames must not overtake what the former leader may still refuse. It has a limited time to answer,
-            # even if no frame follows. Otherwise callers would wait until the link to a stalled leader is given up.
+            # Entries are in flight to a leader that has been replaced, or that has refused one. It may still refuse
+            # them, and later frames must not overtake them, so wait for its reply. The wait is limited even if no frame
+            # is queued. Otherwise clients would hang until the link to a stalled leader times out.
             if not raft.leader_id or self._awaits_former_leader():
                 return
             self.waiters.lose_sent(_UNANSWERED)
@@ -133,7 +142,7 @@ class Forwarder(Part):
             self._forward(raft.leader_id)
 
     def proposed(self, message: Proposed) -> None:
-        """Learn from the leader which forwarded entries it proposed."""
+        """Handle the leader's reply, which says which forwarded entries it proposed, and at which term and index."""
         refused: list[Waiter] = []
         for number, term, index in message.results:
             proposal = self.waiters.take_sent(number)
@@ -149,20 +158,20 @@ class Forwarder(Part):
             for waiter in refused:
                 self.waiters.answer(waiter, self._refusal)
             return
-        # These were not proposed, so they go again, before all later frames.
+        # The leader did not propose these frames, so queue them for a retry, ahead of all later frames.
         self._refused_by.add(message.sender)
         self._retry_at = self.clock() + self.retry_s
         self._queue = deque(sorted((*refused, *self._queue), key=lambda waiter: waiter.number))
         self._queue_bytes += sum(len(waiter.frame.body) for waiter in refused)
 
     def propose_for(self, message: Propose) -> None:
-        """Propose what another member forwards, and send it the result."""
+        """Propose the entries that another member has forwarded, and reply with their indexes or a refusal."""
         self._held.append(message)
         self._propose_held()
 
     def _propose_held(self) -> None:
-        # Law 4: the others can commit while this member's disk stalls. Their clients keep writing, so nothing else
-        # would bound the log.
+        # Law 4: hold forwarded entries back while the log is at capacity. The followers can commit without this
+        # leader's stalled disk, so their clients keep writing, and nothing else would bound the log in memory.
         while self._held and (self.raft.role is not Role.LEADER or self.has_capacity()):
             self._propose(self._held.popleft())
 
@@ -181,18 +190,19 @@ class Forwarder(Part):
         self.send([Proposed(self.raft.member_id, message.sender, results, self.raft.leader_id)])
 
     def link_opened(self, member: int) -> None:
-        """Learn that `member` has a new link. What it sent on the old one has arrived, or never will."""
+        """Handle a new incoming link from `member`. Nothing more can arrive on its old link."""
         self._refusing.discard(member)
-        # Those who waited for these were told that the outcome is unknown. As many again may come.
+        # Drop the entries held from the old link, whose clients were already told that the outcome is unknown. The
+        # member may now send a full window again, so keeping them would let the queue grow.
         self._held = deque(message for message in self._held if message.sender != member)
 
     def link_lost(self, member: int) -> None:
-        """Learn that the link to `member` broke or was replaced. What was sent on it may have arrived (S14)."""
+        """Handle a broken or replaced link to `member`: writes forwarded on it fail with an unknown outcome (S14)."""
         if member == self._target:
             self.waiters.lose_sent(_BROKEN)
 
     def expire(self, now: float) -> None:
-        """Refuse frames that found no leader in time. Nothing of them was proposed."""
+        """Fail the queued writes whose deadline passed before they could be proposed or sent to a leader."""
         queue, self._queue = self._queue, deque()
         for waiter in queue:
             if all(deadline <= now for _, deadline in waiter.ids):
@@ -201,11 +211,12 @@ class Forwarder(Part):
                 continue
             self._queue.append(waiter)
             if any(deadline <= now for _, deadline in waiter.ids):
-                # The frame still waits for its other writes, and may be proposed as a whole.
+                # Only some of the frame's writes have timed out. The frame stays queued for the others and may still be
+                # proposed as a whole, so the outcome is unknown.
                 self.waiters.answer(waiter, OutcomeUnknown(str(self.no_leader())), now)
 
     def refuse_all(self, error: ApiError) -> None:
-        """Refuse every frame that waits for a leader, and from now on every frame that a leader refuses."""
+        """Fail all queued frames with `error`, at shutdown. Frames that the leader refuses later fail too."""
         self._refusal = error
         queue, self._queue = self._queue, deque()
         self._queue_bytes = 0
@@ -220,7 +231,7 @@ class Forwarder(Part):
 
     def _awaits_former_leader(self) -> bool:
         if self._target == self.raft.suspect:
-            return False  # it has had that time
+            return False  # the old leader has already been silent for too long
         now = self.clock()
         if self._waits_since is None:
             self._waits_since = now
@@ -253,12 +264,12 @@ class Forwarder(Part):
             self.send(messages)
 
     def _merge(self) -> Proposal:
-        """Return the entry that the next frames of the queue make up. They stay in the queue until `_dequeue`."""
+        """Merge the frames at the head of the queue into one entry. They stay in the queue until `_dequeue`."""
         queue = self._queue
         count = size = copied = 0
         for waiter in islice(queue, ENTRY_FRAMES_MAX):
             frame = waiter.frame
-            # S17: the index of the entry becomes the client's id, so a registration has an entry of its own.
+            # S17: a client's registration gets an entry to itself, because the entry's index becomes the client's id.
             is_alone = waiter.is_registration
             size += len(frame.body)
             copied += waiter.copied_bytes_max

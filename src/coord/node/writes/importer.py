@@ -11,24 +11,25 @@ from coord.node.core.context import Part
 from coord.protocol.entries import encode_import_step
 
 _RETRY_S: Final = 1.0
-"""A step is proposed again after this time. The first one still counts if it is only slow."""
+"""An import step that is not applied after this time is proposed again. If the first was only slow, it still counts."""
 
 
 @define(eq=False, repr=False)
 class Importer(Part):
-    """One part is in flight at a time, so that the writes of clients come in between."""
+    """Proposes the parts of an import one at a time, so that clients' writes can be interleaved with them."""
 
     propose: Callable[[bytes], bool]
     _proposed: tuple[int, int] | None = None
     _proposed_at: float = 0.0
 
     def turn(self) -> bool:
-        """Propose the next part, when the last one is applied."""
+        """Propose the next part of an import, once the previous part has been applied."""
         if not self.machine.imports.committed or self.machine.alarms:
             return False
         due = min(self.machine.imports.due())
         now = self.clock()
-        # An alarm or another leader may have made the entry void. A second one for the same part does nothing.
+        # Retry after a while, because an alarm or a change of leader may have voided the proposed entry. A duplicate
+        # entry for the same part has no effect.
         is_in_flight = due == self._proposed and now - self._proposed_at < _RETRY_S
         if not is_in_flight and self.propose(encode_import_step(*due, int(self.env.wall_clock() * 1000))):
             self._proposed = due

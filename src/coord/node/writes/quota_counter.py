@@ -1,4 +1,4 @@
-"""Proposes the entries that count the keys of a new quota, while this member leads. See `mvcc.quotas`."""
+"""On the leader, proposes the entries that count the existing keys under a new prefix quota. See `mvcc.quotas`."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from coord.node.core.context import Part
 from coord.protocol.entries import encode_count_step
 
 _RETRY_S: Final = 1.0
-"""A step is proposed again after this time. One too many does no harm."""
+"""A counting step that is not applied after this time is proposed again. A duplicate does no harm."""
 
 
 @define(eq=False, repr=False)
 class QuotaCounter(Part):
-    """One step is in flight at a time, so that the requests of clients come in between (S53)."""
+    """Proposes the counting steps for a new quota one at a time, so that clients' requests are interleaved (S53)."""
 
     propose: Callable[[bytes], bool]
     _proposed: tuple[bytes, bytes | None] | None = None
     _proposed_at: float = 0.0
 
     def turn(self) -> bool:
-        """Propose the next step, when the last one is applied."""
+        """Propose the next counting step, once the previous step has been applied."""
         quotas = self.machine.quotas
         if not quotas.counting:
             return False

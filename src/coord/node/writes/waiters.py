@@ -1,8 +1,8 @@
-"""Tracks which clients wait for which entry.
+"""Tracks which clients wait for which log entry.
 
-An entry holds frames of one or more clients, and all of them wait for it. On its way to the leader it is *sent*, and
-known by the number in its header, which is never used twice. Once a leader has appended it, it is *placed*, and known
-by its term and index alone (S13).
+An entry holds frames of writes from one or more clients, which all wait for it. While it is on its way to the leader,
+it is called *sent*, and is identified by the number in its header, which is never reused. Once a leader has appended
+it, it is called *placed*, and is identified only by its term and index (S13).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from coord.protocol.ops import EntryKind
 from coord.protocol.write_batches import registers
 
 ANSWERED: Final = -1
-"""Replaces a request id that is answered. A client's id is never negative."""
+"""A marker that replaces the id of a request that has been answered. Real request ids are never negative."""
 _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the write may still be applied")
 LOST: Final = OutcomeUnknown("etcdserver: leader changed: another entry took this one's place")
 
@@ -39,24 +39,28 @@ Waiting = list[tuple[int, float]] | IdRun
 
 @define(eq=False)
 class Waiter:
-    """A client's frame of writes that has not been answered. `number` rises with each frame of this member."""
+    """A client's frame of writes that awaits its replies. `number` increases with each frame that this member gets."""
 
     number: int
     sink: Sink | None
     ids: Waiting
     frame: Frame
     address: str = ""
-    """The client's address. It may disconnect before the answer."""
+    """The client's address. It is copied here because the client may disconnect before the write is applied."""
     copied_bytes: int = 0
     copied_bytes_max: int = 0
-    """What its puts with `ignore_value` copy, probably and at most (`copy_limiter.py`)."""
+    """The most bytes that the frame's `ignore_value` puts can copy. `copied_bytes` is the likely amount.
+
+    See `copy_limiter.py`."""
     received_at: float = 0.0
     writer: tuple[Writer, int] = (("", "", ""), 0)
-    """The client and the count of its writes, for the record of authors. `sink` may be gone when they are applied."""
+    """The client's identity and its number of writes in this frame, for recording the authors of revisions.
+
+    It is copied here because `sink` may be gone by the time that the writes are applied."""
 
     @property
     def is_answered(self) -> bool:
-        """True if nobody waits any more. The writes may still be applied."""
+        """True if the client has disconnected, or every write has had a reply. The writes may still be applied."""
         return self.sink is None or all(request_id == ANSWERED for request_id, _ in self.ids)
 
     @property
@@ -65,7 +69,10 @@ class Waiter:
         return self.frame.decoded is not None and registers(self.frame.decoded)
 
     def drop_decoded(self) -> None:
-        """Keep only the bytes of the frame, until `decoded_frame`. Its objects can take thirty times as much (S39)."""
+        """Free the frame's decoded form, which can take thirty times the memory of its bytes (S39).
+
+        `decoded_frame` decodes it again when it is needed.
+        """
         if len(self.ids) > 1 or not self.is_registration:
             self.frame = self.frame._replace(decoded=None)
 
@@ -78,7 +85,7 @@ class Waiter:
 
 @define(eq=False)
 class Proposal:
-    """An entry that is not applied yet, and who waits for it, in the order of its frames."""
+    """A log entry that is not applied yet, with one waiter for each of its frames, in order."""
 
     waiters: Sequence[Waiter]
     header: WritesHeader
@@ -89,7 +96,7 @@ class Proposal:
 
     @property
     def number(self) -> int:
-        """Identifies the entry until it has a place in the log."""
+        """The number that identifies the entry until a leader has assigned it a term and an index."""
         return self.header.number
 
     @property
@@ -99,13 +106,13 @@ class Proposal:
 
     @property
     def is_answered(self) -> bool:
-        """True if nobody waits any more. The writes may still be applied."""
+        """True if no client waits for this entry any more. Its writes may still be applied."""
         return all(waiter.is_answered for waiter in self.waiters)
 
 
 @define
 class Load:
-    """The size of a set of proposals."""
+    """The total number of frames and bytes in a set of proposals."""
 
     frames: int = 0
     bytes: int = 0
@@ -123,26 +130,27 @@ class Load:
 
 @define
 class Abandoned:
-    """Remembers who wrote the entries that this member no longer waits for.
+    """Remembers which clients wrote the entries that this member has stopped waiting for.
 
-    A follower gives an entry up when its clients have left or timed out, or when the link to the leader breaks. The
-    entry may be committed all the same, and its revisions should have their authors.
+    A follower gives up on an entry when its clients have disconnected or timed out, or when the link to the leader
+    breaks. The entry may be committed anyway, and the authors of its revisions should still be recorded.
     """
 
     _entries: dict[int, tuple[int, list[tuple[Writer, int]]]] = field(factory=dict)
-    """The checksum and the writers of each entry by its number, the oldest first."""
+    """Maps the number of each abandoned entry to its checksum and its writers, the oldest entry first."""
     _frames: int = 0
 
     def add(self, proposal: Proposal) -> None:
-        """Remember a proposal that was given up."""
+        """Remember the writers of a proposal that this member has stopped waiting for."""
         self._entries[proposal.number] = crc32c(proposal.data), [waiter.writer for waiter in proposal.waiters]
         self._frames += len(proposal.waiters)
         while self._frames > ABANDONED_FRAMES_MAX:
             self._frames -= len(self._entries.pop(next(iter(self._entries)))[1])
 
     def take(self, number: int, data: bytes) -> list[tuple[Writer, int]]:
-        """Return the writers of this entry, or none."""
-        # S13: other members use the same numbers, and so may have an earlier data directory of this one.
+        """Remove and return the writers of an abandoned entry, or return an empty list if the entry is unknown."""
+        # S13: compare the checksum too, because the number is not unique. Other members use the same numbers, and so
+        # may an earlier data directory of this member.
         if number not in self._entries or self._entries[number][0] != crc32c(data):
             return []
         _, writers = self._entries.pop(number)
@@ -152,7 +160,7 @@ class Abandoned:
 
 @define
 class Waiters:
-    """All entries in flight. Each is in `placed` or in `sent`."""
+    """This member's entries in flight. Each is in `sent` until the leader reports its index, and then in `placed`."""
 
     outbox: Outbox
     slow: SlowRequests
@@ -162,9 +170,9 @@ class Waiters:
     sent_load: Load = field(factory=Load)
     abandoned: Abandoned = field(factory=Abandoned)
     applying: Proposal | None = None
-    """The one that is half applied. Its outcome is certain, so its clients get that even after their deadline."""
+    """The proposal that is being applied. Its outcome is certain, so its clients get it even after their deadline."""
     failed: int = 0
-    """How many writes were answered without an outcome."""
+    """How many writes got an error, such as a timeout, instead of the result of being applied."""
 
     def __iter__(self) -> Iterator[Proposal]:
         yield from self.placed.values()
@@ -176,8 +184,8 @@ class Waiters:
         return self.placed_load.frames + self.sent_load.frames
 
     def place(self, proposal: Proposal, term: int, index: int) -> None:
-        """Remember where an entry stands in the log of the leader of `term`."""
-        # S13: another entry that was known at this index has been overwritten.
+        """Record the term and index at which a leader has appended an entry."""
+        # S13: if another proposal was recorded at this index, it has been overwritten, so fail it.
         self._lose(self.placed.pop(index, None))
         proposal.term = term
         proposal.index = index
@@ -197,7 +205,7 @@ class Waiters:
         return proposal
 
     def take_applied(self, number: int, data: bytes) -> Proposal | None:
-        """Remove and return an entry that was sent, and is applied here before the leader said where it is."""
+        """Remove and return a forwarded proposal that is being applied before the leader has reported its index."""
         proposal = self.take_sent(number)
         if proposal is not None and proposal.data != data:
             self._answer_all(proposal, LOST)
@@ -205,10 +213,10 @@ class Waiters:
         return proposal
 
     def take_placed(self, term: int, index: int, data: bytes) -> Proposal | None:
-        """Remove and return the proposal of exactly this entry, if there is one."""
+        """Remove and return the proposal whose term, index and bytes match this log entry, or return None."""
         proposal = self.placed.pop(index, None)
-        # S13: another member said where the entry is. It may have meant an entry with the same number from an earlier
-        # data directory of this member (S1). So the applied entry itself is compared.
+        # S13: compare the entry's bytes too. The index came from the leader, which may have meant an entry with the
+        # same number from an earlier data directory of this member (S1).
         if proposal is not None and (proposal.term != term or proposal.data != data):
             self._lose(proposal)
             return None
@@ -217,13 +225,13 @@ class Waiters:
         return proposal
 
     def writers_of(self, applied: ApplyResult, data: bytes) -> list[tuple[Writer, int]]:
-        """Return `Waiter.writer` for each frame of the entry that is being applied, if this member took its writes."""
+        """Return `Waiter.writer` for each frame of the entry being applied, if this member received its writes."""
         if self.applying is not None:
             return [waiter.writer for waiter in self.applying.waiters]
         return self.abandoned.take(applied.number, data)
 
     def overwritten(self, entries: Iterable[tuple[int, int, object]]) -> None:
-        """Learn that the entries `(index, term, …)` are now in this member's log."""
+        """Fail the proposals that `entries`, just added to this member's log, overwrite with a different term."""
         if self.placed:
             for index, term, _ in entries:
                 proposal = self.placed.get(index)
@@ -231,23 +239,26 @@ class Waiters:
                     self._lose(self.placed.pop(index))
 
     def term_began(self, term: int) -> None:
-        """Learn that an entry of a new term is applied. No entry of an older term can follow it in any log."""
+        """Fail all placed proposals of older terms, because an entry of `term` is being applied.
+
+        No entry of an older term can follow that entry in any log.
+        """
         for index in [index for index, proposal in self.placed.items() if proposal.term < term]:
             self._lose(self.placed.pop(index))
 
     def skipped_to(self, index: int) -> None:
-        """Learn that a snapshot replaced all entries up to `index`. Their answers are not known here."""
+        """Fail the proposals up to `index`, which a snapshot has replaced. Their outcomes are unknown here."""
         for skipped in [placed for placed in self.placed if placed <= index]:
             self._lose(self.placed.pop(skipped))
 
     def lose_applying(self) -> None:
-        """Learn that a snapshot replaces the entry that is half applied. Its answers are not known here."""
+        """Fail the partly applied proposal, because a snapshot replaces it. Its outcome is unknown here."""
         if self.applying is not None:
             self._answer_all(self.applying, LOST)
             self.applying = None
 
     def lose_sent(self, error: ApiError) -> None:
-        """Answer everything that was sent and has no place with `error`."""
+        """Answer with `error` all forwarded writes for which the leader has not reported an index yet."""
         for number in list(self.sent):
             proposal = self.take_sent(number)
             assert proposal is not None
@@ -255,12 +266,12 @@ class Waiters:
             self._answer_all(proposal, error)
 
     def expire(self, now: float, is_leader: bool) -> None:
-        """Answer writes past their deadline. They may still be applied (S14)."""
+        """Fail the writes that are past their deadline with an unknown outcome, as they may still be applied (S14)."""
         for proposal in list(self):
             self._answer_all(proposal, _TIMED_OUT, now)
             if proposal.is_answered and not is_leader:
-                # An entry of another leader's log may never come. A leader's own entries stay: they count as pending
-                # until they are applied or overwritten.
+                # A follower drops a proposal that nobody waits for, because the entry may never reach its log. A leader
+                # keeps its own, so that they count as pending until they are applied or overwritten.
                 self._drop(proposal)
 
     def forget(self, sink: Sink) -> None:
@@ -287,7 +298,7 @@ class Waiters:
             waiter.ids = [(ANSWERED if one in answered else one, deadline) for one, deadline in waiter.ids]
 
     def note_late(self, waiter: Waiter, proposal: Proposal | None, error: ApiError | None = None) -> None:
-        """Report a frame whose answer is late."""
+        """Report a frame whose reply is late to the log of slow requests."""
         proposed_at, index = (proposal.proposed_at, proposal.index) if proposal else (0.0, 0)
         self.slow.write_answered(
             waiter.sink,
@@ -314,6 +325,7 @@ class Waiters:
     def _lose(self, proposal: Proposal | None) -> None:
         if proposal is not None:
             self.placed_load.remove(proposal)
-            # An entry that was overwritten here can still be in another log, whose member may lead next.
+            # Remember the writers. An entry that was overwritten here may survive in another member's log, and still be
+            # committed if that member leads next.
             self.abandoned.add(proposal)
             self._answer_all(proposal, LOST)
