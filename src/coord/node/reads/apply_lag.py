@@ -1,4 +1,4 @@
-"""Measures for how long this member has not applied what a ReadIndex round confirmed (S43). Pure."""
+"""Measures how long this member has lagged in applying the index that a ReadIndex round confirmed (S43). Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from attrs import define, field
 
 
 class Progress(NamedTuple):
-    """How far a member has come. `slices` grows with each slice of a large entry."""
+    """A member's progress through the log. `slices` increases with each applied slice of a large entry."""
 
     committed: int
     applied: int
@@ -19,10 +19,11 @@ class Progress(NamedTuple):
 
 @define
 class ApplyLag:
-    """Counts the time since the oldest confirmed index that is not applied, exactly up to `lag_s_max`.
+    """Measures how long the oldest confirmed ReadIndex has been waiting to be applied, exactly up to `lag_s_max`.
 
-    Two kinds of work do not count, unless they pause for `pause_s_max`. All members apply a large entry at once, so
-    none would be left to serve. And an overloaded leader limits its own backlog, and stays for the clients of the rest.
+    The clock stops in two cases, as long as there is progress at least every `pause_s_max`. The first is a large entry:
+    all members apply it at the same time, so none would be left to serve. The second is a leader that is applying
+    entries: an overloaded leader limits its own backlog, and must stay available for the other members' clients.
     """
 
     pause_s_max: float
@@ -32,15 +33,15 @@ class ApplyLag:
     _counted_s: float = 0.0
     _excused_s: float = 0.0
     _unapplied: deque[tuple[int, float]] = field(factory=deque)
-    """Confirmed indexes, each with `_counted_s` of its time."""
+    """The confirmed indexes that are not applied yet, each with the value of `_counted_s` when it was recorded."""
 
     @property
     def lag_s(self) -> float:
-        """The lag at the last tick."""
+        """How long the oldest unapplied confirmed index had been waiting at the last tick, or 0 if there is none."""
         return self._counted_s - self._unapplied[0][1] if self._unapplied else 0.0
 
     def tick(self, passed_s: float, progress: Progress) -> None:
-        """Count the time since the last tick."""
+        """Update the lag, given the time since the last tick and the member's current progress."""
         before, self.progress, unapplied = self.progress, progress, self._unapplied
         if progress.applied != before.applied:
             self._excused_s = self.pause_s_max if progress.is_leader else 0.0

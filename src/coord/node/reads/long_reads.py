@@ -1,11 +1,12 @@
-"""Runs the reads that may take several steps, in turns.
+"""Runs the reads that may take several steps, interleaving them over turns of the main loop.
 
-Each collects its reply in memory. So only a few may go on for longer than a turn, and one for each connection. The
-others begin again later, as do those whose client has not read its earlier replies.
+Each such read builds its reply in memory. So a read needs one of a few slots to continue beyond one turn, and each
+connection gets at most one slot. Reads without a slot are restarted later, as are reads whose client has not consumed
+its earlier replies.
 
-A count of the disk usage can take seconds. So those of all connections share one slot, and leave the others to ranges.
+Computing the disk usage can take seconds. So all such requests share a single slot, which leaves the others for ranges.
 
-Users take turns, however many reads each has, and the last slot is kept for a user that has none.
+Users are served round-robin, however many reads each has, and the last slot is reserved for a user that has none.
 """
 
 from __future__ import annotations
@@ -28,19 +29,25 @@ from coord.node.reads.views import SlicedSink
 from coord.protocol.ops import Method
 
 SMALL_RESULT_BYTES: Final = REPLY_BYTES_MAX // REQUESTS_OPEN_PER_CONNECTION
-"""Such a result is sent even to a slow client: those of all its open requests are no larger than one reply."""
+"""Results up to this size are sent even to a slow client.
+
+Even if all its open requests have such a result, they add up to no more than one reply of the maximum size."""
 READS_AT_REVISION: Final = frozenset(map(int, (Method.RANGE, Method.TXN, Method.DISK_USAGE)))
-"""S39: these see nothing of a half-applied entry, so they do not wait for it. Leases and the like have no history."""
+"""S39: the methods that read at a fixed revision, and so need not wait for a partly applied entry.
+
+Other reads, such as those of leases, must wait, because their data is not versioned."""
 _SHORT_READ_SLICES: Final = 8
-"""A read with no more slices has a small reply. Time does not show that: on a busy machine any read uses up a turn."""
+"""A read that has taken at most this many slices is assumed to have a small reply.
+
+Elapsed time would be a poor measure, because on a busy machine any read can use up a turn."""
 _SCANNED_PER_TURN: Final = 256
-"""How many postponed reads a turn checks."""
+"""The most postponed reads that one turn examines when it looks for a read to restart."""
 _DISK_USAGE: Final = int(Method.DISK_USAGE)
 
 
 @define
 class LongReads:
-    """Owns the reads that are under way, and those that were postponed."""
+    """Schedules the multi-step reads that are running, and those that were postponed to be restarted later."""
 
     machine: StateMachine
     shares: Shares
@@ -50,11 +57,11 @@ class LongReads:
     are_buffers_tight: Callable[[], bool]
     postponed: deque[Request] = field(factory=deque)
     running: dict[str, deque[tuple[Request, Steps[bytes | None]]]] = field(factory=dict)
-    """By user, in the order of their turns. No queue is empty."""
+    """The running reads of each user. The dict's order is the round-robin order of the users. No queue is empty."""
     held: list[tuple[Request, Steps[bytes | None]]] = field(factory=list)
-    """The reads whose next step waits for the end of a half-applied entry."""
+    """The reads that cannot take their next step until a partly applied entry is finished."""
     _long: dict[Sink | None, Request] = field(factory=dict)
-    """The reads that go on for longer than a turn, by `_slot_of`."""
+    """The reads that hold a slot, which lets them run for longer than one turn. The key comes from `_slot_of`."""
 
     def __len__(self) -> int:
         begun = sum(map(len, (self.held, *self.running.values()))) if self.running or self.held else 0
@@ -66,11 +73,11 @@ class LongReads:
 
     @property
     def can_run(self) -> bool:
-        """True if a read can go on at once."""
+        """True if some running read can continue now, because its user is not being throttled."""
         return bool(self.running) and not self.shares.resting.issuperset(self.running)
 
     def add(self, read: Request, steps: Steps[bytes | None]) -> None:
-        """Queue the steps of a read."""
+        """Queue a multi-step read. `steps` is the generator that computes its result."""
         read.slices = 0
         self._queue(read, steps)
 
@@ -80,7 +87,7 @@ class LongReads:
         self.postponed.append(read)
 
     def take_postponed(self) -> Request | None:
-        """Return a read that can begin again, or None."""
+        """Remove and return a postponed read that can be restarted now, or return None."""
         for _ in range(min(len(self.postponed), _SCANNED_PER_TURN)):
             read = self.postponed.popleft()
             if read.sink.login.name not in self.shares.resting and self._has_slot(read) and not read.sink.is_slow():
@@ -89,7 +96,7 @@ class LongReads:
         return None
 
     def run(self, clock: Callable[[], float], deadline: float) -> None:
-        """Run steps until the turn's time is up. A read that is not done then waits behind the others."""
+        """Run reads until `deadline`. An unfinished read goes to the back of the queue."""
         now = clock()
         while (taken := self._take_next()) is not None:
             read, steps = taken
@@ -111,13 +118,13 @@ class LongReads:
                 return
 
     def release_held(self) -> None:
-        """Queue the held reads again."""
+        """Requeue the reads that were waiting for a partly applied entry to finish."""
         for read, steps in self.held:
             self._queue(read, steps)
         self.held.clear()
 
     def keep(self, stays: Callable[[Request], bool]) -> None:
-        """Drop all reads but the chosen ones."""
+        """Drop every read for which `stays` returns False."""
         self.postponed = deque(filter(stays, self.postponed))
         self.release_held()
         running, self.running = self.running, {}
@@ -130,7 +137,7 @@ class LongReads:
                 self._leave_slot(read)
 
     def postpone_all(self) -> None:
-        """Let all reads begin again, because the state is replaced."""
+        """Abort all running reads and restart them later, because a snapshot is replacing the state."""
         self._long.clear()
         self.release_held()
         running, self.running = self.running, {}
@@ -144,7 +151,7 @@ class LongReads:
         self.running[user].append((read, steps))
 
     def _take_next(self) -> tuple[Request, Steps[bytes | None]] | None:
-        """Take a read of the first user that does not rest. That user then waits behind the others."""
+        """Take the next read of the first user that is not throttled, and move that user to the back of the queue."""
         for user in self.running:
             if user not in self.shares.resting:
                 reads = self.running.pop(user)
@@ -155,9 +162,9 @@ class LongReads:
         return None
 
     def _advance(self, read: Request, steps: Steps[bytes | None], clock: Callable[[], float], deadline: float) -> int:
-        """Run a read to its end, or to that of the turn. Return the size of its reply, if it has one now."""
-        # S7: the first step pins the revision. A client that was told a later one would go on reading from there, and
-        # miss changes.
+        """Run a read until it finishes or `deadline` passes. Return the size of its reply, or 0 if it sent none."""
+        # S7: the first step pins the revision that is read, so the reply must report that revision. A client that was
+        # told a later one would continue from there, and miss the changes in between.
         read.revision = read.revision or self.machine.revision
         try:
             while True:
@@ -186,7 +193,7 @@ class LongReads:
         return is_free and not self._waits_for_buffers(read)
 
     def _waits_for_buffers(self, read: Request) -> bool:
-        # etcd's clients get their answers in slices.
+        # Exempt etcd's clients (`SlicedSink`): their large replies are sent in slices, and so need little buffer space.
         return read.slices > _SHORT_READ_SLICES and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight()
 
     def _interrupt(self, read: Request, steps: Steps[bytes | None]) -> None:
@@ -208,7 +215,7 @@ def _slot_of(read: Request) -> Sink | None:
 
 def _lift_deadline(read: Request) -> None:
     if isinstance(read.sink, SlicedSink):
-        read.deadline = inf  # etcd does not limit the time of a read that has begun. Its client may cancel it.
+        read.deadline = inf  # As in etcd, a read that has started has no time limit. Its client may cancel it.
 
 
 def _is_slow(sink: Sink) -> bool:

@@ -1,7 +1,8 @@
-"""Readiness: the one answer to whether this member can serve, and why not (S41, S43).
+"""The single place that decides whether this member can serve clients, and explains why not (S41, S43).
 
-A member is current if it has applied what a recent ReadIndex round confirmed, and its log takes writes. One that is not
-is not ready. If that lasts, it is suspended: it sends its clients to other members.
+A member is *current* if it has applied the index that a recent ReadIndex round confirmed, and its log accepts writes. A
+member that is not current is not ready. If that lasts, the member is *suspended*: it sends its clients to other
+members.
 """
 
 from __future__ import annotations
@@ -20,16 +21,18 @@ from coord.reasons import Reason, ReasonCode
 from coord.types import Role
 
 _REPEAT_S = 1.0
-"""The log counts a missing leader this often."""
+"""While there is no leader, or this member is suspended, that is reported to the logger this often."""
 _ROUND_INTERVAL_S_MIN = 1.0
-"""With a short election timeout, a busy machine would otherwise not be ready now and then."""
+"""The minimum interval between the ReadIndex rounds that test readiness.
+
+Without it, a short election timeout would make a busy machine appear unready now and then."""
 
 
 @define(eq=False, repr=False)
 class Readiness(Part):
-    """Checks at every tick who leads.
+    """Checks at every tick whether this member has a leader and is keeping up with it.
 
-    `others` are the names of the other voters by id. Before there is a cluster, they come from the flags.
+    `others` returns the names of the other voters by id. Before the cluster is bootstrapped, they come from the flags.
     """
 
     name: str
@@ -46,41 +49,51 @@ class Readiness(Part):
     is_outdated: Callable[[], bool]
     """Returns whether this member's log lacks an entry that others know to be committed."""
     why_unheard: Callable[[], str]
-    """Returns why no other member dials this one, though they may answer it. Empty if one does."""
+    """Returns an explanation if no other member connects to this one, even though they may accept its connections.
+
+    The result is empty if some member does connect."""
     start_read_index: Callable[[], None]
     """Starts a ReadIndex round unless one is under way. `confirmed` reports its success."""
     has_caught_up: bool = False
-    """A leader has confirmed, since this start, that everything applied here was current (S29)."""
+    """True once a ReadIndex round has been confirmed and applied here since the node started (S29)."""
     _leaderless_since: float | None = None
     _logged_at: float | None = None
     _confirmed_at: float = 0.0
-    """When the last round began that was confirmed."""
+    """The start time of the most recent ReadIndex round that was confirmed."""
     _unconfirmed_s: float = 0.0
-    """For how long since then this member has run and known a leader."""
+    """The time since the last confirmed ReadIndex round, not counting stalls or periods without a known leader."""
     _ticked_at: float = 0.0
     _term: int = 0
     _election_ends_at: float = -inf
-    """When the election of `_term` has found a leader, or its candidate has given up at the latest."""
+    """The time until which the election of `_term` is assumed to be in progress. It is reset once a leader is known."""
     _lag: ApplyLag = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._lag = ApplyLag(self._round_interval_s, self._round_interval_s + self.election_s)
         self.schedule.start.add(self.start)
-        self.schedule.tick.add(lambda: None if self.raft.is_awaiting_peers else self.tick())  # S33: no leader is missed
+        # S33: skip the check while Raft waits to hear from its peers after a restart, because no leader can be expected
+        # yet.
+        self.schedule.tick.add(lambda: None if self.raft.is_awaiting_peers else self.tick())
 
     def start(self) -> None:
-        """Start to count the time."""
+        """Start the readiness timers, when the node begins to run."""
         self._confirmed_at = self._ticked_at = self.clock()
         self._term = self.raft.term
 
     @property
     def _round_interval_s(self) -> float:
-        """A member without reads asks for a round this often. The round then has as long again to be confirmed."""
+        """How often a member without reads starts a ReadIndex round to test its readiness.
+
+        The round then has the same time again to be confirmed.
+        """
         return max(self.election_s, _ROUND_INTERVAL_S_MIN)
 
     @property
     def tick_gap_s_max(self) -> float:
-        """A longer time between two ticks is a stall, and counts only up to this."""
+        """The most time that one tick adds to the readiness timers.
+
+        A longer gap between two ticks is a process stall.
+        """
         return self.election_s / 4
 
     @property
@@ -90,23 +103,27 @@ class Readiness(Part):
 
     @property
     def is_behind(self) -> bool:
-        """True if a confirmed index has waited too long for its apply."""
+        """True if an index that ReadIndex confirmed has been waiting too long to be applied."""
         return self._lag.lag_s > self._round_interval_s
 
     @property
     def is_suspended(self) -> bool:
-        """True if clients should leave, though this member may know a leader."""
+        """True if clients should move to another member, even though this member may know a leader."""
         return self.is_cut_off or self._lag.lag_s > self._lag.lag_s_max or self._is_log_stuck
 
     @property
     def _is_log_stuck(self) -> bool:
-        """A leader hands over instead. While it cannot, or all logs hang, no member would serve clients better."""
+        """True if this follower's log disk is full, or hangs while other members keep committing.
+
+        A leader is exempt, because it hands over its leadership instead. If it cannot, or if all members' logs hang, no
+        other member would serve clients better.
+        """
         disk = self.disk
         return not self._lag.progress.is_leader and (disk.is_log_full or (disk.is_log_hung and disk.is_log_outrun))
 
     @property
     def is_leaderless(self) -> bool:
-        """True from the first call of `on_leaderless` until a tick finds a leader again."""
+        """True while this member is sending clients away, because it has had no leader for a while or is suspended."""
         return self._logged_at is not None
 
     def confirmed(self, began_at: float, index: int) -> None:
@@ -116,7 +133,7 @@ class Readiness(Part):
         self._lag.confirmed_index = index
 
     def since_confirmed_s(self) -> float:
-        """Return how long ago the last confirmed round began. It is infinite before the first one."""
+        """Return how long ago the last confirmed ReadIndex round started, or infinity if none has been applied yet."""
         return self.clock() - self._confirmed_at if self.has_caught_up else float("inf")
 
     def caught_up(self) -> None:
@@ -128,11 +145,11 @@ class Readiness(Part):
         return sorted(name or f"{member:x}" for member, name in self.others().items() if not self.is_linked(member))
 
     def no_leader(self) -> ApiError:
-        """Return etcd's error, and the reason why this member has no leader."""
+        """Return etcd's "no leader" error, with an explanation of why this member has no leader."""
         return errors.no_leader(self._why_no_leader())
 
     def refusal(self) -> ApiError:
-        """Return the error for a read that this member gives up."""
+        """Return the error for a read that this member cannot serve, because it lags or has no leader."""
         return self._why_not_current() or self.no_leader()
 
     def _why_not_current(self) -> ApiError | None:
@@ -179,7 +196,10 @@ class Readiness(Part):
 
     @property
     def _is_electing(self) -> bool:
-        """Only a new term shows an election. A member that asks for pre-votes may be the only one without a leader."""
+        """True if an election is in progress, judging by a new term or by this member being a candidate.
+
+        Pre-votes do not count, because the member that asks for them may be the only one without a leader.
+        """
         is_new_term = self.raft.term != self._term or self.clock() < self._election_ends_at
         return is_new_term or self.raft.role is Role.CANDIDATE
 
@@ -197,15 +217,16 @@ class Readiness(Part):
             return why
         if not self.has_caught_up:
             return Unavailable(f"etcdserver: {self.name} has not caught up with the leader since it started")
-        # S41: a member that hears heartbeats may still be unable to call anybody.
+        # S41: receiving heartbeats is not enough, because the member may be unable to send. So require a recently
+        # confirmed ReadIndex round.
         if self.clock() - self._confirmed_at > 2 * self._round_interval_s:
             return errors.no_leader(self._why_unconfirmed())
         return None
 
     def tick(self) -> None:
-        """Ask for a round if none was confirmed lately. Report it if this member cannot serve."""
+        """Start a ReadIndex round if none was confirmed recently, and report it if this member cannot serve."""
         now = self.clock()
-        # S11: a member that stalled has had no chance to ask.
+        # S11: cap the elapsed time, because a stalled process has had no chance to get a round confirmed.
         passed_s = min(now - self._ticked_at, self.tick_gap_s_max)
         self._ticked_at = now
         self._lag.tick(passed_s, self.progress())

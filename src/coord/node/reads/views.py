@@ -1,7 +1,7 @@
-"""Read views (S7): a revision that stays readable while a large answer is sent at its client's pace.
+"""Read views (S7), which keep a revision readable while a large reply is sent at the client's pace.
 
-The answer is read from the store again as the client takes it, and so needs little memory. Its records must stay until
-then. So the compactor waits for views, though not forever.
+The reply is read from the store piece by piece as the client consumes it, and so needs little memory. Its records must
+not be removed before then. So the compactor waits for open views, though not forever.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from coord.protocol.ranges import RangeRequest
 
 @define(eq=False)
 class View:
-    """The ranges of one request, each with the revision that it reads. Its owner must `close` it.
+    """The ranges of one request, each with the revision that it reads. The view's owner must `close` it.
 
-    `plan` says where the ranges stand in a transaction. It is None for a range by itself.
+    For a transaction, `plan` says where each range belongs in the response. It is None for a plain range request.
     """
 
     views: Views
@@ -33,33 +33,33 @@ class View:
     ranges: Sequence[tuple[RangeRequest, int]]
     plan: Plan | None
     size_bytes: int
-    """See `Read`."""
+    """The memory that the request's arguments take, as in `Request.size_bytes`."""
     oldest: int
-    """The lowest revision that is read."""
+    """The lowest revision that any of the view's ranges reads."""
     error: ApiError | None = None
-    """Why nothing can be read any more."""
+    """The error that has invalidated the view, such as a compaction, or None while it can be read."""
     holds_compaction: bool = True
-    """False for a stream. As in etcd, it fails as soon as its revision is compacted."""
+    """Whether compaction waits for this view. False for a streamed range, which fails once compacted, as in etcd."""
     on_close: Callable[[], None] | None = None
     user: str = ""
-    """Whose share of the loop the slices use."""
+    """The user who is charged for the loop time that reading this view takes."""
     on_spent: Callable[[float], None] | None = None
-    """Counts the seconds that slices took for their client."""
+    """Called with the seconds that slices of this view took, to charge that time to the client."""
 
     def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
-        """Read one of the ranges, with the same result each time. Call `check` before each step."""
+        """Read one of the view's ranges in slices. Every call gives the same result. Call `check` before each slice."""
         machine = self.views.machine
         return RangeReader(machine.index, machine.backend.read_many, int).slices(request, revision)
 
     def check(self) -> None:
-        """Raise `ApiError` if records of the view may be gone."""
+        """Raise `ApiError` if a compaction or a snapshot may have removed records that the view needs."""
         if self.error is not None:
             raise self.error
         if not self.holds_compaction and self.oldest < self.views.machine.compact_revision:
             raise errors.compacted(self.views.machine.compact_revision)
 
     def close(self) -> None:
-        """Stop holding up compaction."""
+        """Release the view, so that compaction no longer waits for it."""
         self.views.open_views.discard(self)
         on_close, self.on_close = self.on_close, None
         if on_close is not None:
@@ -67,7 +67,7 @@ class View:
 
 
 class SlicedSink(ABC):
-    """A sink that can send an answer of any size."""
+    """A client connection that can send a reply of any size, by reading it from a `View` in slices."""
 
     __slots__ = ()
 
@@ -81,11 +81,11 @@ class SlicedSink(ABC):
 
     @abstractmethod
     def reply_from(self, request_id: int, view: View) -> None:
-        """Answer a request from a view, and close that in the end."""
+        """Send the reply to a request from `view`, and close the view afterwards."""
 
     @abstractmethod
     def is_slow(self) -> bool:
-        """See `Sink`."""
+        """Return True if the client has too much unread output, as `Sink.is_slow` does."""
 
 
 @define
@@ -111,9 +111,9 @@ class Views:
         return view
 
     def need(self, revision: int) -> bool:
-        """Return True if the removal of what was compacted at `revision` must wait.
+        """Return True if open views still need records that the compaction at `revision` would remove.
 
-        Views that hold it up for too long fail, so that a client that does not read cannot fill the disk.
+        Views that delay the removal for too long are failed, so that a client that stops reading cannot fill the disk.
         """
         if revision != self._held_revision:
             self._held_revision = revision
