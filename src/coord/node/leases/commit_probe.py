@@ -1,4 +1,4 @@
-"""Tells a leader whether its entries commit at present, so that no renewal comes to depend on a stalled disk (S54)."""
+"""Tells the leader whether its log is committing, so that lease renewals never wait for a stalled disk (S54)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from coord.protocol.ops import EntryKind
 
 @define(eq=False, repr=False)
 class CommitProbe(Part):
-    """Compares the log with what it was a heartbeat ago."""
+    """Detects a stalled log, by comparing the commit index with its value one heartbeat earlier."""
 
     propose: Callable[[bytes], bool]
     is_stalled: bool = False
-    """True if an entry has waited for a whole heartbeat interval, in which none was committed."""
+    """True if the log is stalled: an entry was pending for a whole heartbeat interval, and nothing was committed."""
     _has_committed: bool = False
     _committed: int = 0
     _last_index: int = 0
@@ -26,7 +26,10 @@ class CommitProbe(Part):
         self.schedule.heartbeat.add(self._compare)
 
     def confirm(self) -> bool:
-        """Return True if an entry has just been committed. An idle log gets an empty one, for the next call."""
+        """Return True if an entry was committed within about the last heartbeat interval.
+
+        Otherwise, if the log is idle, propose an empty entry, so that a later call can see whether it commits.
+        """
         log = self.raft.log
         if self._has_committed or log.committed > self._committed:
             return True

@@ -1,9 +1,10 @@
-"""Logs whose leases have expired, and which locks ended with them.
+"""Logs whose leases have expired, and which locks were lost with them.
 
-A lease is described when its expiry is proposed, while its keys still exist. It is logged when that entry is applied,
-because an expiry that a new leader overtakes ends nothing (S22).
+The details of a lease are collected when its expiry is proposed, while its keys still exist. They are logged only when
+that entry is applied, because a change of leader can void a proposed expiry (S22).
 
-S47: a lease can have any number of locks, and a lock any number of contenders. So only some are examined.
+S47: a lease can have any number of locks, and a lock any number of contenders. So only a limited number of each is
+examined.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ from coord.types import Holder, program_of
 
 @frozen
 class Silence:
-    """For how long a lease was not renewed. `counted_from` is `renewal`, `checkpoint` or `election`."""
+    """How long an expired lease had gone without a renewal.
+
+    `counted_from` names the event from which its deadline was counted: `renewal`, `checkpoint` or `election`.
+    """
 
     silent_s: float
     counted_from: str
@@ -57,15 +61,15 @@ class _Expiry:
 
 @define
 class _Roles:
-    """Finds who holds locks, within one bound for all calls."""
+    """Determines whether contenders hold their locks or only wait. All calls share one limit on the work done."""
 
     locks: Locks
     _contenders_left: int
     _known: dict[LockId, tuple[dict[int, bool | None], bool | None]] = field(factory=dict)
-    """Whether each of the first contenders holds the lock, and the same for all later ones."""
+    """A cache for each lock: whether each examined contender (by lease) holds it, and the answer for all the others."""
 
     def holds(self, lock: LockId, lease: int) -> bool | None:
-        """Return whether a contender holds a lock, or None if that takes too long to find."""
+        """Return whether the contender with this lease holds the lock, or None if finding out is too expensive."""
         if lock not in self._known:
             if self._contenders_left <= 0:
                 return None
@@ -74,13 +78,17 @@ class _Roles:
             waiting = {one.lease: False for one in queue.contenders[queue.held :]}
             roles: dict[int, bool | None] = {**waiting, **{one.lease: True for one in queue.contenders[: queue.held]}}
             roles |= self._by_etcds_rule(queue)
-            # A reader that was not examined may be ahead of a writer that was.
+            # If an examined contender waits, so do all the unexamined ones behind it. That is not certain for a
+            # read-write lock, where an unexamined reader may be ahead of an examined writer.
             self._known[lock] = roles, False if waiting and not lock[1] else None
         roles, later = self._known[lock]
         return roles.get(lease, later)
 
     def _by_etcds_rule(self, queue: LockQueue) -> dict[int, bool | None]:
-        """Return the first contenders that wait or may wait, as far as one slice of work finds them."""
+        """Find apparent holders that really wait behind an older key, as etcd's clients do for any key in the prefix.
+
+        Map their leases to False, or to None if it is uncertain. At most one slice of work is spent on the search.
+        """
         budget = SliceBudget()
         try:
             next(obstacles(self.locks, queue, (), budget))
@@ -93,7 +101,7 @@ class _Roles:
 
 @define
 class ExpiryLog:
-    """The expiries that this member has proposed, until they are applied."""
+    """Keeps the details of each expiry that this member has proposed, and logs them when the entry is applied."""
 
     machine: StateMachine
     log: Log
@@ -101,16 +109,16 @@ class ExpiryLog:
     _proposed: dict[int, _Expiry] = field(factory=dict)
     _second_began: float = -inf
     _logged: Counter[bool] = field(factory=Counter)
-    """In this second, by whether they held locks."""
+    """How many expiries have occurred in the current second, counted separately for leases with and without locks."""
 
     def proposed(self, silences: dict[int, Silence]) -> None:
-        """Describe leases whose expiry is proposed."""
+        """Collect the holder and the locks of each lease whose expiry was just proposed, while its keys still exist."""
         machine = self.machine
         leases = machine.locks.leases
         roles = _Roles(machine.locks, EXPIRY_CONTENDERS_EXAMINED)
         locks_left = EXPIRY_LOCKS_EXAMINED
         for place, (lease, silence) in enumerate(silences.items(), 1):
-            # One is left for each later lease.
+            # Leave enough of the budget to examine at least one key of each remaining lease.
             share = max(1, locks_left - (len(silences) - place))
             prefixes = leases.prefixes_named_after(lease)
             keys = {contender_key(prefix, lease) for prefix in prefixes[:share]}
@@ -140,7 +148,7 @@ class ExpiryLog:
         return losses
 
     def ended(self, leases: Iterable[int], now: float, *, is_expiry: bool) -> None:
-        """Log the leases that an entry has ended, if it is an expiry."""
+        """Handle the leases that an applied entry has ended: log them if they expired, or else just forget them."""
         if not self._proposed:
             return
         ended = [one for lease in leases if (one := self._proposed.pop(lease, None)) and is_expiry]
@@ -161,11 +169,15 @@ class ExpiryLog:
             self._sum_up(rest)
 
     def forget(self) -> None:
-        """Drop the expiries of earlier terms. Call it when all their entries are applied."""
+        """Drop the expiries that were proposed in earlier terms.
+
+        Call it once all entries of those terms are applied.
+        """
         self._proposed.clear()
 
     def _admits(self, event: str, ended: list[_Expiry]) -> bool:
-        # Keys that expire on purpose must not use up the lines of lost locks.
+        # Rate-limit leases without locks separately, so that keys that are meant to expire cannot crowd out the lines
+        # about lost locks.
         first = next((one for one in ended if one.losses.names), ended[0])
         kind = event if first.losses.names else f"{event} without locks"
         holder = first.holder or Holder("", "", "", 0)

@@ -11,7 +11,7 @@ from coord.node.core.context import Part
 from coord.node.leases.lessor import Lessor
 
 _STALL_S = 0.05
-"""If a tick is later than this, the process has stalled, and its clients could not renew."""
+"""If a tick is late by more than this, the process is assumed to have stalled, so clients could not renew."""
 
 
 @define(eq=False, repr=False)
@@ -24,18 +24,19 @@ class LeaseReaper(Part):
     _confirming_until: float = 0.0
 
     async def run(self) -> None:
-        """Reap until the term ends."""
+        """Check for overdue leases at every heartbeat, until the end of the leader's term cancels this task."""
         while True:
-            # Several stalls between two heartbeats would count as one.
+            # Also wake right after each stall. Otherwise several stalls between two heartbeats would be measured as one
+            # long stall.
             await self.schedule.heartbeat_or_stall.wait()
             self.tick()
 
     def tick(self) -> None:
-        """Check the leases that are due, and start a ReadIndex if some are overdue."""
+        """Check the leases whose timers are due, and start a ReadIndex round before expiring any that are overdue."""
         lessor = self.lessor
         now = self.clock()
         if not lessor.is_leading:
-            return  # S9: the term has ended, and the cancellation is on its way
+            return  # S9: the term has ended, and this task is about to be cancelled
         late_s = now - self._last_tick - self.options.heartbeat_s
         self._last_tick = now
         if late_s > _STALL_S:
@@ -44,8 +45,9 @@ class LeaseReaper(Part):
             self.log("lease.clock.delayed", ms=round(late_s * 1000, 1))
         lessor.leader_heard()
         if lessor.check_due() and now >= self._confirming_until and not self.machine.is_corrupt:
-            # S22: the ReadIndex begins after the deadlines. Every keep-alive that arrives before it is confirmed is
-            # handled first, because both share the reader's queue. Leases that end meanwhile wait for the next.
+            # S22: expire only after a ReadIndex round that starts after the leases' deadlines. Keep-alives that arrived
+            # in time are then handled first, because they share the reader's queue. Leases that become overdue during
+            # the round wait for the next round.
             self._confirming_until = now + self.options.request_timeout_s
             self.after_read_index(partial(self._expire, lessor.led_term, now), self._confirming_until)
 

@@ -1,16 +1,18 @@
-"""The lessor counts the time of leases on the leader. A lease expires only by an entry that it proposes (S22).
+"""The lessor tracks lease deadlines on the leader. A lease expires only through an entry that it proposes (S22).
 
-Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* into the log: the
-time that is left. The next leader counts from it (S23). If there is a checkpoint, applied or proposed, a renewal is
-acknowledged only after the entry that clears it is committed. Otherwise the lease could end early (P10). A session that
-renews with half of its TTL left, and at least once an hour, costs no entry.
+Renewals are not log entries. But for a lease that missed a renewal, the leader writes a *checkpoint* with the remaining
+time into the log, and the next leader counts down from that (S23). If a lease has a checkpoint, applied or proposed,
+its renewal is acknowledged only after an entry that clears the checkpoint is committed. Otherwise the lease could end
+early (P10). A session that renews with half of its TTL left, and at least once an hour, causes no entries.
 
-If no leader lasts for half a TTL, none sees a missed renewal. So after such a term, the next leader checkpoints the
-leases that it *suspects* early and often, until each is renewed.
+If no leader lasts for half a TTL, no leader ever sees a missed renewal. So after such a short term, the next leader
+treats the inherited leases as *suspects*, and checkpoints each early and often until it is renewed.
 
-A new leader renews leases as soon as it has committed an entry (`elected`), although it may need seconds to apply what
-earlier leaders left. It counts only after that (`promote`), so each lease still has at least what a renewal promised.
-A member that no longer leads acknowledges nothing, and forwards requests (S9).
+A new leader renews leases as soon as it has committed an entry (`elected`), although it may need seconds to apply the
+entries of earlier leaders. It starts the countdowns only after that (`promote`), so each lease still gets at least the
+time that a renewal promised.
+
+A member that no longer leads acknowledges no renewals, and forwards them to the new leader (S9).
 """
 
 from __future__ import annotations
@@ -40,37 +42,42 @@ from coord.protocol.entries import encode_entry
 from coord.protocol.ops import EntryKind
 
 _CHECKPOINT_AGAIN_S = 1.0
-"""A lease gets another checkpoint after this time, or after an eighth of its TTL if that is longer (S23)."""
+"""An unrenewed lease is checkpointed again after this time, or after an eighth of its TTL if that is longer (S23)."""
 _CHECKPOINT_S_MAX = 3_600.0
-"""No silent lease waits longer for a checkpoint. Otherwise each restart would add days to a lease of a week."""
+"""An unrenewed lease is checkpointed at least this often, however long its TTL is.
+
+Otherwise each restart of the leader could add days to a lease with a TTL of a week."""
 _RENEWED_WITHIN = 0.35
-"""The share of its TTL in which a living session renews: a third, and some delay."""
+"""A healthy session renews within this fraction of its TTL: every third of the TTL, plus some delay."""
 _TERM_ERROR_TICKS = 3
-"""How well a member knows the length of a term. An idle follower looks at every second heartbeat."""
+"""The error, in heartbeat intervals, with which a member measures how long a leader's term lasted.
+
+An idle follower checks only at every second heartbeat."""
 _STALLS_KEPT: Final = 256
 _STALL_END: Final = itemgetter(0)
 
 
 @define
 class Term:
-    """What this member saw of a term."""
+    """What this member has observed of one Raft term, in particular for how long its leader was active."""
 
     number: int
     applied_index: int
-    """This member's, when it first heard the leader."""
+    """This member's applied index when it first heard from the term's leader."""
     led_s: float = 0.0
 
 
 @define
 class Terms:
-    """The last two terms in which a leader was heard. The next leader plans its checkpoints by them (S23).
+    """The last two terms in which this member heard from a leader.
 
-    A process begins with a term of no length, because it may restart often.
+    A new leader uses the length of the previous term to decide how early to checkpoint leases (S23). A new process
+    starts with a term of length zero, because it may be restarting frequently.
     """
 
     current: Term
     gap_s_max: float
-    """A longer silence counts only as this much, because the leader may have been stalled or dead."""
+    """A gap between two signs of the leader adds at most this to the term's length, as it may have been down."""
     previous: Term = field(init=False)
     _heard_at: float = 0.0
 
@@ -78,7 +85,7 @@ class Terms:
         self.previous = self.current
 
     def heard(self, term: int, applied_index: int, now: float) -> None:
-        """Note that the leader of `term` runs."""
+        """Record a sign of life from the leader of `term`, which extends the measured length of that term."""
         if term == self.current.number:
             self.current.led_s += min(now - self._heard_at, self.gap_s_max)
         else:
@@ -88,28 +95,30 @@ class Terms:
 
 @define
 class Stalls:
-    """How long the process has stalled, while clients could not renew their leases.
+    """Tracks how long the process has been stalled, since clients cannot renew their leases during a stall.
 
-    A moment is named by what `total_s` was then.
+    A point in time is represented by the value that `total_s` had at that time.
     """
 
     total_s: float = 0.0
     _longest: list[tuple[float, float]] = field(factory=list)
-    """`(total_s after it, its length)` of each stall that is longer than all later ones."""
+    """The stalls that are longer than all later ones, each as `(total_s after the stall, length of the stall)`."""
 
     def add(self, length_s: float) -> None:
         """Count a stall that has just ended."""
         self.total_s += length_s
         longest = self._longest
         while longest and (longest[-1][1] <= length_s or len(longest) >= _STALLS_KEPT):
-            # When the list is full, a stall counts as long as the one before it. That never shortens a lease.
+            # If the list is full, the new stall replaces the last one and takes over its greater length. Overestimating
+            # a stall never shortens a lease.
             length_s = max(length_s, longest.pop()[1])
         longest.append((self.total_s, length_s))
 
     def credit_s(self, since: float, ttl_s: float) -> float:
-        """Return the time that a lease gains by the stalls after a moment.
+        """Return the extra time that a lease gets for the stalls since `since`, an earlier value of `total_s`.
 
-        S22: it is at most the longest stall and one TTL. On a host that stalls all the time, leases must still end.
+        S22: the credit is at most the longest stall plus one TTL, because leases must still expire on a host that
+        stalls all the time.
         """
         if since == self.total_s:
             return 0.0
@@ -118,7 +127,7 @@ class Stalls:
 
 
 def _silence_s_max(ttl_s: int) -> float:
-    """Return how long after a renewal the next one counts as missed."""
+    """Return how long a lease may go without a renewal before it counts as having missed one."""
     return min(ttl_s / 2, _CHECKPOINT_S_MAX)
 
 
@@ -128,10 +137,10 @@ def _checkpoint_interval_s(ttl_s: int) -> float:
 
 @define(eq=False, repr=False)
 class Lessor(Part):
-    """The deadline of each lease, in seconds of `clock`. Only the leader has them, in memory.
+    """Tracks the deadline of each lease, as a time of `clock`. Only the leader has deadlines, and only in memory.
 
-    Each lease waits in one of three places: in `_timers` for its next check, in `_overdue` for a ReadIndex that begins
-    after its deadline, or in `_expiring` for the entry that ends it.
+    Each lease waits in one of three places: in `_timers` for its next check, in `_overdue` for a ReadIndex round that
+    starts after its deadline, or in `_expiring` for the log entry that ends it.
     """
 
     propose: Callable[[bytes], bool]
@@ -143,29 +152,32 @@ class Lessor(Part):
     renewed: int = 0
     checkpointed: int = 0
     _deadlines: dict[int, float] = field(factory=dict)
-    """Without what a lease gains by stalls."""
+    """The deadline of each lease, not including the extra time that it is credited for process stalls."""
     stalls: Stalls = field(factory=Stalls)
     _stalls_before: dict[int, float] = field(factory=dict)
-    """The total of stalls when each deadline was set."""
+    """For each lease, the value of `stalls.total_s` when its deadline was set. Only later stalls extend it."""
     _renewed_leases: dict[int, None] = field(factory=dict)
-    """The leases that this leader has renewed. The log uses this to tell a failed client from a planned expiry."""
+    """The leases that this leader has renewed. Expiry log lines use this to tell a failed client from a planned
+    expiry."""
     _timers: TimerWheel = field(init=False)
     _overdue: dict[int, float] = field(factory=dict)
-    """Leases that were past their deadline at their last check, with its time. A renewal still saves them."""
+    """The leases that were found past their deadline, each with the time of that check. A renewal still saves them."""
     _expiring: set[int] = field(factory=set)
     _with_checkpoint: set[int] = field(factory=set)
     """Leases for which a new leader may find a checkpoint: one is applied or proposed, and not cleared yet."""
     _clearing: dict[int, int] = field(factory=dict)
-    """Leases whose clearing is wanted and not applied, with the applied index then. They get no new checkpoint."""
+    """The leases whose checkpoint is being cleared, each with the applied index when the clearing was requested.
+
+    They get no new checkpoint until the clearing entry is applied."""
     to_clear: dict[int, None] = field(factory=dict)
-    """Those for which the clearing is not proposed yet."""
+    """The leases whose checkpoint must be cleared, but for which that entry has not been proposed yet."""
     _suspects: set[int] = field(factory=set)
-    """Leases that may have been silent under the last leader, and that this one has not renewed."""
+    """Leases that may have gone unrenewed under the previous leader, and that this leader has not renewed either."""
     _terms: Terms = field(init=False)
     _promoted_at: float = 0.0
     _expiries: ExpiryLog = field(init=False)
     is_leading: bool = False
-    """True if this member leads and has applied everything of earlier leaders. Then it counts."""
+    """True if this member leads and has applied all entries of earlier leaders. Only then do leases count down."""
     led_term: int = 0
     """The term in which this member leads, or 0. While it is set, leases may be renewed."""
 
@@ -175,20 +187,23 @@ class Lessor(Part):
         self._terms = Terms(Term(0, self.machine.applied_index), _TERM_ERROR_TICKS * self.interval_s)
 
     def leader_heard(self) -> None:
-        """Note that the leader runs. Call it on a follower at each heartbeat interval in which a message came."""
+        """Record that the leader is alive, to measure the length of its term.
+
+        A follower calls this in each heartbeat interval in which it received a Raft message.
+        """
         self._terms.heard(self.term(), self.machine.applied_index, self.clock())
 
     def elected(self) -> None:
-        """Begin to renew leases. This member leads, and has committed an entry of its term."""
+        """Start accepting renewals. Call it when this member leads and has committed an entry of its own term."""
         self.demote()
         self.led_term = self.term()
 
     def promote(self) -> None:
-        """Begin to count, or begin again. Every lease gets its full TTL from now, or what its checkpoint left it (S23).
+        """Start or restart all countdowns. Each lease gets its full TTL from now, or its checkpointed time (S23).
 
-        Everything that earlier leaders logged is applied. So a checkpoint is no older than the last acknowledged
-        renewal, unless this leader is clearing it. What it left, counted from now, ends no earlier than it would have
-        for the leader that wrote it.
+        All entries of earlier leaders are applied by now. So a checkpoint is no older than the lease's last
+        acknowledged renewal, unless this leader is clearing it. The checkpointed time, counted from now, ends no
+        earlier than it would have for the leader that wrote it.
         """
         if self.is_leading or self.led_term != self.term():
             self.elected()
@@ -210,14 +225,15 @@ class Lessor(Part):
                 wait_s = min(remaining_s, _checkpoint_interval_s(ttl_s), led_s / 8)
             elif led_s < wait_s and not is_renewed and existed_at(lease, previous.applied_index):
                 self._suspects.add(lease)
-                # If terms are long enough to hear the living sessions first, these cost no entry.
+                # If the previous term lasted long enough for healthy sessions to renew, give them that time before the
+                # first checkpoint, so that they cause no log entry. Otherwise checkpoint early.
                 wait_s = ttl_s * _RENEWED_WITHIN if led_s > ttl_s * _RENEWED_WITHIN else led_s / 8
             self._set(lease, now + (remaining_s or ttl_s))
             self._timers.set(lease, now + wait_s)
         self.log("lease.clock.started", leases=len(self._deadlines), checkpointed=len(self._with_checkpoint))
 
     def demote(self) -> None:
-        """Stop counting. Only the leader's clock says what expires."""
+        """Discard all deadlines and stop renewing, because only the current leader decides when leases expire."""
         self.is_leading = False
         self.led_term = 0
         self._deadlines.clear()
@@ -229,7 +245,10 @@ class Lessor(Part):
             leases.clear()
 
     def on_applied(self, applied: ApplyResult) -> None:
-        """Follow grants, revokes and checkpoints. What earlier leaders logged is left to `promote`."""
+        """Update the deadlines for the grants, revokes and checkpoints in an applied entry.
+
+        Entries of earlier leaders are skipped here, because `promote` reads their result from the state machine.
+        """
         self._expiries.ended(applied.leases_revoked, self.clock(), is_expiry=applied.kind == EntryKind.EXPIRY)
         if not self.is_leading and self.machine.applied_term != self.led_term:
             return
@@ -237,7 +256,7 @@ class Lessor(Part):
             self._forget(lease)
         now = self.clock()
         for lease, ttl_s in applied.leases_granted:
-            # One entry may revoke a lease and grant it again, or the other way round.
+            # Check that the lease still exists, because one entry may both grant and revoke it, in either order.
             if self.machine.lease_ttl(lease):
                 self._count(lease, now + ttl_s)
         for lease in applied.leases_kept:
@@ -250,18 +269,22 @@ class Lessor(Part):
                 self._clearing.pop(lease, None)
 
     def on_committed(self, term: int, seen_index: int, checkpoints: list[list[int]]) -> None:
-        """Learn of checkpoints that are committed but not applied. Every later leader applies them before it counts."""
+        """Note the checkpoints that a committed but unapplied entry clears, so that their renewals can be answered.
+
+        Being committed is enough, because every later leader applies the entry before it starts its countdowns.
+        """
         for lease, remaining_ms in checkpoints:
-            # An earlier entry may be for an earlier lease with this id.
+            # Ignore an entry that was proposed before this clearing was requested. It may concern an earlier lease with
+            # the same id.
             if not remaining_ms and term == self.led_term and self._clearing.get(lease, math.inf) <= seen_index:
                 self._with_checkpoint.discard(lease)
 
     def turn(self) -> bool:
-        """Clear the checkpoints that renewals of this pass wait for, in as few entries as possible."""
+        """Propose as few entries as possible to clear the checkpoints for which renewals are waiting."""
         while self.to_clear:
             leases = list(islice(self.to_clear, LEASES_CHECKPOINTED_PER_ENTRY))
             if not self._propose(EntryKind.CHECKPOINT, [[lease, 0] for lease in leases]):
-                break  # the queue is full: the next pass tries again, and the renewals have their deadlines
+                break  # the proposal queue is full, so retry in the next pass
             for lease in leases:
                 del self.to_clear[lease]
             self.log("lease.checkpoint.cleared", leases=len(leases))
@@ -269,11 +292,11 @@ class Lessor(Part):
 
     @property
     def active(self) -> int:
-        """How many leases are counted."""
+        """The number of leases for which this member is tracking a deadline."""
         return len(self._deadlines)
 
     def inherit_checkpoints(self, leases: Iterable[int]) -> None:
-        """Learn before `promote` that earlier leaders have left checkpoints of these leases, applied or not."""
+        """Note that earlier leaders left checkpoints, applied or not, for these leases. Call it before `promote`."""
         self._with_checkpoint.update(lease for lease in leases if lease not in self._clearing)
 
     def is_expiring(self, leases: Sequence[int]) -> int:
@@ -281,10 +304,11 @@ class Lessor(Part):
         return next((lease for lease in leases if lease in self._expiring), 0)
 
     def clear_checkpoints(self, leases: Sequence[int]) -> int:
-        """Clear the checkpoints of `leases`. Return the first lease that has one, or 0 if all may be renewed.
+        """Start clearing the checkpoints of `leases`. Return the first lease that has one, or 0 if none does.
 
-        S23: if the renewal were acknowledged now, the owner would rely on a whole TTL, while the log still gives the
-        next leader less. The lease itself gets its time at once: it must not end while the entry is under way.
+        S23: the renewal of such a lease cannot be acknowledged yet. Its owner would rely on a whole TTL, while the log
+        still gives the next leader less. The deadline is extended at once, though, so that the lease cannot expire
+        while the clearing entry is in flight.
         """
         if self._with_checkpoint.isdisjoint(leases):
             return 0
@@ -298,13 +322,16 @@ class Lessor(Part):
         return found[0]
 
     def renewable_in_stall(self, leases: Sequence[int]) -> list[int]:
-        """Return the leases whose renewal needs no entry, if the log is stalled. They must not wait for the others."""
+        """If the log is stalled, return the leases that can be renewed without a log entry, or else an empty list.
+
+        These must not be held up by other leases in the same request, which have to wait for the log.
+        """
         if not self.commits.is_stalled:
             return []
         return [lease for lease in leases if lease not in self._expiring and lease not in self._with_checkpoint]
 
     def is_clearing(self, lease: int) -> bool:
-        """Return True if a lease's checkpoint is being cleared, since this member leads."""
+        """Return True if this leader has started to clear the lease's checkpoint, and that is not committed yet."""
         return lease in self._clearing and lease in self._with_checkpoint
 
     def renew(self, leases: Sequence[int]) -> list[list[int]]:
@@ -325,7 +352,7 @@ class Lessor(Part):
         return int(self._deadline(lease) - self.clock()) if lease in self._deadlines else self.machine.lease_ttl(lease)
 
     def order(self) -> Callable[[int], tuple[float, int]]:
-        """Return a key that sorts leases as of now. The leader gives the next to expire first, others sort by id."""
+        """Return a sort key for leases. On the leader it sorts by current deadline, and on other members by id."""
         deadlines = self._deadlines.copy()
         return lambda lease: (deadlines.get(lease, 0.0), lease)
 
@@ -338,13 +365,13 @@ class Lessor(Part):
         self._stalls_before[lease] = self.stalls.total_s
 
     def _count(self, lease: int, deadline: float) -> None:
-        """Begin to count a lease that has all of its time."""
+        """Set the deadline of a lease that has its full TTL left, and schedule the check for a missed renewal."""
         self._set(lease, deadline)
         ttl_s = self.machine.lease_ttl(lease)
         self._timers.set(lease, deadline - ttl_s + _silence_s_max(ttl_s))
 
     def _extend(self, lease: int, deadline: float) -> None:
-        # Only the next check finds the new deadline, so a renewal costs no more than this.
+        # The lease's timer is not moved, which keeps renewals cheap. When it fires, the check finds the new deadline.
         self._set(lease, deadline)
         if lease in self._suspects:
             self._suspects.remove(lease)
@@ -368,7 +395,10 @@ class Lessor(Part):
         self._with_checkpoint.discard(lease)
 
     def check_due(self) -> bool:
-        """Write checkpoints of the leases that are silent for too long. Return True if some are past their deadline."""
+        """Check the leases whose timers are due, and checkpoint those that have missed a renewal.
+
+        Return True if any lease is past its deadline.
+        """
         now = self.clock()
         missed: list[int] = []
         for lease in self._timers.pop_due(now, LEASES_PER_TICK):
@@ -380,14 +410,15 @@ class Lessor(Part):
             elif missed_at >= now and lease not in self._suspects:
                 self._timers.set(lease, missed_at)
             elif deadline >= now + ttl_s:
-                self._check_again(lease, now)  # a stall has given it all its time back
+                self._check_again(lease, now)  # stall credit has restored its full TTL
             elif lease in self._clearing:
                 self._check_again(lease, now)
             else:
                 missed.append(lease)
         if not self._with_checkpoint.issuperset(missed) and not self.commits.confirm():
-            # S54: the storage stalls, a renewal is late, and its lease gets a checkpoint. The renewal then waits for
-            # the entry that clears it, and the holder gives up. So a first checkpoint needs a log that commits.
+            # S54: give a lease its first checkpoint only while the log is committing. Otherwise a storage stall could
+            # end it: a late renewal causes a checkpoint, the renewal then waits for the entry that clears it, and the
+            # holder gives up. So check these leases again at the next tick.
             for lease in missed:
                 self._timers.set(lease, now)
             missed.clear()
@@ -397,7 +428,7 @@ class Lessor(Part):
 
     def _checkpoint(self, leases: list[int], now: float) -> None:
         """Propose checkpoints of leases that missed a renewal."""
-        # Rounded up: a new leader may count a little more, but never less.
+        # Round the remaining time up, so that a new leader may give a lease slightly more time, but never less.
         left = [[lease, math.ceil((self._deadline(lease) - now) * 1000)] for lease in leases]
         if self._propose(EntryKind.CHECKPOINT, left):
             self._with_checkpoint.update(leases)
@@ -410,25 +441,27 @@ class Lessor(Part):
                 self._timers.set(lease, now)
 
     def _check_again(self, lease: int, now: float) -> None:
-        """Check a lease that missed a renewal again when it ends, or when its checkpoint is old."""
+        """Schedule the next check of an unrenewed lease: for its next checkpoint, or its deadline if sooner."""
         wait_s = _checkpoint_interval_s(self.machine.lease_ttl(lease))
         if lease in self._suspects:
-            # S23: this term may be as short as the last. Checkpoints get rarer once it is longer, or if they are many.
+            # S23: checkpoint a suspect more often, because this term may be as short as the previous one. The interval
+            # grows once this term has outlasted the previous one, or if there are many suspects.
             led_s = self._terms.previous.led_s
             longer_s = now - self._promoted_at - led_s
             wait_s = min(wait_s, max(led_s / 8, longer_s / 2, len(self._suspects) / LEASES_CHECKPOINTED_EARLY_PER_S))
         self._timers.set(lease, min(self._deadline(lease), now + wait_s))
 
     def _propose(self, kind: EntryKind, items: Iterable[object]) -> bool:
-        # The term in which this member leads, not the newest that Raft knows: a late entry is void, whoever leads then.
+        # Stamp the entry with the term in which this member led, not with Raft's current term. If it is appended in a
+        # later term, apply ignores it, whoever leads then.
         body = encode([self.led_term, self.machine.applied_index, list(items)])
         return self.propose(encode_entry(kind, [int(self.wall_clock() * 1000)], body))
 
     def expire(self, now: float) -> None:
-        """Propose the expiry of leases that had ended at `now`, when the reaper asked for a ReadIndex."""
+        """Propose the expiry of the leases that were overdue at `now`, when the reaper started its ReadIndex round."""
         ended = (lease for lease, found_at in self._overdue.items() if found_at <= now)
         due = list(islice(ended, LEASES_EXPIRED_PER_ENTRY))
-        # If the queue is full, they stay for the next ReadIndex.
+        # If the proposal queue is full, the leases stay overdue, and are retried after the next ReadIndex round.
         if due and self._propose(EntryKind.EXPIRY, due):
             for lease in due:
                 del self._overdue[lease]

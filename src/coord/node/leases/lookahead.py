@@ -1,7 +1,8 @@
-"""Decides when a renewal can be answered, by a lookahead into the entries that are committed but not applied.
+"""Decides when a lease renewal can be answered, by looking ahead at the committed entries that are not applied yet.
 
 A large delete takes seconds to apply, and leases must be renewed meanwhile. So a renewal does not wait for entries that
-cannot change its answer (S22). Whether a write will succeed is not known here: a renewal waits for it in any case.
+cannot change its result (S22). Whether a write will succeed is not known before it is applied, so a renewal waits for
+every write that might affect it.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ from coord.raft.log import RaftLog
 
 
 class _Effect(Enum):
-    """What an entry may do."""
+    """The ways in which an unapplied entry may affect the result of a lease renewal."""
 
     ENDS_LEASE = auto()
     ENDS_LOCKS = auto()
     GRANTS_LEASE = auto()
     CHECKPOINTS_LEASE = auto()
     ATTACHES_KEY = auto()
-    """Whoever renews a lease must be allowed to write all of its keys."""
+    """Attaching a key matters because a user may renew a lease only if it may write all the lease's keys."""
     RESTRICTS_USER = auto()
     RESTRICTS_ROLE = auto()
     RESTRICTS_ALL = auto()
@@ -46,19 +47,21 @@ class _Effect(Enum):
 _OF_FIRST_ARGUMENT: Final[dict[int, _Effect]] = {
     Op.LEASE_REVOKE: _Effect.ENDS_LEASE,
     **dict.fromkeys((Op.USER_DELETE, Op.USER_PASSWORD, Op.USER_REVOKE, Op.USER_KEY), _Effect.RESTRICTS_USER),
-    # A new permission replaces that of the same keys.
+    # A grant can restrict a role too, because it replaces the role's existing permission for the same keys.
     **dict.fromkeys((Op.ROLE_DELETE, Op.ROLE_GRANT, Op.ROLE_REVOKE), _Effect.RESTRICTS_ROLE),
 }
 _OF_ALL: Final[dict[int, _Effect]] = {Op.LEASE_GRANT: _Effect.GRANTS_LEASE, Op.AUTH_ENABLE: _Effect.ENABLES_AUTH}
 _MAY_ENABLE_AUTH: Final = (_Effect.ENABLES_AUTH, _Effect.RESTRICTS_ALL)
 _SEVERAL: Final = ""
 _SLICES_PER_TURN: Final = 4
-"""Of checking permissions. A renewal takes one, so that a large one does not hold up the others."""
+"""How many slices of permission checking the waiting renewals may use in one turn, in total.
+
+Each renewal gets one slice per turn, so that a large renewal does not hold up the others."""
 
 
 @define
 class Lookahead:
-    """Reads the leader's log ahead of apply, while renewals wait."""
+    """Scans the leader's committed but unapplied entries for anything that affects the waiting lease renewals."""
 
     machine: StateMachine
     log: RaftLog
@@ -68,10 +71,13 @@ class Lookahead:
     _seen: int = 0
     _slices_left: int = _SLICES_PER_TURN
     _effects: OrderedDict[tuple[_Effect, Any], tuple[int, str]] = field(factory=OrderedDict)
-    """By effect and its subject: the last entry that has it, and the user behind all such entries. Oldest first."""
+    """The effects of the unapplied entries, the oldest first, keyed by the effect and its lease, user or role.
+
+    Each value is the index of the last entry with that effect, and the user who made all such entries (`_SEVERAL` if
+    there is no single one)."""
 
     def scan(self) -> int:
-        """Read committed entries for one turn. Return the index of the last one that is read or applied."""
+        """Scan committed entries for up to one turn's time. Return the last index that is scanned or applied."""
         applied = self.machine.applied_index
         effects = self._effects
         while effects and next(iter(effects.values()))[0] <= applied:
@@ -79,7 +85,7 @@ class Lookahead:
         self._seen = max(self._seen, applied)
         self._slices_left = _SLICES_PER_TURN
         ends = self.clock() + TURN_BUDGET_S
-        # The log begins behind the applied index while a snapshot is installed.
+        # While a snapshot is being installed, the log starts after the applied index, so there may be nothing to scan.
         while self.log.base_index <= self._seen < self.log.committed:
             self._seen += 1
             ((_, term, data),) = self.log.slice(self._seen, self._seen)
@@ -92,8 +98,8 @@ class Lookahead:
     def due_check(self, leases: Sequence[int], user: str) -> Callable[[int], bool]:
         """Return a function that says whether a renewal can be answered now. Call `scan` before it in each turn.
 
-        Its argument is the confirmed ReadIndex. The answer is then the one that the renewal would get with that
-        applied.
+        The function takes the confirmed ReadIndex. It returns True only if the renewal would get the same result now as
+        after applying the log up to that index.
         """
         auth = self.machine.auth
         steps = auth.prepare(user, Method.LEASE_KEEP_ALIVE, [leases], SliceBudget()) if auth.is_enabled else None
@@ -108,7 +114,8 @@ class Lookahead:
             return machine.applied_index >= index
         if self._seen < self.log.committed or (_Effect.ENDS_LOCKS, None) in effects:
             return False
-        # The other leases of a request wait for one that ends, unless that takes long. Clients ask again for the rest.
+        # If some of the request's leases are about to end, wait for that to be applied, unless a large entry is
+        # delaying apply. In that case the other leases are renewed alone, and the client retries the rest.
         live = self.not_ending(leases)
         if not live or (len(live) < len(leases) and not machine.is_applying):
             return False
@@ -126,7 +133,7 @@ class Lookahead:
         return bool(self.machine.lease_ttl(lease) if is_pending else self.machine.lease_remaining_ms(lease))
 
     def _advance(self, steps: Iterator[None]) -> bool:
-        """Run one slice of checking permissions, if this turn has one left. Return True after the last (S39)."""
+        """Run one slice of a renewal's permission check, if this turn has one left. Return True when done (S39)."""
         if self._slices_left and next(steps, self) is self:
             return True
         self._slices_left = max(0, self._slices_left - 1)
@@ -134,7 +141,7 @@ class Lookahead:
         return False
 
     def not_ending(self, leases: Sequence[int]) -> Sequence[int]:
-        """Return the leases without a committed revoke or expiry. S22: nobody may rely on the others."""
+        """Return the leases that have no committed revoke or expiry. S22: the others must not be renewed."""
         effects = self._effects
         return [lease for lease in leases if (_Effect.ENDS_LEASE, lease) not in effects] if effects else leases
 
@@ -149,11 +156,11 @@ class Lookahead:
         try:
             auth.check(user, Method.LEASE_KEEP_ALIVE, [leases])
         except ApiError:
-            return False  # an entry may grant what is missing
+            return False  # wait, as an unapplied entry may grant the missing permission
         roles = ((_Effect.RESTRICTS_ROLE, role) for role in auth.roles_of(user))
         if any(one in effects for one in ((_Effect.RESTRICTS_ALL, None), (_Effect.RESTRICTS_USER, user), *roles)):
             return False
-        # A user can only attach keys that it may write.
+        # Keys that this same user attaches are harmless, because a user can only attach keys that it may write.
         return all(effects.get((_Effect.ATTACHES_KEY, lease), (0, user))[1] == user for lease in leases)
 
     def _read(self, term: int, data: bytes) -> None:
@@ -186,7 +193,8 @@ class Lookahead:
         if is_run(frame.decoded):
             return
         for write in frame.decoded:
-            # A wide transaction takes long to check. It can only attach keys, which matters only with authentication.
+            # Skip invalid writes. Without authentication, skip transactions too: a large one is slow to validate, and
+            # it can only attach keys to leases, which matters only for permissions.
             if (write[1] == Op.TXN and not self._may_have_auth()) or check_write(write, max_txn_ops) is not None:
                 continue
             _, op, _, arguments = write

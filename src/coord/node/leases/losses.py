@@ -1,4 +1,4 @@
-"""The fields by which log lines name what a holder has lost, however it was lost."""
+"""Builds the log fields that list the locks and services that a holder lost through an expiry, revoke or delete."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from coord.observe.lock_names import title_of
 
 @define
 class Losses:
-    """What has ended with the keys of one lease."""
+    """The locks, places in lock queues and service instances that were lost with the keys of one lease."""
 
     held: list[str] = field(factory=list)
     awaited: list[str] = field(factory=list)
@@ -38,7 +38,7 @@ class Losses:
             self.awaited.append(name)
 
     def split(self) -> Iterator[Losses]:
-        """Yield at least one part. Each fits a line, whose lists would otherwise be cut."""
+        """Split the losses into one or more parts, each small enough that a log line does not truncate its lists."""
         for begin in range(0, max(len(self._added), 1), LIST_ITEMS_SHOWN):
             part = Losses(unexamined=0 if begin else self.unexamined)
             for owned, is_held in self._added[begin : begin + LIST_ITEMS_SHOWN]:
@@ -46,7 +46,7 @@ class Losses:
             yield part
 
     def fields(self, living: Container[bytes]) -> dict[str, Any]:
-        """Return the fields. `living` has the prefixes that still have contenders or instances."""
+        """Return the losses as log fields. `living` has the key prefixes that still have contenders or instances."""
         return {
             "names": self.names,
             "locks": self.held,

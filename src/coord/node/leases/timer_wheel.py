@@ -13,7 +13,10 @@ from attrs import define, field
 
 @define
 class TimerWheel:
-    """Leases by the tick at which they are due. Ticks are multiples of `interval_s`, and no lease is due early."""
+    """Groups leases by the tick at which they are due.
+
+    Ticks are multiples of `interval_s`, and no timer fires early.
+    """
 
     interval_s: float
     _tick_of: dict[int, int] = field(factory=dict)
