@@ -1,4 +1,4 @@
-"""Lists locks and services. The leader answers, because only it counts the time of leases."""
+"""Serves the requests that list locks and services. The leader answers, as only it knows the leases' time left."""
 
 from __future__ import annotations
 
@@ -33,11 +33,14 @@ from coord.protocol.requests import Access
 from coord.protocol.services import decode_document
 
 _ITEM_BYTES_MAX: Final = LOCK_LIST_BYTES_MAX // 4
-"""The holders of one lock take no more, and neither do its waiters. So others have room too."""
+"""The size limit for one lock's list of holders, and for its list of waiters, so that other locks fit in too."""
 
 
 def holder_for(machine: StateMachine, user: str, lease: int) -> list[Any] | None:
-    """Return the holder of a lease, if it is known. A user sees its own, and those with a key that it may read."""
+    """Return the client that holds a lease, or None if that is unknown or `user` may not see it.
+
+    A user may see the holder of its own leases, and of leases with a key that it may read.
+    """
     holder = machine.lease_holder(lease)
     auth = machine.auth
     if holder is None:
@@ -61,10 +64,12 @@ class LockLists:
     waits: LockWaits
     restored_ms: Callable[[], int]
     _since_ms: dict[tuple[int, bytes], int] = field(factory=dict)
-    """For the holders of the last list. A page asks every second, and a search of history can be long."""
+    """Caches when each holder in the previous listing acquired its lock.
+
+    The web UI requests the list every second, and finding these times in the history can be slow."""
 
     def serve(self, request: Request, *arguments: Any) -> None:
-        """Handle a checked request."""
+        """Serve a validated request to list locks or services, or forward it if this member is not the leader."""
         list_for = self._locks if request.method == Method.LOCKS else self._services
 
         def steps() -> Steps[bytes | None]:
@@ -74,7 +79,7 @@ class LockLists:
             return (yield from list_for(request.sink.login.name, *arguments))
 
         if self.leader_proxy.is_leader:
-            # The reader gets a copy, because it may lift the deadline.
+            # Give the reader a copy of the request, because it may remove the deadline, which forwarding still needs.
             self.reader.queue(evolve(request), steps)
         else:
             self.leader_proxy.forward(request)
@@ -94,7 +99,8 @@ class LockLists:
             if not lock[0].startswith(prefix):
                 continue
             queue = yield from locks.queue(lock, budget)
-            # The place of one contender tells of the others, so a user sees a whole lock or nothing of it.
+            # A contender's position in the queue reveals something about the others. So a user sees a lock only if it
+            # may read the keys of all contenders.
             if not queue.contenders or not (yield from self._may_see(user, queue, budget)):
                 continue
             if 0 < limit <= len(listed.items):
@@ -123,7 +129,7 @@ class LockLists:
         held = queue.held
         holders = queue.contenders[: min(held, LOCKS_LISTED_MAX)]
         waiters = queue.contenders[held:][:LOCKS_LISTED_MAX]
-        # The rows come first: after a slice, a key or its lease may be gone.
+        # Build the rows before anything yields, because a key or its lease may be gone after a pause between slices.
         holding = _fitting(map(self._contender, holders))
         waiting = _fitting(map(self._contender, waiters))
         kind = "election" if queue.kind == "lock" and self._is_etcd_candidate(holders[0]) else queue.kind
@@ -132,7 +138,8 @@ class LockLists:
         if not all(times):
             times = yield from machine.locks.since_ms(queue, len(holders), machine.compact_revision, budget)
         calls = self.waits.keys_of_etcd_calls(prefix_of(holders[0].key))
-        # No older key can appear. So a single holder of the last list needs no search.
+        # If the sole holder also held the lock in the previous listing, skip the search for keys ahead of it, because
+        # no older key can appear later.
         is_settled = held == 1 and holders[0][:2] in self._since_ms
         ahead = {} if is_settled else (yield from obstacles(machine.locks, queue, calls, budget))
         sure = []
@@ -148,9 +155,10 @@ class LockLists:
         return [queue.name, kind, queue.permits, sure, behind + waiting, held, len(queue.contenders) - held]
 
     def _is_etcd_candidate(self, one: Contender) -> bool:
-        """Go's `concurrency` package campaigns and locks by the same transaction, but only a candidate has a value.
+        """Return True if a contender is an etcd client's candidate in an election, rather than for a lock.
 
-        coord's own locks may have values too, so this holds only for a client that is named by a user agent.
+        Go's `concurrency` package uses the same transaction for both, but only a candidate's key has a value. coord's
+        own locks may have values too, so the rule applies only to clients that are named by a user agent.
         """
         return is_of_etcd_client(self.machine.locks, one) and bool(self._value(one.key))
 
@@ -192,7 +200,7 @@ class LockLists:
 
 @define
 class _Listed:
-    """Encoded items, up to the size of an answer."""
+    """Collects the encoded items of a listing, until the size limit of a reply is reached."""
 
     items: list[bytes] = field(factory=list)
     size_bytes: int = 0
@@ -221,7 +229,7 @@ def _fitting(rows: Iterable[list[Any]]) -> list[list[Any]]:
 
 
 def _document(value: bytes) -> tuple[str, str] | None:
-    """Return the address and the metadata of an instance, as they are listed."""
+    """Parse a service instance's value into its address and its JSON metadata, or return None if it is invalid."""
     if (document := decode_document(value)) is None:
         return None
     address, metadata = document

@@ -1,4 +1,4 @@
-"""The contenders below one prefix in the order of their creation, and who waits for them here. Pure."""
+"""The queue of one lock: its contenders' keys in creation order, and the requests that wait at this member. Pure."""
 
 from __future__ import annotations
 
@@ -22,50 +22,58 @@ _CREATED: Final = attrgetter("wait.create_revision")
 
 @define(eq=False)
 class LockWaiter:
-    """A `lock-wait`, until its last reply."""
+    """A pending `lock-wait` request, which is kept until its final reply is sent."""
 
     sink: Sink
     request_id: int
     wait: LockWait
     rivals: tuple[Rivals, ...] | None = None
-    """Those whom it may still be behind, once examined. Nobody can get ahead later, so it passes them one by one."""
+    """The groups of competing keys that may still be ahead of this waiter. None until it is first examined.
+
+    No key can get ahead of it later, so each group is dropped for good once the waiter has passed it."""
     queue: Queue | None = None
-    """That of the first of `rivals`."""
+    """The queue in which the waiter currently waits. It belongs to the first group in `rivals`."""
     is_parked: bool = False
     is_queued: bool = False
-    """True once its client was told that it waits."""
+    """True once the client has been sent the interim reply that it is queued."""
     error: ApiError | None = None
-    """Ends it when it is next due."""
+    """If set, the waiter fails with this error the next time that a turn examines it."""
 
 
 @define(eq=False)
 class Queue:
-    """A copy of what the key index says of a prefix. It lives while somebody waits, so that a release needs no scan."""
+    """An in-memory copy of the contenders under one lock's prefix, ordered by create revision.
+
+    It exists while any request waits for the lock, so that a release needs no scan of the key index.
+    """
 
     rivals: Rivals
     _unread: Iterator[bytes]
-    """The keys that may have contended when it was made."""
+    """The keys that may have been contenders when the queue was created, and that `scan` has not read yet."""
     waiters: dict[LockWaiter, None] = field(factory=dict)
     _created: dict[bytes, int] = field(factory=dict)
     _order: list[int] = field(factory=list)
-    """The values of `_created`, sorted."""
+    """The create revisions of all contenders (the values of `_created`), sorted."""
     _parked: dict[int, list[LockWaiter]] = field(factory=dict)
-    """By their permits, the oldest first."""
+    """The blocked waiters, grouped by the number of permits that they assume, and sorted by create revision."""
 
     @property
     def key_count(self) -> int:
-        """How many contenders it knows."""
+        """How many contenders the queue has found so far."""
         return len(self._order)
 
     def scan(self, locks: Locks) -> bool:
-        """Read one more slice of the keys, and return whether all are known. Meanwhile, `update` each that changes."""
+        """Load one more slice of the existing keys, and return True once all are loaded.
+
+        Even while loading is incomplete, the caller must call `update` for each key that changes.
+        """
         keys = list(islice(self._unread, SCAN_SLICE_KEYS))
         for key in keys:
             self.update(key, locks)
         return len(keys) < SCAN_SLICE_KEYS
 
     def update(self, key: bytes, locks: Locks) -> None:
-        """Take over the present state of a key."""
+        """Update the queue from the current state of one key, which may have been created or deleted."""
         if old := self._created.pop(key, 0):
             del self._order[bisect_left(self._order, old)]
         if created := self.rivals.create_revision(locks, key):
@@ -73,11 +81,11 @@ class Queue:
             insort(self._order, created)
 
     def is_behind(self, wait: LockWait) -> bool:
-        """Return whether as many keys as there are permits are older than the waiting one."""
+        """Return True if the waiting key is blocked, because older contenders take up all the lock's permits."""
         return bisect_left(self._order, wait.create_revision) >= self.rivals.permits(wait.permits)
 
     def park(self, waiter: LockWaiter) -> None:
-        """Keep a waiter for `ready`."""
+        """Store a blocked waiter, so that `ready` returns it once enough older contenders have gone."""
         waiter.is_parked = True
         insort(self._parked.setdefault(self.rivals.permits(waiter.wait.permits), []), waiter, key=_CREATED)
 
@@ -91,7 +99,7 @@ class Queue:
             del self._parked[permits]
 
     def ready(self) -> list[LockWaiter]:
-        """Return the parked waiters that are behind no more."""
+        """Return the parked waiters that are no longer blocked by older contenders."""
         ready: list[LockWaiter] = []
         for permits, parked in self._parked.items():
             is_full = len(self._order) >= permits

@@ -1,11 +1,11 @@
-"""Answers each `lock-wait` in the pass that applies the release. Nothing here is replicated.
+"""Answers each `lock-wait` request in the same loop pass that applies the lock's release. Nothing here is replicated.
 
-S20: an answer says what the keys are now, never what a write once found. A wait begins after its own write was applied
-here, or after a ReadIndex. So the state is no older than the request. Nobody can get ahead of a key later, so a key
-that owns a name in this state owns it until it is deleted.
+S20: a reply is based on the current keys, never on what an earlier write found. A wait starts only after the client's
+own write was applied here, or after a ReadIndex round, so the state is no older than the request. No key can get ahead
+of an existing key, so a key that owns a lock in this state owns it until it is deleted.
 
-A wait has no deadline, like a watch. It ends with its key, its connection or its permission. It also ends when this
-member has no leader, or cannot write its log (S30).
+Like a watch, a wait has no deadline. It ends when its key is deleted, its connection closes, or its permission is
+revoked. It also ends when this member has no leader, or cannot write its log (S30).
 """
 
 from __future__ import annotations
@@ -40,28 +40,28 @@ _GONE: Final = ApiError("the connection has gone")
 
 @define(eq=False, repr=False)
 class LockWaits(Part):
-    """Owns all contenders that wait at this member."""
+    """Manages all `lock-wait` requests that are pending at this member."""
 
     on_refused: Refused
     is_paused: bool = False
     """True while a snapshot replaces the state."""
     is_stopping: bool = False
     load: int = 0
-    """How many clients were told that they wait. A large key counts once more for each KiB."""
+    """The number of queued waiters, checked against a limit. A waiter counts once more for each KiB of its key."""
     _waiters: dict[Sink, dict[int, LockWaiter]] = field(factory=dict)
     due: OrderedDict[LockWaiter, None] = field(factory=OrderedDict)
-    """Those that the next turn examines. All others are parked in a queue."""
+    """The waiters that the next turn must examine. All other waiters are parked in the queue of their lock."""
     queues: dict[Rivals, Queue] = field(factory=dict)
     _by_key: WatchIndex[Queue | LockWaiter] = field(factory=WatchIndex)
-    """The queues by their prefixes, and the queued waiters by their own keys."""
+    """Finds what a changed key affects: queues are indexed by their prefix, and queued waiters by their own key."""
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.forget)
 
     def add(self, sink: Sink, request_id: int, wait: LockWait) -> None:
-        """Begin a checked wait. Call it earlier in a pass than `turn`, because it does not wake the loop."""
+        """Start a validated lock wait. This does not wake the loop, so call it before `turn` in the same pass."""
         if sink in self._waiters and request_id in self._waiters[sink]:
-            self._remove(self._waiters[sink][request_id])  # the client uses the id again, so it has given that one up
+            self._remove(self._waiters[sink][request_id])  # a reused id means that the old wait was abandoned
         if self._is_alone(wait) and (not self.machine.auth.is_enabled or self._is_permitted(sink, wait)):
             self._reply(sink, request_id, wait, _OWNED)
             return
@@ -70,7 +70,7 @@ class LockWaits(Part):
         self.due[waiter] = None
 
     def _is_alone(self, wait: LockWait) -> bool:
-        """Return True if a key is the only contender of its lock, and nothing else is left to examine."""
+        """Return True if the waiting key is the only contender for a plain lock, and so owns it right away."""
         machine = self.machine
         key = wait.key
         if wait.kind or self.is_paused or machine.is_applying:
@@ -84,7 +84,10 @@ class LockWaits(Part):
         )
 
     def _is_permitted(self, sink: Sink, wait: LockWait) -> bool:
-        """Return False if the wait is refused, or its check takes slices. Both are left to the turn."""
+        """Return True if the user's permission for this wait can be confirmed immediately.
+
+        If it is denied, or the check needs several slices, return False and leave the wait to `turn`.
+        """
         auth = self.machine.auth
         login = sink.login
         try:
@@ -96,9 +99,11 @@ class LockWaits(Part):
         return is_merged
 
     def follow(self, applied: ApplyResult) -> Steps[None]:
-        """Find the waiters that an entry concerns. Run it as the last slices of each entry while there are `queues`.
+        """Update the queues with an entry's changes, and mark the affected waiters as due.
 
-        S47: a queue that was dropped for a large entry would be read again, and never be complete if they keep coming.
+        While there are `queues`, run this as the last slices of applying each entry. S47: even a large entry updates
+        the queues in place. If they were dropped and reloaded instead, a stream of large entries could keep them from
+        ever being complete.
         """
         if applied.auth_changed:
             self.due.update(dict.fromkeys(self._all()))
@@ -121,12 +126,12 @@ class LockWaits(Part):
                 self.due[waiter] = None
 
     def keys_of_etcd_calls(self, prefix: bytes) -> set[bytes]:
-        """Return the keys below `prefix` with which etcd's `Lock` or `Campaign` waits at this member."""
+        """Return the keys under `prefix` for which a call of etcd's `Lock` or `Campaign` is waiting at this member."""
         queue = self.queues.get(Rivals(prefix, Counted.KEYS))
         return {waiter.wait.key for waiter in queue.waiters} if queue else set()
 
     def restart(self) -> None:
-        """Forget the queues, and examine all waiters again: anything may have changed."""
+        """Discard the queues and examine all waiters again, because a snapshot may have changed any key."""
         for queue in self.queues.values():
             self._by_key.remove(queue.rivals.prefix, prefix_end(queue.rivals.prefix), queue)
         self.queues.clear()
@@ -158,12 +163,12 @@ class LockWaits(Part):
                 return bool(due)
 
     def cancel(self, sink: Sink, request_id: int) -> None:
-        """Answer a wait with Canceled. Its key stays."""
+        """Fail a lock wait with the error Canceled. The contender's key is not deleted."""
         if (waiter := self._waiters.get(sink, {}).get(request_id)) is not None:
             self._fail(waiter, ApiError("request canceled", code=errors.Code.CANCELED))
 
     def forget(self, sink: Sink) -> None:
-        """Drop the waits of a connection that has gone. Their keys stay, because the client may go on elsewhere."""
+        """Drop the waits of a closed connection. Their keys stay, so the client can keep waiting at another member."""
         if sink in self._waiters:
             self._end(self._waiters[sink].values(), _GONE)
 
@@ -172,7 +177,10 @@ class LockWaits(Part):
         self._end(self._all(), error)
 
     def _end(self, waiters: Iterable[LockWaiter], error: ApiError) -> None:
-        """Leave the work to the turns, because many would stall the loop. They go first, since they need no state."""
+        """Mark waiters to fail with `error` in the next turns, because failing many at once would stall the loop.
+
+        They go to the front of `due`, since failing them does not have to wait until the state can be read.
+        """
         for waiter in waiters:
             waiter.error = waiter.error or error
             self._put_first(waiter)
@@ -185,7 +193,7 @@ class LockWaits(Part):
         return chain.from_iterable(map(dict.values, self._waiters.values()))
 
     def _examine(self, waiter: LockWaiter) -> None:
-        """Answer a waiter, park it, or make it due again. Raises `ApiError`."""
+        """Check if a waiter owns its lock: reply to it, park it, or requeue it for more work. Raises `ApiError`."""
         wait = waiter.wait
         auth = self.machine.auth
         if waiter.is_parked and waiter.queue is not None:
@@ -203,7 +211,8 @@ class LockWaits(Part):
         if waiter.rivals is None:
             prefix = prefix_of(wait.key)
             locks = self.machine.locks
-            # A client that puts its key and waits in two requests leaves no note. Nor do the others of its semaphore.
+            # Use no more permits than were recorded with the key's put. A client that puts its key and waits in two
+            # separate requests records none, and neither do the other contenders for its semaphore.
             permits = min(wait.permits, locks.noted_permits(wait.key))
             waiter.rivals = own_kind(prefix, wait.kind) + other_kinds(locks, prefix, wait.kind, permits)
         while waiter.rivals:
@@ -223,13 +232,14 @@ class LockWaits(Part):
 
     def _has_key(self, wait: LockWait) -> bool:
         state = self.machine.index.state(wait.key)
-        # S25: a key that was deleted and created again has lost its place. Nobody waits for one with another lease.
+        # S25: a key that was deleted and created again has lost its place in the queue. Except for etcd's locks, a key
+        # also counts only if it has the lease that it is named after.
         if state is None or state[CREATE] != wait.create_revision:
             return False
         return wait.kind == LockKind.ETCD or is_named_after(wait.key, state[LEASE])
 
     def _join(self, waiter: LockWaiter, rivals: Rivals) -> Queue | None:
-        """Add a waiter to the queue of its next rivals. Return None if there are none."""
+        """Add a waiter to the queue for `rivals`, creating it if needed. Return None if no other key competes."""
         queue = self.queues.get(rivals)
         if queue is None:
             if self._first_two(rivals) in ([waiter.wait.key], []):
@@ -246,7 +256,10 @@ class LockWaits(Part):
         return list(islice(self.machine.locks.leases.named.get(rivals.prefix, ()), 2))
 
     def _keys_of(self, rivals: Rivals) -> Iterator[bytes]:
-        """Yield the keys that may contend. A lock may guard any number of others below its name."""
+        """Yield the keys that may be contenders. Except for etcd's locks, this skips ordinary data under the prefix.
+
+        A lock may guard any number of such keys below its name.
+        """
         if rivals.counted is not Counted.KEYS:
             yield from list(self.machine.locks.leases.named.get(rivals.prefix, ()))
             return
@@ -265,7 +278,7 @@ class LockWaits(Part):
             self._by_key.remove(queue.rivals.prefix, prefix_end(queue.rivals.prefix), queue)
 
     def _hold(self, waiter: LockWaiter, queue: Queue) -> None:
-        """Let a waiter wait behind others."""
+        """Park a waiter that is behind other contenders, or reply at once if it only wanted a single attempt."""
         if waiter.wait.tries_once:
             self._answer(waiter, LockState.BEHIND)
             return
