@@ -29,7 +29,10 @@ R = TypeVar("R", Watch, WatcherGroup, Watch | WatcherGroup)
 def receivers_of(
     changes: Sequence[RawEvent], match: Callable[[bytes], Iterable[R]]
 ) -> dict[Sink, dict[R, list[RawEvent]]] | None:
-    """Return by connection which of a revision's changes each receiver wants, or None if they are too many."""
+    """Match a revision's changes to the watches or watch groups that want them, grouped by connection.
+
+    Return None if the revision is too large, or has too many matches, to be handled in one step.
+    """
     count = len(changes)
     if count > WATCH_REVISION_RECORDS_MAX:
         return None
@@ -59,15 +62,17 @@ class Delivery:
     clock: Callable[[], float]
     events_sent: int = 0
     work: int = 0
-    """Grows by one for each event and each KiB. The time of a turn would not do: most of the work comes later, when the
-    connections are flushed."""
+    """A running measure of the work done, which limits each turn. It grows by one for each event and each KiB.
+
+    Elapsed time would be a poor measure, because most of the cost comes later, when the connections are flushed."""
 
     def deliver(
         self, sink: Sink, revision: int, wanted: Mapping[R, list[RawEvent]]
     ) -> tuple[Sequence[Watch], Sequence[Watch]]:
-        """Send one revision to receivers of a connection. Those with equal events share one notification.
+        """Send one revision to the watches of a connection. Watches with identical events share one notification.
 
-        Return the watches that did not get it: those whose client is slow, and those for which it is too large.
+        Return two lists of watches that were not served: those whose client is slow, and those whose events exceed the
+        size of one fragment.
         """
         groups: dict[tuple[bool, tuple[int, ...]], tuple[list[R], list[RawEvent]]] = {}
         for receiver, changes in wanted.items():
@@ -81,7 +86,8 @@ class Delivery:
             if sink.is_slow():
                 slow = _extended(slow, receivers)
                 continue
-            # The previous record can be read, however old it is, unless the revision before this one is compacted.
+            # Include `prev_kv` unless the revision before this one is compacted. Until then, a key's previous record is
+            # still stored, however old it is.
             events = self.encode(changes, prev_kv and revision > self.machine.compact_revision)
             if len(events) < len(changes):
                 self.work += WATCH_FRAGMENT_BYTES >> 10
@@ -91,7 +97,7 @@ class Delivery:
         return slow, large
 
     def encode(self, changes: Iterable[RawEvent], with_previous: bool) -> list[bytes]:
-        """Return as many events as fit into a fragment, and at least one."""
+        """Encode as many of the events as fit into one fragment, but always at least one."""
         events: list[bytes] = []
         size = 0
         for _, kind, record, previous in changes:
@@ -114,7 +120,7 @@ class Delivery:
         head, tail = (_EVENTS_HEAD, b"") if more is None else (_EVENTS_HEAD_FRAGMENT, _TRUE if more else _FALSE)
         notification = b"".join((head, _ids(receivers), uint(revision), array_head(count), *events, tail))
         self.events_sent += count * watches
-        # For etcd's clients, each watch has a message of its own.
+        # The number of watches adds to the work, because an etcd client gets a separate message for each watch.
         self.work += count + (len(notification) >> 10) + (watches >> 2)
         self.notify(receivers[0].sink, notification)
 
@@ -124,11 +130,17 @@ class Delivery:
         self.outbox.touch(sink)
 
     def send_progress(self, sink: Sink, watches: Sequence[Watch], revision: int) -> None:
-        """Promise that later events of `watches` have a higher revision. No `watches` means all of the connection."""
+        """Notify the client that `watches` have had all events up to `revision`.
+
+        An empty `watches` stands for all watches of the connection.
+        """
         self.notify(sink, b"\x83\x01" + _ids(watches) + uint(revision))
 
     def send_canceled(self, sink: Sink, watches: Sequence[Watch], compact_revision: int, reason: str) -> None:
-        """Say that `watches` have ended, and why. If `compact_revision` is not 0, their next events are gone."""
+        """Notify the client that `watches` have ended.
+
+        A nonzero `compact_revision` means that compaction ended them.
+        """
         self.notify(sink, b"\x84\x02" + _ids(watches) + encode(compact_revision) + encode(reason))
 
 

@@ -19,7 +19,7 @@ _OVERHEAD_BYTES: Final = 500
 
 
 class Query(NamedTuple):
-    """All that the content of fragments depends on."""
+    """Everything that determines the fragments of a large revision for a watch. Equal queries share fragments."""
 
     revision: int
     keys: Keys
@@ -29,31 +29,33 @@ class Query(NamedTuple):
 
     @property
     def oldest(self) -> int:
-        """A compaction above this revision removes what the fragments need."""
+        """The oldest revision that the fragments read. A compaction above it removes records that they need."""
         return self.revision - self.with_previous
 
 
 @define(eq=False)
 class Fragment:
-    """Some events of a revision. A fragment without events is only a pause.
+    """A chunk of a large revision's events. A fragment without events only gives the caller a chance to pause.
 
-    It has its bytes only while it is in the `FragmentCache`, and otherwise reads them again. So a transfer that waits
-    for its client takes no memory.
+    It holds its bytes only while it is in the `FragmentCache`, and otherwise reads them from the store again. So a
+    transfer that waits for a slow client takes no memory.
     """
 
     count: int
     rest: int | None
-    """The `sub` at which the next fragment begins."""
+    """The position within the revision (`sub`) at which the next fragment starts, or None for the last fragment."""
     read_again: Callable[[], Fragment]
     encoded: dict[type | None, bytes] | None
-    """The events in CBOR under None, and in other encodings under their classes."""
+    """The encoded events by encoding: the key None has CBOR, and other encodings are keyed by their class.
+
+    The attribute is None once the fragment is evicted from the cache."""
 
     def events(self) -> bytes:
         """Return the events in CBOR, one after the other."""
         return self.read_again().events() if self.encoded is None else self.encoded[None]
 
     def translated(self, encoding: type, translate: Callable[[Fragment], bytes]) -> bytes:
-        """Return the events in another encoding, which is made once for all who need it."""
+        """Return the events in another encoding. The result is cached with the fragment, so that watches share it."""
         if self.encoded is None:
             return translate(self)
         if encoding not in self.encoded:
@@ -63,14 +65,14 @@ class Fragment:
 
 @define
 class FragmentCache:
-    """Keeps the latest fragments, because the watches of one revision mostly go at the same pace."""
+    """Caches recent fragments, because the watches of one large revision mostly advance at the same pace."""
 
     delivery: Delivery
     _cached: dict[tuple[Query, int], Fragment] = field(factory=dict)
     _cached_bytes: int = 0
 
     def of(self, query: Query) -> Iterator[Fragment]:
-        """Yield all fragments. The store may change between two of them."""
+        """Yield all fragments for a query, from the cache or the store. The store may change between two fragments."""
         sub: int | None = query.span[0]
         while sub is not None:
             fragment = self._cached.get((query, sub))

@@ -1,6 +1,7 @@
-"""Sends a revision of any size, in fragments and as fast as each client reads.
+"""Sends a revision of any size to watchers, in fragments and as fast as each client reads.
 
-A transfer keeps nothing but its position in the revision. So a compaction has to wait for it, or to end it.
+A transfer keeps only its position in the revision, and reads the events from the store as it goes. So a compaction must
+either wait for the transfer or cancel it.
 """
 
 from __future__ import annotations
@@ -19,10 +20,14 @@ from coord.node.watches.revision_scan import Span
 from coord.node.watches.watcher import Watch
 
 Steps = Generator[bool, None, str | None]
-"""Yields True after each step, and False while the client has to read first. Returns a reason if it gives up."""
+"""A generator that sends one revision. It yields True after progress, and False while the client must read first.
+
+It returns None on success, or the reason why it gave up."""
 WriteRevision = Callable[[Watch, int, Callable[[], Iterator[Fragment]]], Steps]
-"""The method `write_revision` of a `Sink` for another protocol. It sends a revision to one watch, and can read the
-fragments several times. Its steps are closed if the watch ends before them."""
+"""The optional method `write_revision`, with which a `Sink` for another protocol sends a revision to one watch.
+
+Its last argument returns a new iterator over the fragments, so they can be read several times. The generator is closed
+if the watch ends first."""
 
 _TOO_LARGE: Final = (
     f"coord: a revision has more than {REPLY_BYTES_MAX // MIB} MiB of events for this watch: create it with `fragment`"
@@ -31,18 +36,18 @@ _TOO_LARGE: Final = (
 
 @define(eq=False)
 class _Transfer:
-    """One revision on its way to watches of a connection with the same query."""
+    """The sending of one large revision to those watches of a connection that want the same events."""
 
     query: Query
     watches: dict[Watch, None] = field(factory=dict)
     steps: Steps | None = None
     reason: str = ""
-    """Why the steps gave up."""
+    """Why the transfer failed, or empty if it has not failed."""
 
 
 @define(eq=False)
 class _Queue:
-    """The transfers of a connection. One runs at a time."""
+    """The large revisions that are waiting to be sent to one connection. Only one is sent at a time."""
 
     moved_at: float
     watches: dict[Watch, _Transfer] = field(factory=dict)
@@ -52,9 +57,10 @@ class _Queue:
 
 @define
 class Transfers:
-    """`on_sent` takes a watch that has got its revision.
+    """Sends large revisions to watches, in fragments.
 
-    `on_ended` takes one that cannot get it, and has to `drop` it. The reason is empty if the revision is compacted.
+    `on_sent` is called with each watch that has received its revision. `on_ended` is called with a watch that cannot
+    receive it, and must `drop` that watch. Its reason is empty if the revision was compacted.
     """
 
     delivery: Delivery
@@ -64,14 +70,14 @@ class Transfers:
     _fragments: FragmentCache = field(init=False)
     _queues: dict[Sink, _Queue] = field(factory=dict)
     _holds_since: float | None = None
-    """Since when a compaction has been waiting."""
+    """The time since which transfers have been delaying a compaction, or None if they are not."""
     _is_collecting: bool = False
 
     def __attrs_post_init__(self) -> None:
         self._fragments = FragmentCache(self.delivery)
 
     def add(self, watch: Watch, revision: int, span: Span, *, has_previous: bool) -> None:
-        """Send a revision to a watch. `has_previous` says if the revision before it can be read."""
+        """Queue a large revision for a watch. `has_previous` says whether the revision before it is still readable."""
         keys = watch.key, watch.range_end
         query = Query(revision, keys, span, watch.filter, watch.prev_kv and has_previous)
         queue = self._queues.setdefault(watch.sink, _Queue(self.clock()))
@@ -80,7 +86,7 @@ class Transfers:
         transfer.watches[watch] = None
 
     def drop(self, watch: Watch) -> None:
-        """Send no more to a watch, if it has a transfer."""
+        """Remove a watch from the transfer that it is part of, if any."""
         queue = self._queues.get(watch.sink)
         if queue is not None and (transfer := queue.watches.pop(watch, None)) is not None:
             del transfer.watches[watch]
@@ -90,7 +96,7 @@ class Transfers:
                 self.forget(watch.sink)
 
     def forget(self, sink: Sink) -> None:
-        """Send no more to a connection."""
+        """Cancel all transfers to a connection."""
         queue = self._queues.pop(sink, None)
         if queue is not None:
             self._stop(sink, queue)
@@ -99,7 +105,7 @@ class Transfers:
                 self._holds_since = None
 
     def feed(self, work_max: int) -> bool:
-        """Let the connections take one step each, in turn. Return True if more can be sent at once."""
+        """Advance the transfers round-robin, one step per connection. Return True if `work_max` cut this short."""
         ready = list(self._queues)
         while ready:
             moved = []
@@ -112,7 +118,7 @@ class Transfers:
         return False
 
     def is_sending(self, sink: Sink) -> bool:
-        """Return True if a connection is in the middle of a revision."""
+        """Return True if a large revision is partly sent to this connection."""
         return sink in self._queues and self._queues[sink].running is not None
 
     def is_reading_below(self, revision: int) -> bool:
@@ -141,7 +147,8 @@ class Transfers:
 
     def _step(self, sink: Sink, queue: _Queue) -> bool:
         while queue.running is None:
-            # The last one: to take the first, a dict would pass over all that were removed before it.
+            # Take the newest transfer. Taking the oldest would be slow, because a dict has to skip all the slots that
+            # were deleted from its front.
             _, transfer = queue.waiting.popitem()
             if transfer.watches:
                 transfer.steps = self._steps(transfer)
@@ -161,7 +168,7 @@ class Transfers:
         return True
 
     def _finish(self, transfer: _Transfer) -> None:
-        """Let go of some watches. If more are left, the next step ends here again."""
+        """Report the end of a transfer for a bounded batch of its watches. Later steps handle the remaining watches."""
         for watch in list(islice(reversed(transfer.watches), WATCH_SLICE_RECORDS)):
             self.delivery.work += 1
             if transfer.reason:
@@ -206,9 +213,10 @@ class Transfers:
         return None
 
     def _send_whole(self, transfer: _Transfer, sink: Sink) -> Steps:
-        """Send one notification. A client takes none that is larger than a reply.
+        """Send the whole revision as one notification, for watches that do not accept fragments.
 
-        One is collected at a time, because the budget of client buffers sees it only when it is sent.
+        Give up if it exceeds the maximum size of a reply, which clients would reject. Only one such notification is
+        built at a time, because the memory budget for client buffers does not count it until it is sent.
         """
         while self._is_collecting or sink.is_slow():
             yield False
@@ -232,7 +240,7 @@ class Transfers:
 
 
 def with_last(fragments: Iterator[Fragment]) -> Iterator[tuple[Fragment | None, bool]]:
-    """Yield each fragment that has events, and whether it is the last of them. None is a pause."""
+    """Yield `(fragment, is_last)` for each fragment that has events. A None fragment only allows a pause."""
     held = None
     for fragment in fragments:
         if fragment.count:

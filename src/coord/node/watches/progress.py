@@ -17,12 +17,12 @@ from coord.node.watches.watcher import WatchSet
 
 _NOTIFIED_PER_TURN = 256
 _NOTIFY_INTERVAL_S = 30.0
-"""How often all clients get the progress of their watches, if anything was written since."""
+"""How often all clients get a progress notification for their watches, if anything was written since the last."""
 
 
 @frozen
 class ProgressRequest:
-    """It is answered when all watches of `sink` have been sent everything up to `revision`."""
+    """A client's request for watch progress. It is answered once all its watches have been sent up to `revision`."""
 
     sink: Sink
     revision: int
@@ -32,7 +32,10 @@ class ProgressRequest:
 
 @define
 class Progress:
-    """`watch_sets` are the broadcaster's connections. `interval_s` is etcd's `--watch-progress-notify-interval`."""
+    """Sends progress notifications, and answers clients' progress requests.
+
+    `watch_sets` has the broadcaster's watches by connection. `interval_s` is etcd's `--watch-progress-notify-interval`.
+    """
 
     watch_sets: Mapping[Sink, WatchSet]
     unsynced: UnsyncedWatchers
@@ -45,7 +48,7 @@ class Progress:
     _notified_revision: int = 0
     _notified_at: float = 0.0
     _idle_at: float = 0.0
-    """No watch becomes idle before this time."""
+    """No watch can be due for an idle progress notification before this time, so the search is skipped until then."""
 
     def forget(self, sink: Sink) -> None:
         """Send nothing more to a connection."""
@@ -53,7 +56,7 @@ class Progress:
         self.requests = [request for request in self.requests if request.sink is not sink]
 
     def schedule_all(self, revision: int) -> None:
-        """Notify every client, once the synced watchers have reached `revision`."""
+        """Schedule a progress notification to every client, for when the synced watchers have reached `revision`."""
         self._notified_revision = revision
         self._notified_at = self.clock()
         self.due.update(dict.fromkeys(self.watch_sets))
@@ -68,7 +71,7 @@ class Progress:
                 self.notify(sink, sent_revision)
 
     def notify_idle(self, sent_revision: int) -> None:
-        """Send the progress to idle watches with `progress_notify`."""
+        """Send a progress notification to the watches with `progress_notify` that have been idle for `interval_s`."""
         now = self.clock()
         if now - self._notified_at >= _NOTIFY_INTERVAL_S and sent_revision > self._notified_revision:
             self.schedule_all(sent_revision)
@@ -82,7 +85,7 @@ class Progress:
                 for watch in asking
                 if not watch.is_unsynced
                 and now - (watch.group or watch).last_sent_at >= self.interval_s
-                # S40: a watch from a future revision must not be promised anything below its start.
+                # S40: a watch that starts at a future revision must not be told of progress before its start.
                 and watch.next_revision <= sent_revision + 1
             ]
             for watch in idle:
@@ -93,9 +96,9 @@ class Progress:
         self._idle_at = oldest + self.interval_s
 
     def notify(self, sink: Sink, sent_revision: int) -> None:
-        """Send a client the progress of all of its watches.
+        """Send a client one progress notification that covers all of its watches.
 
-        The notification names no watch, so clients that do not know it ignore it.
+        The notification names no watch id, so clients that do not understand it ignore it.
         """
         watch_set = self.watch_sets.get(sink)
         if watch_set is not None and watch_set.watches and not self._is_ahead(sink, sent_revision):
@@ -108,11 +111,13 @@ class Progress:
         for request in waiting:
             sink = request.sink
             if sink not in reached:
-                # An answer within a large revision would arrive after its events, and name the revision before.
+                # Wait while a large revision is partly sent. The reply would arrive after events of that revision, but
+                # report the revision before it.
                 must_wait = self._is_ahead(sink, sent_revision) or self.unsynced.transfers.is_sending(sink)
                 reached[sink] = -1 if must_wait else self.unsynced.lowest(sink, sent_revision + 1) - 1
             if reached[sink] >= request.revision:
-                # Events that came after the request are sent before the answer, so the answer must cover them too.
+                # Reply with the revision reached, which may be above the requested one. Events since the request are
+                # sent before the reply, so it must cover them too.
                 request.answer(reached[sink])
             elif request.deadline <= now:
                 request.answer(None)
@@ -122,8 +127,9 @@ class Progress:
     def _is_ahead(self, sink: Sink, sent_revision: int) -> bool:
         """Return True if a connection has watches, and all of them start after the next revision.
 
-        S40: a client that has moved here from a member further on would resume before its start. One such watch must
-        not keep the answer from the others. So clients and the gateway check it again for each watch.
+        S40: such a client may have moved here from a member that is further ahead. Progress from this member would make
+        it resume before its watches' start. If only some watches are ahead, the others must still get progress, so
+        clients and the etcd gateway repeat this check for each watch.
         """
         watch_set = self.watch_sets.get(sink)
         watches = watch_set.watches.values() if watch_set is not None else ()

@@ -16,17 +16,18 @@ from coord.node.watches.watcher import Watch
 Keys = tuple[bytes, bytes]
 """The key and the `range_end` of a watch."""
 Span = tuple[int, int]
-"""The first and the last `sub` of a revision that may concern a watch."""
+"""The first and the last position (`sub`) within a revision at which a watch may have events."""
 
 WHOLE: Final[Span] = (0, 2**32 - 1)
 _HITS_MAX: Final = 64
-"""An interval with this many events is no longer searched for, and its span reaches to the end of the revision. So the
-search does not take events times intervals, and it ends early if all watches are concerned."""
+"""Once a watched key range has matched this many events, the scan assumes that it matches up to the revision's end.
+
+This keeps the cost from growing with events times ranges, and lets the scan stop early if all watches match."""
 _STEP: Final = 4 * WATCH_SLICE_RECORDS
 
 
 def find_spans(backend: Backend, revision: int, watches: Sequence[Watch]) -> Steps[dict[Keys, Span]]:
-    """Return the span of each watched interval that has events. Yields after every few milliseconds."""
+    """Find where in a large revision each watched key range has events. Yields every few milliseconds."""
     index: WatchIndex[Keys] = WatchIndex()
     hits: dict[Keys, int] = {}
     for number, watch in enumerate(watches, 1):

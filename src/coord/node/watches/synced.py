@@ -1,8 +1,8 @@
 """Synced watchers have been sent every event so far, and get new ones as entries are applied.
 
-Watches of one connection with the same interval and options form a `WatcherGroup` once they are equally far. So the
-cost of an event depends on connections, not on watches. Otherwise 100 000 watches on one prefix would hold up the loop
-for 0.1 s at each event.
+Watches of one connection with the same key range and options are merged into a `WatcherGroup` once they have reached
+the same revision. So the cost of an event depends on the number of connections, not of watches. Otherwise 100 000
+watches on one prefix would block the loop for 0.1 s at each event.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ class SyncedWatchers:
 
     _index: WatchIndex[Watch | WatcherGroup] = field(factory=lambda: WatchIndex(attrgetter("options")))
     _joining: dict[Watch, None] = field(factory=dict)
-    """Watches that start after the next event. In a group they would get events that they do not want."""
+    """New watches that stay out of the index until their start revision, so that they get no earlier events."""
     _next_joins: int = 0
-    """No watch joins below this revision, so `_joining` need not be searched before."""
+    """No watch in `_joining` starts below this revision, so `admit` can skip its search until then."""
 
     def add(self, watch: Watch) -> None:
         """Add a watch that wants events from its `next_revision` on."""
@@ -35,7 +35,7 @@ class SyncedWatchers:
         self._joining[watch] = None
 
     def admit(self, revision: int) -> None:
-        """Let watches join that want `revision`, which is sent next."""
+        """Move the waiting watches that start at or before `revision` into the index, just before it is sent."""
         if not self._joining or revision < self._next_joins:
             return
         ready = [watch for watch in self._joining if watch.next_revision <= revision]
@@ -64,5 +64,8 @@ class SyncedWatchers:
                 self._index.remove(watch.key, watch.range_end, group)
 
     def wanted(self, changes: Sequence[RawEvent]) -> dict[Sink, dict[Watch | WatcherGroup, list[RawEvent]]] | None:
-        """See `receivers_of`."""
+        """Match a revision's changes to the synced watchers, by connection.
+
+        Return None if the revision is too large.
+        """
         return receivers_of(changes, self._index.match)

@@ -1,7 +1,8 @@
 """Unsynced watchers start in the past, or have a slow connection. They get their events from history.
 
-They share scans, which are bounded in watches, revisions and records. A watch gets no more than its client reads. A
-revision that is too large for a scan goes to `large_revisions`, and its watches come back when they have got it.
+Several watchers share each scan of the history, and a scan is limited in watches, revisions and records. A watch is
+sent events only as fast as its client reads. A revision that is too large for a scan is sent by `large_revisions.py`,
+after which its watches return to the scans.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ from coord.node.watches.watcher import Watch
 
 @define
 class UnsyncedWatchers:
-    """Feeds unsynced watchers. `on_synced` takes one that has caught up.
+    """Sends unsynced watchers their events from history.
 
-    `on_ended` takes one that cannot go on, and has to `drop` it. The reason is empty if its history is gone.
+    `on_synced` is called with each watch that has caught up. `on_ended` is called with a watch that cannot continue,
+    and must `drop` that watch. Its reason is empty if the history was compacted.
     """
 
     machine: StateMachine
@@ -43,9 +45,9 @@ class UnsyncedWatchers:
     transfers: Transfers = field(init=False)
     _watches: dict[Sink, dict[Watch, None]] = field(factory=dict)
     _scanned: dict[Sink, dict[Watch, None]] = field(factory=dict)
-    """Those of `_watches` that wait for a scan. The others wait for a large revision."""
+    """The unsynced watches that are waiting for a scan of history. The others are busy with a large revision."""
     _large: dict[int, list[Watch]] = field(factory=dict)
-    """By large revision: the watches for which it has not been searched yet."""
+    """For each large revision, the watches that have reached it, but have not been matched against its events yet."""
     _search: tuple[int, list[Watch], Steps[None]] | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -66,7 +68,10 @@ class UnsyncedWatchers:
         return min((watch.next_revision for watch in self._watches.get(sink, ())), default=default)
 
     def add(self, watch: Watch, *, is_scanned: bool = True) -> None:
-        """Feed a watch from its `next_revision` on. Without `is_scanned`, the caller gives it a transfer."""
+        """Start sending a watch its events from history, from its `next_revision` on.
+
+        With `is_scanned=False`, the watch is left out of scans, because the caller first sends it a large revision.
+        """
         watch.is_unsynced = True
         self._watches.setdefault(watch.sink, {})[watch] = None
         if is_scanned:
@@ -74,7 +79,7 @@ class UnsyncedWatchers:
         self.wake()
 
     def drop(self, watch: Watch) -> None:
-        """Stop feeding a watch."""
+        """Stop sending history to a watch, because it has caught up or ended."""
         _discard(self._watches, watch)
         _discard(self._scanned, watch)
         self.transfers.drop(watch)
@@ -83,7 +88,7 @@ class UnsyncedWatchers:
             self._search = None
 
     def forget(self, sink: Sink) -> None:
-        """Stop feeding the watches of a connection."""
+        """Stop sending history to all watches of a connection."""
         self._watches.pop(sink, None)
         self._scanned.pop(sink, None)
         self.transfers.forget(sink)
@@ -92,20 +97,21 @@ class UnsyncedWatchers:
             self._search = None
 
     def is_reading_below(self, revision: int) -> bool:
-        """Return True if the removal of history below `revision` should wait for a large revision."""
+        """Return True if compaction below `revision` should wait, because a large revision is still being read."""
         is_searching = self._search is not None and self._search[0] <= revision
         return is_searching or self.transfers.is_reading_below(revision)
 
     def scan_again(self) -> None:
-        """Abandon the search that is under way, because the state was replaced."""
+        """Abandon the search of a large revision and rescan its watches, because a snapshot replaced the state."""
         if self._search is not None:
             self._scan(self._search[1])
             self._search = None
 
     def feed(self, sent_revision: int) -> bool:
-        """Feed watches up to revision `sent_revision`. Return True if more can be fed at once."""
+        """Send the watches their history up to `sent_revision`. Return True if more can be sent immediately."""
         delivery = self.delivery
-        # Scans come first. After a fragment the connection is slow, and its other watches would never be fed.
+        # Run the scans before the transfers of large revisions. A fragment fills the connection's buffer, so in the
+        # other order its other watches would never be served.
         goes_on = self._feed_by_scans(sent_revision, delivery.work + 4 * WATCH_REVISION_RECORDS_MAX)
         if self._search is None and self._large:
             revision = next(iter(self._large))
@@ -137,9 +143,9 @@ class UnsyncedWatchers:
         return False
 
     def _pick(self) -> list[Watch]:
-        """Return the watchers for the next scan: as many as it may have, and only of clients that read.
+        """Pick the watches for the next scan, up to the limit per scan, and skipping connections that are slow.
 
-        Watches whose history is gone end here. The connections that were picked go to the end of the queue.
+        Watches whose history was compacted are ended here. Picked connections move to the back of the queue.
         """
         compact_revision = self.machine.compact_revision
         picked: list[Watch] = []
@@ -158,10 +164,10 @@ class UnsyncedWatchers:
         return picked
 
     def _feed(self, share: Sequence[Watch], first: int, last: int, work_max: int) -> tuple[int, set[Watch]]:
-        """Send watchers the events from `first` on. Return the last revision sent, and those that stopped before.
+        """Send the watches in `share` their events from revision `first` up to at most `last`.
 
-        A watch stops for a slow client. Otherwise it would pass the hard bound of its link, and again after each
-        reconnect.
+        Return the last revision sent, and the watches that stopped before it. A watch stops when its client is slow.
+        Otherwise it would overflow the connection's hard buffer limit, and would do so again after each reconnect.
         """
         index: WatchIndex[Watch] = WatchIndex()
         for watch in share:
@@ -199,7 +205,7 @@ class UnsyncedWatchers:
             held.add(watch)
 
     def _start_transfers(self, revision: int, watches: list[Watch]) -> Steps[None]:
-        """Give a transfer to each watch that a large revision concerns. The others pass it."""
+        """Start a transfer for each watch that has events in a large revision. The other watches skip that revision."""
         compact_revision = self.machine.compact_revision
         if revision < compact_revision:
             self._scan(watches)

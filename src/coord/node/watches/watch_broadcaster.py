@@ -54,7 +54,7 @@ class WatchBroadcaster(Part):
     watch_count: int = 0
     by_user: Counter[str] = field(factory=Counter)
     refusal: Callable[[Sink, str, str], errors.ApiError] = field(init=False)
-    """Returns the error for a user that is at a limit."""
+    """Returns the error for a user that has reached one of its limits, here the limit on watches."""
     is_paused: bool = False
     """True while a snapshot replaces the state. Nothing may read it then."""
     delivery: Delivery = field(init=False)
@@ -64,17 +64,18 @@ class WatchBroadcaster(Part):
     _watch_sets: dict[Sink, WatchSet] = field(factory=dict)
     _next_ids: dict[Sink, int] = field(factory=dict)
     _leaving: list[dict[int, Watch]] = field(factory=list)
-    """Watches of connections that have gone. They are still in the index."""
+    """The watches of closed connections that have yet to be removed from the index of synced watchers."""
     inbox: deque[tuple[int, Sequence[RawEvent]]] = field(factory=deque)
     _unsent: list[tuple[Sink, dict[Watch | WatcherGroup, list[RawEvent]]]] = field(factory=list)
-    """The connections that have not been sent `_unsent_revision` yet. It has left the inbox."""
+    """The connections that have yet to be sent `_unsent_revision`, which has already been taken from the inbox."""
     _unsent_revision: int = 0
     _search: Steps[None] | None = None
-    """Finds the watches for a large revision, which stays first in the inbox meanwhile."""
+    """The running search for the watches that match a large revision, which stays at the head of the inbox
+    meanwhile."""
     _permission_check: Steps[None] | None = None
-    """The rest of `cancel_denied`. No event is sent before it has ended, and no new entry is applied."""
+    """The unfinished permission check that `cancel_denied` started. Until it ends, sending and applying are paused."""
     _is_behind: bool = False
-    """True if the last turn has left something in the inbox."""
+    """True if the previous turn ran out of budget before it had sent all queued events."""
     _compacted_at_start: list[Watch] = field(factory=list)
     """Watches that start below the compacted revision. They end in the next turn, after the reply that creates them."""
 
@@ -95,17 +96,20 @@ class WatchBroadcaster(Part):
 
     @property
     def is_idle(self) -> bool:
-        """True if only new events bring work."""
+        """True if no watcher is catching up and no progress request is pending, so that only new events bring work."""
         return self.unsynced.is_empty and not self.progress.requests
 
     @property
     def events_sent(self) -> int:
-        """How many events were sent, counted for each watch."""
+        """How many events have been sent. An event counts once for each watch that received it."""
         return self.delivery.events_sent
 
     @property
     def is_full(self) -> bool:
-        """True if the applier should wait, because the watches do not keep up. No client can bring that about."""
+        """True if the applier should wait, because the event backlog is too long or permissions are being rechecked.
+
+        A slow client cannot cause this, because its watches become unsynced instead.
+        """
         is_long = self._is_behind and len(self.inbox) > WATCH_INBOX_REVISIONS_MAX
         return (is_long or self._permission_check is not None) and not self.is_paused
 
@@ -123,7 +127,7 @@ class WatchBroadcaster(Part):
 
     @property
     def _begun_revision(self) -> int:
-        """A watcher that becomes synced now gets the revisions after this one."""
+        """The last revision that is fully or partly sent. A watcher that becomes synced now gets those after it."""
         return self._sent_revision if self._is_between_revisions else self._sent_revision + 1
 
     def watch_sets(self) -> list[WatchSet]:
@@ -131,7 +135,7 @@ class WatchBroadcaster(Part):
         return list(self._watch_sets.values())
 
     def on_events(self, events: Sequence[tuple[int, Sequence[RawEvent]]]) -> None:
-        """Queue the changes of an entry. This may be left out while nobody watches: a later watch starts after them."""
+        """Queue the events of an applied entry. Callers may skip this while there are no watches."""
         self.inbox.extend(events)
 
     def create(self, watch: Watch) -> int:
@@ -141,7 +145,7 @@ class WatchBroadcaster(Part):
         says why. `watch.next_revision` is the requested start, or 0 for the next revision. If `watch.id` is 0, the node
         chooses one.
         """
-        # Only the first watch of a connection keeps its own `WatchSet`.
+        # Each new watch arrives with a fresh `WatchSet`. Use the connection's existing set instead, if it has one.
         watch.watch_set = self._watch_sets.setdefault(watch.sink, watch.watch_set)
         watches = watch.watch_set.watches
         if watch.range_end and watch.range_end != b"\0" and watch.range_end <= watch.key:
@@ -163,9 +167,11 @@ class WatchBroadcaster(Part):
             watch.id = self._choose_id(watch.sink, watches)
         watch.encoded_ids = uint(watch.id)
         if not self.watch_count:
-            # Nothing was queued while nobody watched, so what is left from before has a gap behind it.
+            # Events are not queued while there are no watches. So anything left in the inbox is stale and may be
+            # followed by a gap, and must be discarded.
             self._clear_inbox()
-        # What is queued here has not been sent, so a watch from now on starts after it.
+        # A watch without a start revision starts after the store's current revision, so it skips the events that are
+        # still queued in the inbox.
         watch.next_revision = start or self.machine.revision + 1
         watch.last_sent_at = self.clock()
         watches[watch.id] = watch
@@ -194,24 +200,25 @@ class WatchBroadcaster(Part):
         self.progress.forget(sink)
 
     def when_synced(self, sink: Sink, deadline: float, answer: Callable[[int | None], None]) -> None:
-        """Call `answer(revision)` after every event up to `revision` on all watches of `sink` (S30).
+        """Call `answer(revision)` once all watches of `sink` have been sent every event up to `revision` (S30).
 
-        If a watch still lags at the deadline, or the member is still behind the start of all, call `answer(None)`.
+        Call `answer(None)` if, at the deadline, a watch still lags, or this member has not reached the start revision
+        of any of the watches.
         """
         self.progress.requests.append(ProgressRequest(sink, self.machine.revision, deadline, answer))
         self.wake()
 
     def notify_progress(self) -> None:
-        """Send every client the progress of its watches, even if they get no events. Call it at a compaction.
+        """Send every client a progress notification for its watches. Call it at each compaction.
 
-        S30: otherwise a watch on something that seldom changes would resume from its last event, below the compacted
-        revision. It would end though it has missed nothing.
+        S30: otherwise a watch on keys that seldom change would resume from its last event, which is below the compacted
+        revision. It would then be cancelled, although it has missed nothing.
         """
         self.progress.schedule_all(self.machine.revision)
         self.wake()
 
     def turn(self) -> bool:
-        """Send what was applied, then feed unsynced watchers. Return True if more can go on at once."""
+        """Send new events, then history to unsynced watchers. Return True if more work is ready immediately."""
         if self.is_paused:
             return False
         if self._leaving:
@@ -226,7 +233,8 @@ class WatchBroadcaster(Part):
             if watch.is_open:
                 self._end(watch, "")
         self._compacted_at_start.clear()
-        # An unsynced watcher must not pass the synced ones, or the progress of its connection would go back.
+        # An unsynced watcher must not overtake the synced ones, or the progress reported to its connection could go
+        # backwards.
         goes_on = not self.unsynced.is_empty and self.unsynced.feed(self._begun_revision)
         if self._is_between_revisions:
             self.synced.admit(self._sent_revision + 1)
@@ -265,7 +273,7 @@ class WatchBroadcaster(Part):
             self.wake()
 
     def _cancel_denied(self, denial_of: Callable[[Watch], errors.ApiError | None]) -> Steps[None]:
-        """Check all watches in slices (S39)."""
+        """Check the permissions of all watches in slices (S39), and cancel the watches that are denied."""
         budget = SliceBudget()
         for sink, watch_set in list(self._watch_sets.items()):
             for watch in list(watch_set.watches.values()):
@@ -278,20 +286,22 @@ class WatchBroadcaster(Part):
                     who = {"peer": sink.login.address, "user": sink.login.name}
                     code = error.code.name.lower()
                     self.log("watch.stream.denied", watch=watch.id, **who, code=code, reason=error.text)
-                    # S30: a sink may end with all its watches when it is notified. If this one were among them, it
-                    # would be subtracted twice, and at a count of 0 the node makes no events for the others.
+                    # S30: remove the watch before notifying, because a notification can make the sink close and drop
+                    # all its watches. This watch would then be subtracted from `watch_count` twice, and at a count of 0
+                    # the node stops producing events for the remaining watches.
                     self._remove(watch)
                     self.delivery.send_canceled(sink, [watch], 0, error.text)
 
     def _tick(self) -> None:
-        """Check whether slow clients have read. Nothing else reports that."""
+        """Wake the loop while there are unsynced watchers, since no event signals that a slow client has caught up."""
         if not self.unsynced.is_empty:
             self.wake()
 
     def may_remove(self, revision: int) -> bool:
-        """Return False if the removal of history below `revision` has to wait for a large revision.
+        """Return True if compaction may now remove the history below `revision`, or False if watches still need it.
 
-        Otherwise end the watches that are in the middle of one. S7: they would miss events silently.
+        Before returning True, end the watches that are partway through a large revision in that history. S7: they would
+        otherwise miss events silently.
         """
         if (self.inbox and self.inbox[0][0] <= revision) or self.unsynced.is_reading_below(revision):
             return False
@@ -303,12 +313,13 @@ class WatchBroadcaster(Part):
         self.is_paused = True
 
     def after_install(self, revision_before: int) -> None:
-        """Resume after a snapshot, which moved the state on from `revision_before` without events.
+        """Resume after installing a snapshot, which advanced the state from `revision_before` without any events.
 
-        S30: each watch resumes from its own last revision through history, or ends with the compacted revision.
+        S30: each watch catches up from its own last revision through history, or is cancelled if that is compacted.
         """
         self.is_paused = False
-        # What is queued has not been sent. These events are in history, like those that the snapshot skipped.
+        # Discard the queued events, and let the watches read them from history, together with the events that the
+        # snapshot skipped.
         self._unsync_unsent()
         sent_revision = self.inbox[0][0] - 1 if self.inbox else revision_before
         self._clear_inbox()
@@ -329,10 +340,12 @@ class WatchBroadcaster(Part):
         deadline = self.clock() + WATCH_TURN_S
         work_max = self.delivery.work + WATCH_TURN_WORK
         if self._unsent:
-            # Watches may have ended since the last turn.
+            # Finish the partly sent revision. Its list of receivers is stale, because watches may have ended since the
+            # last turn.
             if not self._send_unsent(deadline, work_max, is_stale=True):
                 return
-            # Under a steady load, every turn may end within a revision.
+            # Send progress here, between two revisions. Under steady load every turn may end in the middle of a
+            # revision, and progress would never be sent.
             self.progress.turn(self._sent_revision)
         while self.inbox:
             if self._search is None:
@@ -345,7 +358,7 @@ class WatchBroadcaster(Part):
                 return
 
     def _broadcast(self, revision: int, changes: Sequence[RawEvent]) -> None:
-        """Find out who gets a revision: at once, or by a search if it is large."""
+        """Find the watches that get a revision. For a large revision, start a search that runs in slices instead."""
         self.synced.admit(revision)
         wanted = self.synced.wanted(changes)
         if wanted is None:
@@ -356,7 +369,10 @@ class WatchBroadcaster(Part):
             self._unsent_revision = revision
 
     def _send_unsent(self, deadline: float, work_max: int, *, is_stale: bool) -> bool:
-        """Send a revision to connections while the turn lasts. Return True if all have it, and time is left."""
+        """Send the current revision to the remaining connections, until the turn's budget is used up.
+
+        Return True if all of them have it, and the caller may continue.
+        """
         unsent = self._unsent
         revision = self._unsent_revision
         delivery = self.delivery
@@ -376,7 +392,10 @@ class WatchBroadcaster(Part):
         return delivery.work < work_max
 
     def _fall_behind(self, slow: Sequence[Watch], large: Sequence[Watch]) -> list[Watch]:
-        """Make the watchers unsynced that did not get their revision. Return those that do not fit into one step."""
+        """Make the watches that could not be sent the current revision unsynced, up to a limit for each call.
+
+        Return the watches beyond that limit, which the caller must handle again.
+        """
         revision = self._unsent_revision
         count = _UNSYNCED_PER_STEP
         if lagging := slow[:count]:
@@ -387,7 +406,10 @@ class WatchBroadcaster(Part):
         return [*slow[count:], *large[count:]]
 
     def _unsync_unsent(self) -> None:
-        """Let the remaining connections get their revision from history. Then all synced watchers are equally far."""
+        """Make the watches that still lack the partly sent revision unsynced, so that they get it from history.
+
+        All remaining synced watchers are then at the same revision.
+        """
         unsent, self._unsent = self._unsent, []
         receivers = [receiver for _, wanted in unsent for receiver in wanted if receiver.is_open]
         self._make_unsynced([watch for receiver in receivers for watch in receiver.watches], self._unsent_revision)
@@ -398,7 +420,7 @@ class WatchBroadcaster(Part):
         self._search = None
 
     def _start_transfers(self, revision: int) -> Steps[None]:
-        """Give a transfer to each synced watcher that a large revision concerns."""
+        """Make each synced watcher with events in a large revision unsynced, and start sending it that revision."""
         has_previous = revision > self.machine.compact_revision
         watches: list[Watch] = []
         for watch_set in self._watch_sets.values():
@@ -416,7 +438,10 @@ class WatchBroadcaster(Part):
     def _make_unsynced(
         self, watches: Iterable[Watch], revision: int, span: Span | None = None, *, has_previous: bool = False
     ) -> None:
-        """Feed watches from history. With a `span`, they begin with a transfer."""
+        """Switch watches to reading from history, starting at `revision`.
+
+        If `span` is given, that revision is a large one, and is first sent in fragments.
+        """
         for watch in watches:
             watch.next_revision = revision
             self.synced.remove(watch)
@@ -429,7 +454,7 @@ class WatchBroadcaster(Part):
         self.wake()
 
     def _end(self, watch: Watch, reason: str) -> None:
-        """End a watch. Without a reason, its next revision is compacted."""
+        """Cancel a watch and notify its client. An empty `reason` means that its next revision was compacted."""
         compact_revision = 0 if reason else self.machine.compact_revision
         self.log("watch.stream.canceled", watch=watch.id, compact_revision=compact_revision)
         self._remove(watch)
@@ -452,7 +477,7 @@ class WatchBroadcaster(Part):
             self.synced.remove(watch)
 
     def _leave(self, sink: Sink) -> None:
-        """Remove a connection's watches. They leave the index in slices, so that nothing waits for many of them."""
+        """Remove a connection's watches. They are taken out of the index later, in slices, since there may be many."""
         self.unsynced.forget(sink)
         watch_set = self._watch_sets.pop(sink, None)
         if watch_set is not None:
@@ -475,8 +500,8 @@ class WatchBroadcaster(Part):
                 return
 
     def _choose_id(self, sink: Sink, watches: dict[int, Watch]) -> int:
-        # Ids rise from 0, and none is used twice. Otherwise a late notification to a watch that has ended could be
-        # taken for one to a newer watch.
+        # Ids count up from 0, and are never reused on a connection. Otherwise a late notification for an ended watch
+        # could be mistaken for one for a newer watch.
         chosen = self._next_ids.get(sink, 0)
         while chosen in watches:
             chosen += 1

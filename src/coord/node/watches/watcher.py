@@ -13,7 +13,7 @@ from coord.types import EventType
 
 
 class WatchFilter(NamedTuple):
-    """Which events of its interval a watch leaves out, like etcd's `FilterFunc`. All delivery goes through `passes`.
+    """Which types of event a watch leaves out, like etcd's `FilterFunc`. All delivery goes through `passes`.
 
     Watches with equal filters share their work. `node/dispatch.py` makes a filter from the request.
     """
@@ -28,25 +28,25 @@ class WatchFilter(NamedTuple):
 
 @define(eq=False)
 class WatchSet:
-    """The watches of a connection, from the first one until all of them end."""
+    """All watches of one connection. It lives from the first watch until they are all cancelled or disconnected."""
 
     sink: Sink
     watches: dict[int, Watch] = field(factory=dict)
     user: str = ""
-    """Whose limit they count for: the user of the first one."""
+    """The user whose limit on watches these count against. It is the user who created the first of them."""
     is_closed: bool = False
-    """True when they get nothing more, though some may still be in the index."""
+    """True once these watches have all been ended, even though some may not be removed from the index yet."""
 
 
 @define(eq=False)
 class Receiver:
-    """Gets events: a watch, or a group of watches."""
+    """The base class for whatever receives events: a single watch, or a group of identical watches."""
 
     watch_set: WatchSet
     key: bytes
     range_end: bytes
     filter: WatchFilter | None = None
-    """None lets all events pass, at no cost."""
+    """The filter for event types. None means that all events pass, which saves the cost of filtering."""
     prev_kv: bool = False
     progress_notify: bool = False
     fragment: bool = False
@@ -59,7 +59,10 @@ class Receiver:
 
     @property
     def options(self) -> tuple[WatchSet, WatchFilter | None, bool, bool, bool]:
-        """Watches of one interval can form a group if this is equal."""
+        """The connection and options of this watch.
+
+        Watches on the same key range can form a group if these are equal.
+        """
         return self.watch_set, self.filter, self.prev_kv, self.progress_notify, self.fragment
 
 
@@ -75,18 +78,18 @@ class Watch(Receiver):
 
     @property
     def watches(self) -> Collection[Watch]:
-        """The watch itself."""
+        """A collection of just this watch, so that callers can treat a watch like a `WatcherGroup`."""
         return (self,)
 
     @property
     def is_open(self) -> bool:
-        """False when it has ended."""
+        """False once the watch has been cancelled, or its connection has closed."""
         return not self.watch_set.is_closed and self.watch_set.watches.get(self.id) is self
 
 
 @define(eq=False)
 class WatcherGroup(Receiver):
-    """Watches of one connection with the same interval and options. An event costs the same for them as for one."""
+    """Watches of one connection with the same key range and options. An event is matched once for the whole group."""
 
     watches: dict[Watch, None] = field(factory=dict)
     _encoded_ids: bytes = b""
@@ -101,7 +104,7 @@ class WatcherGroup(Receiver):
 
     @property
     def is_open(self) -> bool:
-        """False when all of its watches have ended."""
+        """False once all watches in the group have ended."""
         return not self.watch_set.is_closed and bool(self.watches)
 
     def join(self, watch: Watch) -> None:
@@ -109,7 +112,7 @@ class WatcherGroup(Receiver):
         self.watches[watch] = None
         self._encoded_ids = b""
         watch.group = self
-        # Equal values are kept once, which saves a quarter of a watch's memory.
+        # Share the group's objects instead of keeping equal copies, which saves a quarter of a watch's memory.
         watch.key = self.key
         watch.range_end = self.range_end
         watch.last_sent_at = self.last_sent_at
@@ -122,7 +125,7 @@ class WatcherGroup(Receiver):
 
     @property
     def encoded_ids(self) -> bytes:
-        """The ids of its watches, one after the other."""
+        """The CBOR-encoded ids of the group's watches, concatenated and cached."""
         if not self._encoded_ids:
             self._encoded_ids = b"".join([watch.encoded_ids for watch in self.watches])
         return self._encoded_ids
