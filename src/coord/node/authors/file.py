@@ -1,11 +1,12 @@
-"""The file with the record of authors: a ring of pages, in which new ones overwrite the oldest.
+"""The file that records the authors of revisions: a ring buffer of pages, in which new pages overwrite the oldest.
 
-Every method blocks, so only the recorder's worker calls them. The file is never synced or mapped (S54). Checksums find
-whatever a crash or a bad disk has done to a page, and the authors in such a page are then unknown.
+Every method blocks, so only the recorder's worker thread calls them. The file is never synced or memory-mapped (S54).
+Checksums detect pages that a crash or a bad disk has damaged, and the authors in such a page are then unknown.
 
-Revisions repeat when a member's data goes back to an older copy, and this file may stay behind when that happens. So
-each page names the boot that wrote it, and the earlier boot whose data that one started from. A page counts only if its
-boot is an ancestor of the running one, and only up to the revision at which the next boot took over.
+If a member's data is rolled back to an older copy, revision numbers are used again, and this file may not have been
+rolled back with the data. So each page names the boot (process start) that wrote it, and the parent boot whose data
+that boot started from. A page is valid only if it is from the running boot or one of its ancestors, and only up to the
+revision at which the next boot took over.
 """
 
 from __future__ import annotations
@@ -31,11 +32,16 @@ _FIELDS: Final = Struct(">7Q2I")
 _CHECKSUM_BYTES: Final = 4
 _HEAD_BYTES: Final = len(_MAGIC) + _FIELDS.size + _CHECKSUM_BYTES
 _ALIGNMENT: Final = 1024
-"""Each boot begins a page. A short page takes only this much of the ring, so that a crash loop does not empty it."""
+"""Pages start at multiples of this size, so a nearly empty page takes little of the ring.
+
+Each boot starts a new page, and with full-size pages a crash loop would soon overwrite all older records."""
 
 
 class Boot(NamedTuple):
-    """A start of the member, by its nonce. Its data began as that of the boot `parent`, at the revision `inherited`."""
+    """One start of the member's process, identified by its nonce.
+
+    It started from the data that the boot `parent` had left, at the revision `inherited`.
+    """
 
     nonce: int
     parent: int = 0
@@ -43,7 +49,7 @@ class Boot(NamedTuple):
 
 
 class PageCopy(NamedTuple):
-    """A `Page` at one moment. `count_before` is how many pages this boot had begun before it."""
+    """An immutable copy of a `Page`. `count_before` is how many pages this boot had started before that page."""
 
     count_before: int
     base: int
@@ -53,7 +59,7 @@ class PageCopy(NamedTuple):
 
 
 class Head(NamedTuple):
-    """What stands before the bytes of a page. `number` rises with each page of the file."""
+    """The header that precedes each page in the file. `number` increases with each new page."""
 
     number: int
     nonce: int
@@ -68,20 +74,20 @@ class Head(NamedTuple):
 
 @define(eq=False)
 class AuthorFile:
-    """Call `load` first. It and `save` raise `DiskError`, and can be repeated."""
+    """Reads and writes the authors file. Call `load` first. `load` and `save` raise `DiskError`, and may be retried."""
 
     disk: Disk
     path: Path
     _heads: dict[int, Head] = field(factory=dict)
-    """By their offset. A page may have been overwritten since, which its checksum shows."""
+    """The page headers by file offset. A listed page may have been overwritten since, which its checksum reveals."""
     _offset: int = 0
     _newest: Head | None = None
-    """The page at `_offset`, as far as it is written."""
+    """The header of the newest page, which is at `_offset`, as it was last written."""
     _first_number: int = 0
-    """That of this boot's first page."""
+    """The page number of the first page that this boot writes."""
 
     def load(self) -> list[Head]:
-        """Find the pages of earlier boots, and return their heads, the newest first."""
+        """Scan the file for the pages of earlier boots, and return their headers, the newest first."""
         if self.disk.exists(self.path):
             with closing(self.disk.open(self.path)) as file:
                 if file.size() > AUTHORS_FILE_BYTES:
@@ -93,7 +99,7 @@ class AuthorFile:
         return sorted(self._heads.values(), reverse=True)
 
     def save(self, boot: Boot, pages: Sequence[PageCopy]) -> None:
-        """Write what the file lacks of these pages, which are in the order of their creation."""
+        """Write the parts of these pages that are not in the file yet. `pages` must be in the order of creation."""
         disk = self.disk
         with closing(disk.open(self.path) if disk.exists(self.path) else disk.create(self.path)) as file:
             for page in pages:
@@ -111,10 +117,11 @@ class AuthorFile:
             if offset + _HEAD_BYTES + AUTHORS_PAGE_BYTES > AUTHORS_FILE_BYTES:
                 offset = 0
         elif newest is not None and file.read(offset, _HEAD_BYTES) == _pack(newest):
-            # If the head differs, somebody has removed or replaced the file, and the page is written whole.
+            # The header on disk is the expected one, so only the new bytes need writing. If it differed, somebody would
+            # have removed or replaced the file, and the whole page would be written.
             written_bytes = newest.size_bytes
         head = Head(number, *boot, page.base, page.tip, page.tip_ms, len(page.data), crc32c(page.data))
-        # The head goes last. If the process dies or the disk is full in between, the old head is still right.
+        # Write the header last. If the process dies or the disk fills up in between, the old header is still valid.
         if len(page.data) > written_bytes:
             file.write(offset + _HEAD_BYTES + written_bytes, [page.data[written_bytes:]])
         file.write(offset, [_pack(head)])
@@ -123,7 +130,10 @@ class AuthorFile:
         self._newest = head
 
     def search(self, boot: Boot, revisions: list[int]) -> Iterator[tuple[int, int, Author]]:
-        """Yield what `page.find` does, from the pages of this boot and its ancestors. `revisions` are sorted."""
+        """Yield `(revision, second, author)` for each of the sorted `revisions` that is recorded in the file.
+
+        Only the pages of `boot` and its ancestors are searched.
+        """
         limits = self._limits(boot)
         wanted = []
         for offset, head in self._heads.items():
@@ -139,7 +149,7 @@ class AuthorFile:
                     yield from find(data, head.base, inside)
 
     def _limits(self, boot: Boot) -> dict[int, float]:
-        """Return the last revision that counts for a boot and for each of its ancestors, by their nonces."""
+        """Map the nonce of `boot` and of each ancestor to the highest revision for which its pages are still valid."""
         boots = {head.nonce: Boot(head.nonce, head.parent, head.inherited) for head in self._heads.values()}
         limits = {boot.nonce: inf}
         while boot.parent in boots and boot.parent not in limits:
@@ -154,7 +164,7 @@ def _pack(head: Head) -> bytes:
 
 
 def _scan(file: File) -> Iterator[tuple[int, Head]]:
-    """Yield each intact head with its offset."""
+    """Yield the file offset and the header of each page whose header is intact."""
     for start in range(0, file.size(), MIB):
         data = file.read(start, MIB)
         for at in range(0, len(data) - _HEAD_BYTES + 1, _ALIGNMENT):

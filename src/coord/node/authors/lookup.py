@@ -1,4 +1,4 @@
-"""Answers `authors`: checks that the asker may know, asks all members, and merges what they have recorded."""
+"""Serves the request `authors`: checks the client's permissions, queries all members, and merges their records."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from coord.protocol.authors import Author, check_asked
 from coord.protocol.ops import Method
 
 _TIMEOUT_S: Final = 0.8
-"""After a second without an answer, a client would send its request to another node too."""
+"""How long to wait for the other members. It is below a second, after which a client also tries another node."""
 
 
 @define(eq=False, repr=False)
@@ -33,13 +33,17 @@ class AuthorLookup(Part):
     fan_out: FanOut
 
     def of_cluster(self, request: Request, writes: list[Any], skipped: list[Any] | None = None) -> None:
-        """Answer with the author of each write. The reader checks that the user may read all their keys."""
+        """Reply with the client that made each write, as recorded by any member.
+
+        The reader first checks that the user may read the keys of all these writes.
+        """
         check_asked(writes)
         self.reader.queue(request, partial(self._ask_members, request, writes, skipped or []))
 
     def _ask_members(self, request: Request, writes: list[Any], skipped: list[Any]) -> None:
         machine = self.machine
-        # A revision that did not write the key is left out. Otherwise one readable key would reveal every author.
+        # Ignore revisions that did not write the given key. Otherwise read access to one key would reveal the author of
+        # every revision.
         asked = [one if was_written_at(machine, key, one) else 0 for key, revisions in writes for one in revisions]
         revisions = [[one, machine.times.time_ms(one) // 1000] for one in sorted(set(asked) - {0})]
         members = [member for member in self.fan_out.members() if member not in skipped] if revisions else []
@@ -47,13 +51,14 @@ class AuthorLookup(Part):
         self.fan_out.ask(SYSTEM, Method.MEMBER_AUTHORS, [revisions], done, timeout_s=_TIMEOUT_S, members=members)
 
     def of_member(self, request: Request, revisions: list[Any]) -> None:
-        """Answer another member with what this one has recorded."""
+        """Answer another member's query with the authors that this member has recorded for these revisions."""
         if not isinstance(request.sink, PeerCaller):
             raise errors.PermissionDenied("coord: only members ask by revision alone: send authors, which names keys")
         if self.recorder is None:
             raise errors.FailedPrecondition("its record of authors is turned off")
         seconds = {revision: second for revision, second, *_ in revisions}
-        # The member that asks may have applied the newest of these writes a moment before this one.
+        # Wait for the newest of these revisions, which the querying member may have applied a moment before this
+        # member.
         request.min_revision = max(seconds, default=0)
         self.reader.serializable(request, partial(self.recorder.search, seconds, partial(self._on_found, request)))
 

@@ -1,8 +1,8 @@
-"""A page of the record of authors: its bytes, and the search in them. Pure.
+"""The format of one page in the record of authors, and the search within a page. Pure.
 
-A page is a sequence of runs, in the order of their revisions. A run says that one author made some consecutive
-revisions. It refers to the author by a number, and the page spells each author out before the first such run. So a page
-can be read without any other, and it only ever grows at its end.
+A page is a sequence of runs, sorted by revision. A run says that one author made a range of consecutive revisions. It
+refers to the author by a number, and the page defines each author just before that author's first run. So a page can be
+read on its own, and is only ever appended to.
 """
 
 from __future__ import annotations
@@ -19,22 +19,28 @@ from coord.limits import AUTHORS_PAGE_BYTES, PROGRAM_NAME_CHARACTERS_MAX
 from coord.protocol.authors import Author
 
 _RUN: Final = Struct(">IHHI")
-"""The revision before the run minus the page's base, the count of revisions, the author's number, and their second."""
+"""The layout of a run, which is a range of consecutive revisions by one author.
+
+Its fields are the revision before the run (relative to the page's base), the number of revisions, the author's number,
+and the Unix second of the revisions."""
 _RUN_REVISIONS_MAX: Final = 0xFFFF
 _SPAN_MAX: Final = 1 << 31
 _AUTHOR_MARK: Final = b"\xfe" + b"\xff" * 7
-"""Comes before the length and the CBOR of an author. UTF-8 never has these bytes, and no run has seven of the last."""
+"""The marker that starts an author's definition in a page. The length and the CBOR of the author follow it.
+
+It cannot occur by accident: UTF-8 never contains these bytes, and no run contains seven 0xFF bytes in a row."""
 _LENGTH_BYTES: Final = 2
 _FULL_BYTES: Final = AUTHORS_PAGE_BYTES - 2048
-"""Leaves room for the largest author and its run."""
+"""A page counts as full above this size. The margin leaves room for the largest possible author and one run."""
 
 
 @define(eq=False)
 class Page:
-    """The authors of some of the revisions above `base`.
+    """An in-memory page that records the authors of some of the revisions above `base`.
 
-    `tip` is the store's revision when the page was last saved or closed, and `tip_ms` is the store's time of that
-    revision. A later process compares them with its store, to learn whether the page belongs to its history.
+    `tip` is the store's revision when the page was last saved or closed, and `tip_ms` is the store's timestamp for that
+    revision. After a restart, the two are compared with the store, to check that the page belongs to the store's
+    history.
     """
 
     base: int
@@ -60,12 +66,12 @@ class Page:
         return True
 
     def close(self) -> None:
-        """Free the table that only `add` needs."""
+        """Free the table of author numbers, once no more runs will be added to this page."""
         self._numbers.clear()
 
 
 def find(data: bytes, base: int, revisions: Iterable[int]) -> Iterator[tuple[int, int, Author]]:
-    """Yield `(revision, second, author)` for each of these revisions that the bytes of a page have."""
+    """Yield `(revision, second, author)` for each of these revisions that is recorded in a page's `data`."""
     authors: list[bytes] = []
     parts: list[bytes] = []
     for part in data.split(_AUTHOR_MARK)[1:]:

@@ -1,7 +1,7 @@
-"""Notes the author of each revision as its entry is applied, and has a worker save and search the notes.
+"""Records the author of each revision as its entry is applied. A worker thread saves and searches the records.
 
-The loop only appends to a page in memory, and never waits for the worker. So a disk that is slow, full, frozen or
-damaged can cost records, but it holds up no write (S54).
+The main loop only appends to a page in memory, and never waits for the worker. So a disk that is slow, full, frozen or
+damaged can lose records, but never delays a write (S54).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from coord.protocol.ops import EntryKind, Op
 from coord.protocol.write_batches import writes_of
 
 _KINDS: Final[Mapping[int, str]] = {EntryKind.EXPIRY: EXPIRY, EntryKind.IMPORT_STEP: IMPORT, EntryKind.NOOP: CLUSTER}
-"""The entries that change keys without a client. Every member records them."""
+"""The author to record for each kind of entry that changes keys without a client. Every member records these."""
 _OF_CLUSTER: Final = (CLUSTER, "", "", "")
 _HEADS_COMPARED: Final = 256
 _HUNG_S: Final = 1.0
@@ -38,16 +38,17 @@ Found = Callable[[dict[int, Author], BaseException | None], None]
 
 @define(eq=False, repr=False)
 class Recorder(Part):
-    """Owns the pages that are not wholly saved yet. The file belongs to the worker."""
+    """Records authors in memory pages, and keeps each page until it is saved. Only the worker touches the file."""
 
     _file: AuthorFile = field(init=False)
     _page: Page = field(init=False)
     _pages: deque[Page] = field(factory=lambda: deque(maxlen=AUTHORS_UNSAVED_PAGES_MAX))
-    """The newest is `_page`. While the disk takes nothing, the oldest are dropped."""
+    """The pages that are not fully saved, ending with `_page`. If the disk accepts no writes, the oldest are
+    dropped."""
     _page_count: int = 0
     _start_revision: int = field(init=False)
     _boot: Boot | None = None
-    """None until the file has been read."""
+    """This process start and its parent. None until the file has been read, which determines the parent."""
     _saved_revision: int = 0
     _is_saving: bool = False
     _searches: int = 0
@@ -62,9 +63,9 @@ class Recorder(Part):
     def record(
         self, applied: ApplyResult, before: int, frames: Sequence[Frame], writers: Sequence[tuple[Writer, int]]
     ) -> None:
-        """Record an entry that has just made the revisions above `before`.
+        """Record the authors of the revisions above `before`, which the entry that was just applied has created.
 
-        If this member took the entry's writes, `writers` has the client and the count of writes for each frame.
+        If this member received the entry's writes, `writers` has the client and the number of writes for each frame.
         """
         last = self.machine.revision
         second = self.machine.times.newest_second(last)
@@ -79,8 +80,8 @@ class Recorder(Part):
                 before += count
         else:
             for revision, author in _answered_at(applied, frames, writers):
-                # A refusal, a write that changes nothing and the recorded answer of a retry (S18) all carry a revision
-                # too. But an earlier write has made that one, so only a rise counts.
+                # Refused writes, writes that change nothing, and the recorded answer to a retry (S18) also carry a
+                # revision, but an earlier write created it. So record an author only if the revision has increased.
                 if revision > before:
                     self._add(before, revision, second, author)
                     before = revision
@@ -91,7 +92,8 @@ class Recorder(Part):
         if not self._page.add(before, last, second, author):
             self._set_tip(self._page.last)
             self._page.close()
-            # A raised revision (S55) can jump further than a page reaches. No key was written in the gap.
+            # When the revision is raised artificially (S55), it can jump further than one page can span. No key was
+            # written in the gap, so the new page starts close to `last`.
             self._begin_page(max(before, last - (1 << 16)))
             self._page.add(before, last, second, author)
 
@@ -112,7 +114,7 @@ class Recorder(Part):
         ]
 
     def save(self) -> None:
-        """Start writing what is new, unless the worker is still busy with the last time."""
+        """Start saving new records on the worker thread, unless the previous save is still running."""
         if self._is_saving or self.machine.revision == self._saved_revision:
             return
         self._is_saving = True
@@ -131,11 +133,12 @@ class Recorder(Part):
             self.save()
 
     def _parent_among(self, heads: list[Head]) -> tuple[int, int]:
-        """Return the boot whose history the store continues, and up to which revision that is certain.
+        """Return the earlier boot whose history the store continues, and the revision up to which that is certain.
 
-        Usually the data directory names that boot. But a process in between may have written no page, because it ran an
-        older release, had the record turned off, or failed to start. The data may have gone back meanwhile, and made
-        the same revisions again. A page then counts only if the store has its tip, with the same time.
+        Usually the data directory names the previous boot. But that process may have written no page, because it ran an
+        older release, had recording turned off, or failed to start. The data may have been rolled back meanwhile, and
+        the same revision numbers used again. In that case a page is trusted only if the store has its `tip` revision
+        with the same timestamp.
         """
         previous = self.env.directory.previous_nonce
         if any(head.nonce == previous for head in heads):
@@ -160,17 +163,18 @@ class Recorder(Part):
     async def stop(self) -> None:
         """Save the last records at a shutdown, unless the disk is too slow."""
         deadline = self.clock() + _STOP_WAIT_S
-        # The first round waits for a job that began before the last entries were applied.
+        # Save twice, because the first attempt may only wait for a save that started before the last entries were
+        # applied.
         for _ in range(2):
             self.save()
             while self._is_saving and self.clock() < deadline:
                 await self.loop.poll()
 
     def search(self, seconds: Mapping[int, int], done: Found) -> None:
-        """Look for the authors of revisions on the worker, and then call `done`. Raises `ApiError` if that is busy.
+        """Look up the authors of revisions on the worker, then call `done`. Raises `ApiError` if the worker is busy.
 
-        `seconds` has the Unix second of each revision in the store of whoever asks, or 0 if that store does not know.
-        A record with another second is of a revision that only has the same number.
+        `seconds` maps each revision to its Unix second in the querying member's store, or to 0 if that is unknown. A
+        record with a different second is ignored: it is from a rolled-back history that used the same revision number.
         """
         if self.env.author_worker.busy_for_s > _HUNG_S:
             raise errors.Unavailable("its disk does not answer")
@@ -198,7 +202,10 @@ class Recorder(Part):
 def _answered_at(
     applied: ApplyResult, frames: Sequence[Frame], writers: Sequence[tuple[Writer, int]]
 ) -> Iterator[tuple[int, Author]]:
-    """Yield the highest revision in the answers of each frame, or of each write if the entry revokes a lease."""
+    """Yield `(revision, author)` for each frame of an entry, using the highest revision in the frame's answers.
+
+    If the entry revokes a lease, yield a pair for each write instead, so that revokes can be labelled as such.
+    """
     answers = applied.answers
     end = 0
     for frame, (writer, count) in zip(frames, writers, strict=True):
