@@ -1,4 +1,4 @@
-"""When a running member is in which state. `core/states.py` says what follows from that."""
+"""The conditions under which a running member is in each state. `core/states.py` says what each state allows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ def conditions_of(node: Node) -> dict[State, Condition]:
         return node.member_id in applied.blank and not node.publication.is_known
 
     def is_unconfirmed() -> bool:
-        # S35: a rolled-back member may have to vote before it has rejoined. It is still not ready.
+        # S35: a member whose disk was rolled back may have to vote before it has finished rejoining. It must not count
+        # as ready even then.
         return node.rejoin.is_rejoining or not node.cluster_id or node.readiness.why_not_ready() is not None
 
     return {

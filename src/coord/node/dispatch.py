@@ -1,8 +1,9 @@
-"""Dispatches all requests that are not writes, by the methods of coord.cddl.
+"""Routes every request that is not a write to its handler, by its method in coord.cddl.
 
-A read's `serve` runs once a ReadIndex round confirms that the state here is current. Lease renewals (S22) wait for a
-round too, and so do watches without a start revision. A watch with one is created at once, as long as there is a leader
-(S30). Requests that depend on the leader's clock, or that change the membership, go through `LeaderProxy`.
+A read's `serve` function runs once a ReadIndex round confirms that this member's state is current. Lease renewals (S22)
+wait for a round too, and so do watches without a start revision. A watch with a start revision is created at once, as
+long as there is a leader (S30). Requests that depend on the leader's clock, or that change the membership, are
+forwarded to the leader by `LeaderProxy`.
 """
 
 from __future__ import annotations
@@ -48,11 +49,11 @@ from coord.protocol.ranges import RangeRequest, parse_range
 from coord.protocol.requests import CLUSTER_CHANGES, SHAPES, Privilege, check_request
 
 _Handler = Callable[..., None]
-"""Takes the `Request`, and then its checked arguments. Its defaults stand for those that the client left out."""
+"""A handler takes the `Request`, and then its validated arguments. Its defaults fill in omitted arguments."""
 _RANGE: Final = Method.RANGE
 _VIEW_KEYS: Final = 100
 _WITHOUT_LOGIN: Final = frozenset(int(method) for method in Method if SHAPES[method].privilege is Privilege.ANYBODY)
-"""Methods of requests that need no user."""
+"""The methods that a client may call without logging in."""
 _AUTH_READS: Final = (
     Method.AUTH_STATUS,
     Method.USER_LIST,
@@ -64,14 +65,19 @@ _AUTH_READS: Final = (
 _CHECKED_BY_THEMSELVES: Final = frozenset(
     map(int, (_RANGE, Method.RANGE_PAGE, Method.TXN, Method.CANCEL, *CLUSTER_CHANGES))
 )
-"""Their handlers get only the `Request`. Ranges and transactions are checked when they are parsed, and changes where
-they are made, which may be on another member. A cancel has no reply that could say what is wrong with it."""
+"""The methods whose arguments `dispatch` does not validate. Their handlers get only the `Request`.
+
+Ranges and transactions are validated when they are parsed. Cluster changes are validated where they are carried out,
+which may be on another member. A cancel has no reply that could report an invalid argument."""
 _AUTHORIZED_LATER: Final = frozenset(
     {method for method in Method if SHAPES[method].privilege in (Privilege.KEYS, Privilege.ANYBODY)}
     | {*_AUTH_READS, Method.LEASE_LEASES, Method.HASH_KV, Method.CLIENT_LIST}
     | {Method.STATUS, Method.MEMBER_LIST, Method.ALARM_LIST}
 )
-"""These need at most a login, or the reader checks them by the state that they see. All others are checked at once."""
+"""The methods for which `dispatch` does not check permissions. It checks all other methods immediately.
+
+These methods either need at most a valid login, or are checked later by the reader, against the state that they
+read."""
 
 
 @define(eq=False, repr=False)
@@ -128,7 +134,7 @@ class Dispatcher(Part):
         self._handlers[method] = handler
 
     def dispatch(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
-        """Handle one request. If it is wrong, the reply says so."""
+        """Pass one request to the handler of its method. An invalid or unauthorized request gets an error reply."""
         handler = self._handlers.get(method)
         timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000 if timeout_ms else self.options.request_timeout_s
         now = self.reader.now = self.clock()
@@ -191,7 +197,10 @@ class Dispatcher(Part):
         return self._from_view(sink, request_id, self.reader.range(request), request, size_bytes)
 
     def _has_many_keys(self, request: RangeRequest) -> bool:
-        """Return True if a view is faster than a reply, which the gateway would decode again."""
+        """Return True if a range has enough keys that it is faster to send it from a read view of the store.
+
+        The alternative is an encoded reply, which the etcd gateway would have to decode again.
+        """
         if not request.range_end or request.count_only or request.has_filter or 0 < request.limit < _VIEW_KEYS:
             return False
         return (
@@ -206,7 +215,11 @@ class Dispatcher(Part):
         request: RangeRequest | list[Any],
         size_bytes: int,
     ) -> Steps[bytes | None]:
-        """Answer a range or a transaction at once if that takes one step and little memory, or else from a view."""
+        """Serve a range or a read-only transaction, either directly or from a read view of the store.
+
+        The result is returned directly if it takes one step to compute, and is small or the client is keeping up.
+        Otherwise a view sends it at the client's pace.
+        """
         try:
             next(steps)
         except StopIteration as stop:
@@ -256,7 +269,7 @@ class Dispatcher(Part):
             auth = self.machine.auth
             sink = request.sink
             if not self.leases.is_leading:
-                self.leader_proxy.forward(request)  # S9, as in `_renew`
+                self.leader_proxy.forward(request)  # S9: only the current leader knows the time left
                 return None
             granted_s = self.machine.lease_ttl(lease)
             if not granted_s:
@@ -267,14 +280,15 @@ class Dispatcher(Part):
             head = array_head(5 if tail else 4) + encode([lease, self.leases.remaining_s(lease), granted_s])[1:]
             if auth.is_enabled:
                 yield from auth.check_reading(sink.login.name, lease, keys, SliceBudget())
-            # A larger answer would break the link to the member that asks.
+            # For a request that another member has forwarded, a larger reply would overflow the peer link and break it.
             bytes_max = PEER_SEND_BUFFER_HIGH_BYTES if isinstance(sink, PeerCaller) else REPLY_BYTES_MAX
             return head + (yield from sorted_list(keys, bytes_max)) + tail
 
         if not self.leader_proxy.is_leader:
             self.leader_proxy.forward(request)
         else:
-            # The keys are left out of the reader's check, because `serve` checks them in slices.
+            # Drop `with_keys` from the arguments, so that the reader does not check permissions for all the lease's
+            # keys at once. `serve` checks them in slices.
             self.reader.linearizable(evolve(request, arguments=[lease]), serve)
 
     def _lease_list(self, request: Request) -> None:
@@ -297,7 +311,7 @@ class Dispatcher(Part):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         if isinstance(sink, ClientSink):
             sink.activity.note_leases(filter(self.machine.lease_ttl, ids))
-        # Only the leader counts the time of leases.
+        # Only the leader tracks lease deadlines, so a follower forwards the renewal.
         if self.leader_proxy.is_leader:
             request.size_bytes = size_of(ids)
             request.is_due = self.lookahead.due_check(ids, sink.login.name)
@@ -307,7 +321,8 @@ class Dispatcher(Part):
 
     def _renew(self, read: Request, asked: list[int]) -> bytes | None:
         if not self.leases.led_term:
-            # S9: this member led when it took the request, but no longer does. What it knows of its leases is void.
+            # S9: this member was the leader when the request arrived, but no longer is. Its lease deadlines are invalid
+            # now, so the new leader has to answer.
             self.leader_proxy.forward(read)
             return None
         ids = self.lookahead.not_ending(asked)
@@ -317,13 +332,14 @@ class Dispatcher(Part):
         if not expiring and not missed:
             return encode(lessor.renew(ids))
         if others := lessor.renewable_in_stall(ids):
-            return encode(lessor.renew(others))  # S54: the client asks again for the rest
+            return encode(lessor.renew(others))  # S54: the client retries the leases that are left out
 
         def is_over() -> bool:
             if lessor.renewable_in_stall(ids):
                 return True
             if expiring:
-                # The expiry is in the log. Its result decides the answer, and is known soon.
+                # The lease's expiry has been proposed. Wait for the outcome of that entry, which decides the reply and
+                # will be known soon.
                 return not lessor.is_expiring(self.lookahead.not_ending([expiring]))
             return not lessor.is_clearing(missed)
 
@@ -331,7 +347,7 @@ class Dispatcher(Part):
         return None
 
     def _session_lost(self, request: Request, lease: int, cause: str, reason: str, *rest: Any) -> None:
-        # S57: this is only the client's word, so it goes nowhere but into the log.
+        # S57: a client's report of a lost session cannot be verified, so it is only logged, and changes no state.
         ago_ms, ttl_s, keys = rest
         self.audit.log_lost_session(
             request.sink,
@@ -357,7 +373,8 @@ class Dispatcher(Part):
 
         def serve() -> bytes:
             if self.life_cycle.sends_clients_away():
-                # S43: the next tick would end it, and its client would call it live until then.
+                # S43: this member is suspended, so the next tick would cancel the watch. Refuse it now, or the client
+                # would believe until then that the watch is live.
                 raise self.reader.readiness.refusal()
             start = self.watches.create(watch)
             return encode([watch.id, start])
@@ -386,7 +403,8 @@ class Dispatcher(Part):
             request.min_revision = wait.create_revision
             self.reader.serializable(request, add)
         else:
-            # S20: the key may be long gone, and this member may not know it yet.
+            # S20: confirm by ReadIndex first, because the contender's key may have been deleted long ago without this
+            # member knowing it yet.
             self.reader.linearizable(request, add)
 
     def _cancel(self, request: Request) -> None:

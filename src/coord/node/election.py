@@ -1,6 +1,7 @@
-"""The election actor follows Raft's role. For each term in which this member leads, it runs the task `leader`.
+"""Tracks this member's Raft role, and runs the task `leader` for each term in which the member leads.
 
-S9: a cancellation arrives late. So the turn that sees the end of a term gives up the leader's authority itself.
+S9: cancelling that task takes effect only later. So the turn that notices the end of the term revokes the leader's
+authority itself, synchronously.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _SCREENED_PER_TURN: Final = 1_000
 
 @frozen
 class Duties:
-    """What only a leader does, made anew for each term."""
+    """The jobs that only a leader runs. They are created afresh for each term."""
 
     reaper: LeaseReaper
     turns: Sequence[Turn]
@@ -46,7 +47,7 @@ class _Term:
 
 @frozen
 class _Transfer:
-    """A leadership transfer whose end somebody waits for."""
+    """A leadership transfer in progress, with the callback that is waiting for its outcome."""
 
     deadline: float
     ended: Callable[[int], None]
@@ -54,7 +55,10 @@ class _Transfer:
 
 @define(eq=False, repr=False)
 class Election(Part):
-    """Owns this member's leadership, and each transfer of it. `founders` returns the first members of a new cluster."""
+    """Manages this member's terms as leader, and transfers of leadership.
+
+    `founders` returns the initial members of a new cluster.
+    """
 
     leases: Lessor
     snapshotter: Snapshotter
@@ -81,11 +85,11 @@ class Election(Part):
 
     @property
     def is_awaiting_transfer(self) -> bool:
-        """True from a call of `transfer` until its end is reported."""
+        """True from a call of `transfer` until the outcome of that transfer has been passed to its callback."""
         return self._transfer is not None
 
     async def run(self) -> None:
-        """Run one leader after the other, until cancelled."""
+        """Run a `leader` task for each term that this member wins, until cancelled."""
         while True:
             await self._is_elected.wait()
             self._is_elected = trio.Event()
@@ -96,7 +100,8 @@ class Election(Part):
 
     async def _lead(self, term: _Term) -> None:
         async with trio.open_nursery() as nursery:
-            # Its first commit may have to wait until a member has a snapshot.
+            # Allow snapshots to be sent from the start of the term, because the leader's first commit may depend on a
+            # follower that needs one.
             with self.snapshotter.sending_in(nursery):
                 await term.has_duties.wait()
                 nursery.start_soon(term.duties.reaper.run, name="lease reaper")
@@ -106,7 +111,11 @@ class Election(Part):
                         duty()
 
     async def stop(self) -> None:
-        """S12: let another voter lead, which saves clients an election. After a stall, one must be heard first."""
+        """Hand leadership to another voter before a shutdown, which spares clients an election (S12).
+
+        The target must have been heard from recently. After a stall there may be none, so this retries for up to an
+        election timeout.
+        """
         self.is_stopping = True
         self.raft.stop_campaigning()
         with trio.move_on_after(self.options.election_s):
@@ -123,18 +132,20 @@ class Election(Part):
         return not self.raft.transferee and self.raft.transfer(to) != 0
 
     def transfer(self, to: int, ended: Callable[[int], None], *, pins: bool = False) -> bool:
-        """Like `hand_over`, but for an operator's request, which overrides a transfer that has begun.
+        """Start a leadership transfer that an operator requested. Unlike `hand_over`, it overrides one in progress.
 
-        A later turn calls `ended` with the new leader, or with 0 if there is none in time.
+        Return False if it cannot start. Otherwise a later turn calls `ended` with the new leader's id, or with 0 if no
+        other member leads in time.
         """
         if not self.raft.transfer(to, pins=pins):
             return False
-        # Raft gives up after one election timeout (S12). A new leader then still has to make itself known.
+        # Allow two election timeouts: Raft abandons a transfer after one (S12), and a new leader then still needs time
+        # to make itself known.
         self._transfer = _Transfer(self.clock() + 2 * self.options.election_s, ended)
         return True
 
     def turn(self) -> bool:
-        """Follow Raft's role."""
+        """Start or end this member's leadership when its Raft role changes, and run the leader's jobs."""
         raft = self.raft
         if self._transfer is not None:
             self._check_transfer(self._transfer)
@@ -153,7 +164,8 @@ class Election(Part):
             self._term.has_committed = True
             self.leases.elected()
             self.wake()
-        # An entry of this term is applied, and so is everything that former leaders committed.
+        # Once an entry of this term is applied, so is everything that former leaders committed. Only then may the
+        # leader's jobs start.
         if not self.is_leading and self.machine.applied_term == raft.term:
             self._begin(self._term)
         if self.is_leading:
@@ -176,9 +188,11 @@ class Election(Part):
         term.scope.cancel()
 
     def _screen_unapplied(self) -> None:
-        """Let Raft campaign during a large entry. All members apply it at once, so nobody would replace a dead leader.
+        """Check the committed but unapplied entries for membership changes, so that Raft may campaign meanwhile.
 
-        S12: not with an unapplied change of members, and not before the log is replayed after a restart.
+        All members apply a large entry at the same time. If none could campaign during that time, nobody would replace
+        a dead leader. S12: campaigning stays forbidden while a membership change is unapplied, and until the log is
+        replayed after a restart.
         """
         log = self.raft.log
         if log.applied < max(self.replay_to, log.base_index):
@@ -190,7 +204,8 @@ class Election(Part):
             log.screened_index = index
 
     def _campaign(self) -> None:
-        # S12: a single voter waits for nobody, but first applies what it had committed.
+        # S12: the only voter can campaign without waiting for a timeout, but it must first apply all its committed
+        # entries.
         if self.machine.applied_index == self.raft.log.committed:
             self.raft.campaign("the only voter needs nobody else's vote")
             if self.raft.role is not Role.FOLLOWER:
@@ -211,7 +226,8 @@ class Election(Part):
             return
         self._bootstrapped_term = self.raft.term
         members = self.founders()
-        # S17: with the limit in this entry, all members evict the same clients.
+        # S17: the limit on client records goes into this entry, so that all members use the same limit and evict the
+        # same clients.
         cluster_id = self.env.directory.lineage.new_id(self.env.new_id())
         self.propose(encode_cluster(cluster_id, self.options.client_records_max, members))
         self.log("cluster.identity.created", members=[member.id for member in members])

@@ -25,7 +25,7 @@ from coord.protocol.peer.messages import (
 from coord.protocol.peer.rollback_evidence import RollbackEvidence
 
 ROLLBACK_DETECTED = (RefusalCode.LOST_ENTRIES, RefusalCode.OLD_BOOT)
-"""The refusals for a data directory that is the member's own, but older than what the member said before."""
+"""The handshake refusals which mean that a member's data directory was rolled back to an older copy."""
 
 
 @define(eq=False)
@@ -159,7 +159,8 @@ class NodePeerHandler:
     def link_up(self, member: int) -> None:
         node = self.node
         node.refusals.on_accepted(member)
-        # What was sent on an earlier link may not have arrived.
+        # Writes that were forwarded on an earlier link to this member may never have arrived, so treat that link as
+        # lost.
         node.consensus.enqueue(node.forwarder.link_lost, member)
         node.consensus.enqueue(node.raft.link_up, member)
         node.consensus.enqueue(node.upgrade.begin)
@@ -169,8 +170,8 @@ class NodePeerHandler:
         node.leader_proxy.link_broken(member)
         node.fan_out.link_broken(member)
         if not node.peers.is_linked(member):
-            # What was sent to the member may be lost. If only the other link ended, at most an answer is lost, and
-            # apply tells the outcome.
+            # The outgoing link is down, so forwarded writes may be lost. If only the incoming link had ended, at most
+            # the leader's reply would be lost, and applying the entry would still reveal the outcome.
             node.consensus.enqueue(node.forwarder.link_lost, member)
         node.consensus.enqueue(node.raft.link_broken, member, is_refused)
         node.consensus.enqueue(node.rejoin.on_link_broken, member)
@@ -192,7 +193,7 @@ class NodePeerHandler:
         self.node.refusals.refused(member, refusal)
         self.node.loop.wake()
 
-    # What the snapshotter sees (`SnapshotNode`).
+    # The methods below implement `SnapshotNode`, the snapshotter's interface to the node.
 
     @property
     def member_id(self) -> int:

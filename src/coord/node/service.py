@@ -1,4 +1,4 @@
-"""Passes what clients ask to the parts of a node."""
+"""Passes clients' requests from the server to the parts of a node."""
 # ruff: noqa: D102  # `NodePort` documents the methods.
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coord.types import AlarmType
 
 _LOCK_WAIT = int(Method.LOCK_WAIT)
 _FREQUENT = frozenset(map(int, (Method.RANGE, Method.TXN, Method.LOCK_WAIT)))
-"""Only the reader and the waits for locks have work with these requests."""
+"""Common requests that involve only the reader and the lock waits, so the loop need not run every part for them."""
 
 
 class Service:
@@ -117,7 +117,7 @@ class Service:
             self.node.loop.wake()
 
     def _refuse(self, sink: Sink, ids: Ids) -> None:
-        # All clients know that nothing was proposed after this very error, and try again.
+        # Use the exact "no leader" error, because all clients know that it means that nothing was proposed, and retry.
         self.node.outbox.refuse(sink, ids, errors.no_leader())
         self.node.wake()
 

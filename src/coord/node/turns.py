@@ -1,4 +1,4 @@
-"""The order of the turns in a pass, and when a node may leave some out or sleep."""
+"""The order in which the main loop runs the parts' turns, and when it may skip some turns or let the node sleep."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from coord.node.node import Node
 from coord.types import Role
 
 _APPLY_LATER_BYTES_MAX = 8192
-"""To apply more at once would delay the next append."""
+"""A follower defers applying at most this many bytes. A larger batch would delay its next append to the log."""
 
 
 def steps(node: Node) -> Sequence[Step]:
-    """Return the turns of a pass in order. What a client waits for is done and sent before the rest runs."""
+    """Return the turns of one loop pass in order. Work that clients wait for is done and sent before the rest."""
     ticker = node.ticker
     consensus = node.consensus
     log_writer = node.log_writer
@@ -23,10 +23,12 @@ def steps(node: Node) -> Sequence[Step]:
     to_clients = (node.outbox.touched, node.outbox.turn)
     return (
         (ticker.skipped, ticker.catch_up),
-        # An acknowledgement leaves as soon as its write has ended, which was before this pass on the thread.
+        # Send to peers first. The log's thread may have finished a write since the last pass, and its acknowledgement
+        # should leave without delay.
         to_peers,
         (True, consensus.turn),
-        # The appends leave before this member's own write begins, whose thread would compete for the GIL.
+        # Send the appends to followers before starting this member's own log write, whose thread would compete for the
+        # GIL.
         to_peers,
         (log_writer.queue, log_writer.turn),
         (applier.queue, applier.turn),
@@ -57,7 +59,7 @@ def steps(node: Node) -> Sequence[Step]:
 
 
 def is_steady(node: Node) -> bool:
-    """Return True if no part but those for puts and gets waits for Raft, for apply or for the disk."""
+    """Return True if only puts and gets are waiting for Raft, apply or the disk, so a pass may skip other turns."""
     return (
         node.replay.caught_up.is_set()
         and node.ready.is_set()
@@ -74,17 +76,18 @@ def is_steady(node: Node) -> bool:
 
 
 def is_idle(node: Node) -> bool:
-    """Return True if nothing waits for a tick or a deadline."""
+    """Return True if no work is waiting for a tick or a deadline, so that the node may sleep through ticks."""
     if node.limiter.backlog or node.applier.queue:
         return False
     return node.consensus.is_idle and node.reader.is_idle and is_steady(node)
 
 
 def may_apply_later(node: Node) -> bool:
-    """Return True if a follower's committed entries are better applied in a later pass, and nobody waits for them.
+    """Return True if a follower should defer applying its committed entries, for which nobody is waiting.
 
-    Apply would delay the log's thread while that begins a write. And small entries cost far less together, because
-    the CPU's caches are cold at each message. So while further commits are to come, they wait for about a tick.
+    Applying now would delay the log's thread if that is just starting a write. Also, small entries are far cheaper to
+    apply in a batch, because the CPU's caches are cold at each message. So while more commits are expected, the entries
+    wait for about a tick.
     """
     if node.raft.role is Role.LEADER or node.loop.runs_all:
         return False
@@ -100,7 +103,7 @@ def may_apply_later(node: Node) -> bool:
 
 
 def _check_ready(node: Node) -> bool:
-    """Check whether clients can be served now. Raises `DataDirError` if they never will be."""
+    """Set `node.ready` once clients can be served. Raises `DataDirError` if this member can never serve them."""
     node.refusals.check()
     if not node.ready.is_set():
         is_single_voter = node.election.is_single_voter
