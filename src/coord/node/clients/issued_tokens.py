@@ -1,6 +1,6 @@
-"""Records the hashes of the tokens that members have issued, so that these outlive the key that signed them (S52).
+"""Records the hashes of issued auth tokens in the log, so that the tokens survive a change of the signing key (S52).
 
-Only hosts from `coord init` do this. docs/internals/logins.md has the design.
+Only hosts that were set up with `coord init` do this. docs/internals/logins.md has the design.
 """
 
 from __future__ import annotations
@@ -23,22 +23,27 @@ from coord.protocol.entries import encode_issued_tokens
 from coord.protocol.features import ISSUED_TOKENS
 
 _BYTES: Final = 16
-"""Of a token's hash, and of its nonce."""
+"""The length in bytes of a token's hash, and of a token's nonce."""
 _STEPS_PER_LIFE: Final = 4
 _SENT_AT_ONCE_MAX: Final = 4
-"""The other tokens of a second share one entry."""
+"""A new token is sent to the leader immediately only if at most this many are pending. Any further tokens are sent by
+the once-a-second retry, and share one log entry."""
 
 
 @define(eq=False, repr=False)
 class IssuedTokens(Part):
-    """Owned by the node's loop. `tell_leader` sends the leader `[hash, expiry]` of tokens, which may be lost."""
+    """Issues auth tokens, and gets their hashes recorded in the log. It is used only from the node's event loop.
+
+    `tell_leader` sends the leader a list of `[hash, expiry]` pairs. That message may be lost, so it is repeated.
+    """
 
     tell_leader: Callable[[list[Any]], None]
     propose: Callable[[bytes], bool]
     _secret: bytes = b""
-    """Makes the nonces. It is in no file, so no disk can make a token again."""
+    """The secret from which token nonces are derived. It is never written to a file, so nobody can recreate a token
+    from the contents of a disk."""
     _pending: dict[bytes, int] = field(factory=dict)
-    """By hash: the expiries that the log did not have at the last check."""
+    """By token hash: the expiry times that had not yet been recorded in the log at the last check."""
 
     def __attrs_post_init__(self) -> None:
         self.schedule.second.add(self._send_pending)
@@ -49,7 +54,10 @@ class IssuedTokens(Part):
         return bool(self.options.key) and ISSUED_TOKENS.is_on(self.machine.version)
 
     def issue(self, content: list[Any], life_s: float, random: Callable[[int], bytes]) -> str:
-        """Return a token with this content and an expiry. This member accepts it at once, even without a key."""
+        """Return a new token that holds `content` and an expiry time.
+
+        This member accepts the token immediately, even while the cluster has no signing key.
+        """
         self._secret = self._secret or random(32)
         content = [*content, self._expiry(life_s)]
         nonce = hmac.digest(self._secret, encode(content), "sha256")[:_BYTES]
@@ -64,17 +72,21 @@ class IssuedTokens(Part):
         return max(self.machine.auth.issued.get(digest, 0), self._pending.get(digest, 0))
 
     def prolong(self, token: str, life_s: float) -> None:
-        """Record the use of a token that has a recorded expiry. Any other may be forged."""
+        """Extend the recorded expiry of a token because it was just used.
+
+        Call this only for a token that already has a recorded expiry, because any other token may be forged.
+        """
         self._add(token, self._expiry(life_s))
 
     def record(self, issued: list[Any]) -> None:
-        """Propose what a member has sent with `tell_leader`."""
+        """Propose a log entry with the `[hash, expiry]` pairs that a member has sent through `tell_leader`."""
         valid = [one for one in issued[:TOKENS_SHARED_PER_S] if _is_record(one)]
         if valid and ISSUED_TOKENS.is_on(self.machine.version):
             self.propose(encode_issued_tokens(valid))
 
     def _expiry(self, life_s: float) -> int:
-        # It rises in steps. So all logins of a user in one step get one token, and its uses cost one record.
+        # The expiry is rounded up to a multiple of `step_s`. As a result, all logins of a user within one step get the
+        # same token, and all uses of that token within a step need only one record in the log.
         step_s = max(1, int(life_s / _STEPS_PER_LIFE))
         return (int(self.env.wall_clock() + life_s) // step_s + 1) * step_s
 

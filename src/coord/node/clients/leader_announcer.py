@@ -1,7 +1,8 @@
-"""Tells clients who leads, and whether this member is a saturated leader with many reads (S30).
+"""Notifies clients of who the leader is, and of whether they should spread their reads to relieve it (S30).
 
-A client that only waits hears nothing from a hung leader. So its standby connection brings the news.
-Clients with a profile hear of each change of the members too, so that they outlast the hosts that they knew.
+A client that is only waiting would hear nothing from a hung leader, so it learns of the new leader through its standby
+connection to another member. Clients that use a profile are also notified of every membership change, so that they can
+still find the cluster after all the hosts they originally knew are gone.
 """
 
 from __future__ import annotations
@@ -20,25 +21,31 @@ from coord.protocol.entries import Member
 from coord.protocol.server_protocol import leader_notice, members_notice
 
 _PERIOD_S: Final = 0.2
-"""A single burst of reads does not fill it."""
+"""The read rate is measured over periods of this length, which is too long for a single burst of reads to fill."""
 _BUSY_PER_S: Final = 2_000
-"""So many queued reads make a leader busy, if it is saturated too."""
+"""A leader counts as busy if it queues at least this many reads per second, and its CPU is saturated too."""
 _CALM_PER_S: Final = _BUSY_PER_S // 10
-"""Far fewer, because the leader sees only its share of the reads that are spread."""
+"""A busy leader stays busy until its reads per second drop below this. The threshold is much lower than `_BUSY_PER_S`,
+because the leader sees only its own share once clients spread their reads."""
 _BUSY_CPU_USAGE: Final = 0.85
-"""Spread reads cost more in all, so they pay only if the leader has no CPU time left."""
+"""The CPU usage from which a leader can count as busy. Spreading reads over the followers costs more CPU time in total,
+so it is only worthwhile if the leader has none left."""
 _CALM_CPU_USAGE: Final = 0.2
-"""Spreading takes about half of its work off a leader. Below this share, it can serve all reads again."""
+"""The CPU usage below which a busy leader can serve all reads by itself again. It is low because spreading the reads
+takes about half of the work off the leader."""
 _CALM_S: Final = 5.0
 _BATCH_CALLS: Final = 32
-"""Spread reads share fewer rounds. For a client with fewer open calls, that pays only if the leader is overloaded."""
+"""Normally only clients with at least this many calls in flight are asked to spread their reads.
+
+Reads that are spread over several members share fewer ReadIndex rounds, so for a client with fewer calls it is only
+worthwhile if the leader is overloaded."""
 _NOTICES_PER_TURN: Final = 200
-"""Each is a write to a socket. These take about 5 ms."""
+"""The most notices of one kind that are sent in one turn. Each is a socket write, and this many take about 5 ms."""
 
 
 @define(eq=False, repr=False)
 class Announcer(Part):
-    """Sends a notice at each change."""
+    """Sends subscribed clients a notice whenever the leader, the advice to spread reads or the membership changes."""
 
     reader: Reader
     _clients: dict[Sink, Callable[[bytes], None]] = field(factory=dict)
@@ -57,7 +64,7 @@ class Announcer(Part):
         self.schedule.tick.add(self._tick)
 
     def subscribe(self, sink: Sink, send: Callable[[bytes], None], wants_members: bool) -> None:
-        """Add a client that understands notices."""
+        """Subscribe a client to notices about the leader, and with `wants_members` about membership changes too."""
         self._clients[sink] = send
         if wants_members:
             self._wanting_members[sink] = None
@@ -70,14 +77,15 @@ class Announcer(Part):
         self._wanting_members.pop(sink, None)
 
     def turn(self) -> bool:
-        """Tell some clients. Return True if others are left."""
+        """Send the pending notices to a batch of clients. Return True if more clients are still to be notified."""
         if self._due:
             notice = leader_notice(*self._announced)
             for sink in self._due[-_NOTICES_PER_TURN:]:
                 if (send := self._clients.get(sink)) is not None:
                     send(notice)
             del self._due[-_NOTICES_PER_TURN:]
-        # Not at the next tick: this member may have been removed by then.
+        # Look for membership changes in every turn rather than at the next tick, because this member may have been
+        # removed by then.
         if self.machine.members is not self._members:
             self._members = self.machine.members
             self._members_due = list(self._wanting_members)

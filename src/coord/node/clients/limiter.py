@@ -1,14 +1,18 @@
-"""Holds each user to its limits of requests, written bytes and connections at this member.
+"""Enforces each user's limits on requests, written bytes and connections at this member.
 
-S53: a rate is judged before a write is proposed, so members need not agree on it. A request above a limit waits, and is
-refused only at the end of that time. That slows a loop down, while a refusal at once would speed it up. A lease or a
-watch only waits here: apply refuses the one, and the broadcaster the other.
+S53: rates are checked before a write is proposed, so the members need not agree on them. A request that exceeds a limit
+is delayed, and is refused only if it still exceeds the limit when its waiting time is up. Delaying slows down a client
+that sends in a loop, whereas an immediate refusal would speed it up. Requests over the limit of leases or watches are
+only delayed here: the state machine refuses the lease, and the watch broadcaster refuses the watch.
 
-Those that wait for a rate pass in order. The first write passes when all before it are paid for, whatever its size. If
-it had to wait for its own bytes, a large one would be refused before they have come, and smaller ones would take them.
+Requests that wait for a rate are let through in order. The first write in the queue passes, whatever its size, as soon
+as the bytes of all earlier writes are paid for. If it had to wait for tokens for its own bytes, a large write would
+time out before enough had accumulated, and smaller writes would use them up.
 
-Renewals and releases pass those that wait. This keeps exactly-once (S18): a write that waits has not been proposed, its
-number is open, and apply takes open numbers in any order. A frame that has closed the number meanwhile ends the write.
+Lease renewals and releases (writes that delete keys or revoke a lease) overtake the waiting requests. This does not
+break exactly-once semantics (S18): a waiting write has not been proposed, so its sequence number is still open, and the
+state machine accepts open numbers in any order. If a later frame has closed that number in the meantime, the write is
+not applied.
 """
 
 from __future__ import annotations
@@ -53,19 +57,23 @@ from coord.protocol.write_batches import is_run, writes_of
 
 _FREE: Final = methods_with(Trait.FREE)
 _WAIT_SHARE: Final = 0.18
-"""Of its timeout. After a quarter, coord's client asks another member too, and could not trust a refusal any more."""
+"""The share of its timeout for which a request may be delayed. It is below a quarter, because at that point coord's
+client also sends the request to another member, and could no longer rely on a refusal from this one."""
 _SPAN_MAX: Final = CLIENT_WINDOW * 3 // 4
-"""A write waits only until its client has sent so many later ones. With a full window, it could send no release."""
+"""A delayed write is refused once its client has sent this many later writes. Otherwise the client's window of open
+sequence numbers would fill up, and it could not send a write that releases a lock."""
 _AVERAGE_S: Final = (5.0, USER_WRITE_BYTES_BURST_S)
-"""The time over which the use of each rate is averaged."""
+"""The times over which a user's request rate and write rate are averaged, in that order."""
 _COUNT_INTERVAL_S: Final = 2.0
 _PLACE_KEPT_S: Final = 10.0
-"""A refused write that comes again within this time has its old place in the queue."""
+"""A refused write that is retried within this time gets its old position in the queue back."""
 _EXCESS_S: Final = 5.0
-"""A connection above the limit has so long to learn why."""
+"""A connection over the limit stays open for this long, so that its client can learn the reason from a refusal."""
 VERSION_BYTES: Final = 128
-"""What a version takes in the store besides its key and value, with the delete that may follow. Without it, a loop of
-empty puts could fill the history."""
+"""The bytes charged for each put on top of its key and value.
+
+They stand for the overhead of one version in the store, including a delete that may follow. Without this charge, a loop
+of empty puts could fill the history."""
 _PUT = int(Op.PUT)
 _DELETE = int(Op.DELETE_RANGE)
 _TXN = int(Op.TXN)
@@ -81,19 +89,19 @@ def puts_of(op: int, arguments: list[Any]) -> Iterator[list[Any]]:
 
 
 def deletes_of(op: int, arguments: list[Any]) -> list[Interval]:
-    """Return the keys that a write may delete."""
+    """Return the key ranges that a write may delete."""
     found = (inner for one, inner in each_operation([[op, arguments]]) if one == _DELETE)
     return [interval(inner[0], inner[1] if len(inner) > 1 else b"") for inner in found]
 
 
 def taken_operations_of(plan: Plan) -> Iterator[tuple[int, list[Any]]]:
-    """Yield what a transaction does once its compares are evaluated."""
+    """Yield the operations in the branches that a transaction takes, given the `plan` from evaluating its compares."""
     for op, inner in plan[1]:
         yield from taken_operations_of(inner) if op == _TXN else [(op, inner)]
 
 
 def written_bytes(op: int, arguments: list[Any], value_bytes: Callable[[bytes], int]) -> int:
-    """Return how much a write can add to the history. Of two branches, the larger counts."""
+    """Return how many bytes a write can add to the history. For a transaction, the larger branch counts."""
     if op == _TXN:
         return max(sum(written_bytes(one, inner, value_bytes) for one, inner in branch) for branch in arguments[1:])
     # A put with `ignore_value` stores the old value once more.
@@ -105,7 +113,7 @@ def written_bytes(op: int, arguments: list[Any], value_bytes: Callable[[bytes], 
 
 @define(eq=False)
 class _Request:
-    """A write or another request of a user with limits."""
+    """One request, which may be a write, from a user who has limits."""
 
     sink: Sink
     request_id: int
@@ -113,26 +121,27 @@ class _Request:
     code: int
     arguments: list[Any]
     frame: tuple[int, int] | None = None
-    """For a write: `client` and `low`. The writes of one frame share the object."""
+    """For a write: the `client` and `low` fields of its frame. All writes of one frame share the same tuple object."""
     write: list[Any] = field(factory=list)
     written_bytes: int = 0
     memory_bytes: int = 0
     since: float = 0.0
-    """Its place in the queue: when it first came."""
+    """The time at which the request first arrived, which determines its position in the queue."""
     digest: int | None = None
-    """For a write that waits: the checksum by which it is known if it comes again."""
+    """For a delayed write: a checksum by which the write is recognized if the client retries it."""
     deadline: float = 0.0
     missing: str = ""
-    """The limit that it waits for."""
+    """The name of the limit that delays this request."""
     lock_note: tuple[int, bool] | None = None
     judged_at: int | None = None
-    """For a write that may be a release: the last applied index at which it was none."""
+    """For a write that may be a release: the applied index at which it was last checked and found to free nothing."""
     is_confirmed: bool = False
-    """True once a ReadIndex round has shown that this member has applied all that its client may have seen."""
+    """True once a ReadIndex round has shown that this member has applied everything the request's client may have
+    seen."""
 
     @property
     def may_be_release(self) -> bool:
-        """True if this member may only be unable to see yet what it frees."""
+        """True if the write seems to free nothing, but that may only be because this member lags behind the leader."""
         return self.judged_at is not None and not self.is_confirmed
 
     def confirm(self) -> None:
@@ -141,42 +150,51 @@ class _Request:
 
 @define(eq=False)
 class Account:
-    """What one user does at this member."""
+    """The token buckets, delayed requests, connections and statistics of one user at this member."""
 
     name: str
     limits: Limits = NO_LIMITS
     requests: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
     write_bytes: TokenBucket = field(factory=lambda: TokenBucket(USER_WRITE_BYTES_BURST_S))
     spare: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
-    """For watches that resume, and for releases that find nothing here, maybe because this member lags."""
+    """An extra allowance of requests. It is used for watches that resume, and for deletes or revokes that find nothing
+    to free here, possibly because this member lags."""
     waiting: list[_Request] = field(factory=list)
     waiting_bytes: int = 0
     awaited: set[str] = field(factory=set)
-    """The rates for which some wait. A new request must not take their tokens."""
+    """The names of the rate limits that queued requests are waiting for. A new request must not jump the queue by
+    taking tokens of these limits."""
     places: dict[int, tuple[float, float]] = field(factory=dict)
-    """`since` and the deadline of refused writes, by digest. Without them, luck would decide among those that retry."""
+    """By checksum: the arrival time and the deadline of each refused write, so that a retry gets its queue position
+    back. Without this, luck would decide which of the retrying clients gets through."""
     places_by_size: dict[int, tuple[float, float]] = field(factory=dict)
-    """One of them for each power of two, which a new write of that size takes. A program that goes on to its next write
-    would else always stand behind one that repeats its write."""
+    """The queue position of one refused write for each size class (power of two), which a new write of that size
+    inherits.
+
+    Without this, a program that moves on to a different write after a refusal would always queue behind a program that
+    retries the same write."""
     connections: set[Activity] = field(factory=set)
-    """Those within the limit."""
+    """The user's connections that are within its connection limit."""
     excess: dict[Activity, float] = field(factory=dict)
-    """Those that are not served, with the time when each was found."""
+    """The connections that exceed the limit and are not served, each with the time at which that was first noticed."""
     taken: list[int] = field(factory=lambda: [0, 0])
-    """Requests and written bytes since `rates` was renewed."""
+    """The number of requests and the written bytes since `rates` was last updated."""
     rates: list[float] = field(factory=lambda: [0.0, 0.0])
     delayed: Counter[str] = field(factory=Counter)
     refused: Counter[str] = field(factory=Counter)
 
     def fill(self, limits: Limits, now: float) -> None:
-        """Bring the buckets up to date."""
+        """Adopt the user's current limits, and refill the token buckets for the time that has passed."""
         self.limits = limits
         self.requests.fill(limits.requests, now)
         self.spare.fill(limits.requests, now)
         self.write_bytes.fill(limits.write_bytes, now)
 
     def take(self, request: _Request) -> str:
-        """Take the tokens of a request. If some are missing, take none, and return the name of that limit."""
+        """Take the tokens that a request needs, and return an empty string.
+
+        If a bucket lacks tokens, take none at all, and return the name of that limit.
+        """
         if request.written_bytes and ("write_bytes" in self.awaited or not self.write_bytes.has(0)):
             self.awaited.add("write_bytes")
             return "write_bytes"
@@ -189,12 +207,12 @@ class Account:
         return ""
 
     def take_bytes(self, size_bytes: int) -> None:
-        """Count the bytes of a write that passes. Later writes wait until they are paid for."""
+        """Charge the bytes of a write that is let through. Later writes wait until the bucket is out of debt again."""
         self.write_bytes.tokens -= size_bytes
         self.taken[1] += size_bytes
 
     def enqueue(self, request: _Request, now: float) -> None:
-        """Let a request wait: at the end, or at the place that it had before a refusal."""
+        """Add a request to the end of the queue, or at the position that it held before it was refused and retried."""
         request.since = now
         if request.write:
             request.digest = crc32(encode(request.write[1:]))
@@ -209,12 +227,13 @@ class Account:
             if self.places_by_size.get(size_bits) == own:
                 del self.places_by_size[size_bits]
             return own
-        # The refused write may still come again, and then goes first.
+        # Inherit the position of a refused write of similar size, but sort just behind it: that write may still be
+        # retried, and then goes first.
         left = self.places_by_size.pop(size_bits, None)
         return left and (nextafter(left[0], inf), left[1])
 
     def keep_place(self, request: _Request) -> None:
-        """Remember the place of a write whose time is up."""
+        """Remember the queue position of a write that has waited too long and is refused, in case it is retried."""
         if request.digest is not None:
             place = self.places.setdefault(request.digest, (request.since, request.deadline))
             self.places_by_size.setdefault(request.written_bytes.bit_length(), place)
@@ -222,13 +241,13 @@ class Account:
                 del self.places[next(iter(self.places))]
 
     def take_spare(self) -> bool:
-        """Take a token of `spare`. Return False if there is none."""
+        """Take one token from the `spare` bucket. Return False if the bucket has none."""
         if has_one := self.spare.has(1):
             self.spare.tokens -= 1
         return has_one
 
     def admits(self, connection: Activity) -> bool:
-        """Count a connection, and return True if it is within the limit."""
+        """Return True if a connection is within the user's connection limit. A new one takes a free slot."""
         if not 0 < self.limits.connections <= len(self.connections):
             self.connections.add(connection)
         return connection in self.connections
@@ -236,7 +255,10 @@ class Account:
 
 @define(eq=False, repr=False)
 class Limiter(Part):
-    """Sees only the requests of users with limits. The callbacks take those that pass."""
+    """Delays or refuses requests that exceed their user's limits. Requests of users without limits never come here.
+
+    Delayed requests and writes that are let through are handed to the `pass_*` callbacks.
+    """
 
     connected: ConnectedClients
     watches_by_user: Counter[str]
@@ -246,10 +268,10 @@ class Limiter(Part):
     after_read_index: Callable[[Callable[[], None], float], None]
     accounts: dict[str, Account] = field(factory=dict)
     backlog: dict[str, Account] = field(factory=dict)
-    """The accounts in which requests may wait."""
+    """By user name: the accounts that may have delayed requests in their queue."""
     delayed: Counter[str] = field(factory=Counter)
     refused: Counter[str] = field(factory=Counter)
-    """Of all users since the start, by limit."""
+    """By name of the limit: how many requests of all users were refused since the node started."""
     _counted_at: float = 0.0
 
     def __attrs_post_init__(self) -> None:
@@ -259,7 +281,7 @@ class Limiter(Part):
         self.schedule.second.add(self._count)
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        """Pass on the writes of a frame that may go now."""
+        """Forward those writes of a frame that are within the user's limits, and delay or refuse the others."""
         account = self._account(sink.login.name)
         frame = (client, low)
         passed = list[_Request]()
@@ -282,7 +304,7 @@ class Limiter(Part):
             self._give_up(account, lambda one: one.sink is sink and bool(one.write) and one.write[0] <= oldest)
 
     def admits(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> bool:
-        """Return True if a request that is no write may go on now. Otherwise it waits here, or is refused."""
+        """Return True if a request other than a write may proceed now. Otherwise it is queued here, or refused."""
         if method == Method.CANCEL and arguments:
             self._cancel(sink, arguments[0])
         if method in _FREE:
@@ -290,33 +312,36 @@ class Limiter(Part):
         account = self._account(sink.login.name)
         request = _Request(sink, request_id, timeout_ms, method, arguments)
         if method == Method.LIMIT_USE and account.take_spare():
-            return True  # a refusal points to it
+            return True  # refusals tell the user to look up its usage
         return self._admit(account, request)
 
     def keeps_lock_note(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> bool:
-        """Return True if the put of a contender waits here. Its note then goes on with it."""
+        """Return True if the put of a lock contender is delayed here.
+
+        In that case the kind of lock (`permits`, `is_election`) is stored with the put, and forwarded together with it.
+        """
         if (request := self._find(sink, request_id)) is not None:
             request.lock_note = permits, is_election
         return request is not None
 
     def forget(self, sink: Sink) -> None:
-        """Drop the requests of a connection that has gone. None of them was proposed."""
+        """Drop the delayed requests of a closed connection. None of them has been proposed yet."""
         for account in self.backlog.values():
             self._drop(account, lambda request: request.sink is sink)
 
     def note(self, user: str, name: str, *, is_refused: bool) -> None:
-        """Count a request that has met a limit."""
+        """Count a request of `user` that was delayed or refused by the limit called `name`."""
         account = self._account(user)
         for counts in (self.refused, account.refused) if is_refused else (self.delayed, account.delayed):
             counts[name] += 1
 
     def requests_per_s(self, user: str) -> int:
-        """Return a user's limit of requests, or 0."""
+        """Return a user's limit of requests per second, or 0 if the user has none or authentication is disabled."""
         auth = self.machine.auth
         return auth.limits.get(user, NO_LIMITS).requests if auth.is_enabled else 0
 
     def note_rest(self, user: str) -> None:
-        """Count and log that a user's long reads wait for its limit of requests."""
+        """Count and log that a user's long-running reads are being paused because of the user's request limit."""
         self.note(user, "requests", is_refused=False)
         allowed = self.requests_per_s(user)
         self.log("client.limit.delayed", client=None, user=user, peer=None, limit="requests", allowed=allowed)
@@ -329,7 +354,7 @@ class Limiter(Part):
         return ResourceExhausted(limit_text(user, name, limit))
 
     def _tick(self) -> None:
-        """Pass on the requests whose tokens have come, and refuse those whose time is up."""
+        """Forward the delayed requests that can now get their tokens, and refuse those that have waited too long."""
         for name in [*self.backlog]:
             account = self._account(name)
             passed = list[_Request]()
@@ -352,7 +377,8 @@ class Limiter(Part):
             if not account.waiting:
                 account.awaited.clear()
                 del self.backlog[name]
-            # Only now, because an answer can bring the next request of its client at once.
+            # Forward and answer only after the queue is consistent again, because an answer can immediately bring the
+            # client's next request into the limiter.
             self._pass(passed)
             for request, missing in late:
                 if request.may_be_release:
@@ -366,7 +392,10 @@ class Limiter(Part):
         return account
 
     def _is_release(self, account: Account, request: _Request) -> bool:
-        """Return True if a write passes as a release. A registration must come before the first."""
+        """Return True if a write skips the queue because it is a release: it deletes keys or revokes a lease.
+
+        A client's registration can skip the queue too, because it must be applied before the client's first release.
+        """
         if request.written_bytes:
             return request.write[2] is not None and _may_delete_fence(request) and self._frees(account, request)
         if deleted := deletes_of(request.code, request.arguments):
@@ -376,14 +405,18 @@ class Limiter(Part):
         return self._frees(account, request) or account.take_spare()
 
     def _has_become_release(self, account: Account, request: _Request) -> bool:
-        """Judge a waiting write again. When it came, this member may not have applied what its client had seen."""
+        """Return True if a delayed write turns out to delete keys or revoke a lease, now that more entries are applied.
+
+        When the write arrived, this member may not yet have applied the keys or the lease that its client had seen.
+        """
         return request.judged_at not in (None, self.machine.applied_index) and self._frees(account, request)
 
     def _frees(self, account: Account, request: _Request) -> bool:
-        """Return True if a write would end a lease or delete keys now. If it has puts, their bytes count then.
+        """Return True if a write would revoke a lease or delete keys in the current state.
 
-        With puts, it must delete the key of its own fence, as a worker does that gives an item back. It can do that
-        only once for each put of that key, and this put has waited.
+        A write that also contains puts qualifies only if it deletes the key of its own fence, as a worker does when it
+        gives a queue item back. Its bytes are then charged here. This cannot be used to evade the limit: it works only
+        once for each put of the fence key, and that put was itself rate-limited.
         """
         machine = self.machine
         request.judged_at = self.machine.applied_index
@@ -399,9 +432,10 @@ class Limiter(Part):
         return is_release
 
     def _refund(self, account: Account, request: _Request) -> None:
-        """Give back the bytes of a transaction that has lost its race while it waited.
+        """Refund the bytes of a delayed transaction whose compares now select a branch that writes nothing.
 
-        Several workers may wait to take the same item. To charge them all would use most of the rate for nothing.
+        Several workers may be waiting to take the same queue item, and only one wins. Charging all of them would waste
+        most of the user's write rate.
         """
         if request.written_bytes and request.code == Op.TXN:
             taken = self._operations_of(account.name, request)
@@ -409,11 +443,15 @@ class Limiter(Part):
                 account.take_bytes(-request.written_bytes)
 
     def _operations_of(self, user: str, request: _Request) -> list[tuple[int, list[Any]]]:
-        """Return what a write would do now. If one slice of work does not show which branch runs, any may."""
+        """Return the operations that a write would perform in the current state.
+
+        If one slice of work is not enough to find out which branch of a transaction runs, return the whole transaction.
+        """
         machine = self.machine
         try:
             if machine.auth.merge_slice(user):
-                # Else the time of the answer would tell the user about keys and values that it may not read.
+                # Check permissions first. Otherwise the response time would reveal something about keys and values that
+                # the user may not read.
                 machine.auth.check(user, request.code, request.arguments)
                 if request.code == Op.TXN:
                     next(machine.read_branch(request.arguments))
@@ -424,10 +462,11 @@ class Limiter(Part):
         return [(request.code, request.arguments)]
 
     def _refuse_overtaken(self, account: Account, sink: Sink, deleted: list[Interval]) -> None:
-        """Refuse the waiting puts of a connection that a delete was meant to follow.
+        """Refuse a connection's delayed puts of keys that a later delete from the same connection covers.
 
-        S26: a contender that gives up deletes its key. If its put came later, that would hold the lock for nobody.
-        coord's clients number their writes to prevent this, but etcd's cannot.
+        S26: a lock contender that gives up deletes its key. If the delete overtook the delayed put, the key would be
+        created afterwards and hold the lock for nobody. coord's clients prevent this with sequence numbers, but etcd's
+        clients have none.
         """
 
         def is_overtaken(one: _Request) -> bool:
@@ -439,12 +478,15 @@ class Limiter(Part):
         self._give_up(account, is_overtaken)
 
     def _give_up(self, account: Account, chosen: Callable[[_Request], bool]) -> None:
-        """Refuse some of the waiting requests before their time."""
+        """Refuse the delayed requests for which `chosen` returns True, without waiting for their deadlines."""
         for request in self._drop(account, chosen):
             self._refuse(account, request, request.missing)
 
     def _take(self, account: Account, request: _Request, *, is_late: bool = False) -> str:
-        """Return the name of the limit that a request has to wait for. If there is none, take its tokens."""
+        """Return the name of the limit that delays a request.
+
+        If none does, take its tokens and return an empty string.
+        """
         connection = _connection_of(request.sink)
         limits = account.limits
         if isinstance(connection, Activity) and connection.is_open and not self._serves(account, connection):
@@ -456,17 +498,19 @@ class Limiter(Part):
             if not is_late and 0 < limits.watches <= self.watches_by_user[account.name]:
                 return "watches"
             if any(request.arguments[2:3]):
-                # After a failover all watches resume at once, and a refusal would end them. So these only wait.
+                # This watch has a start revision, so it may be resuming. After a failover all watches resume at once,
+                # and a refusal would end them, so such watches may be delayed but are then let through.
                 is_crowded = len(account.waiting) >= USER_WAITING_MAX // 2
                 is_crowded |= account.waiting_bytes >= USER_WAITING_BYTES_MAX // 2
                 return "" if is_late or is_crowded or account.take_spare() else "requests"
         return account.take(request)
 
     def _serves(self, account: Account, connection: Activity) -> bool:
-        """Return True if a connection is within the limit, or keeps a lease or a watch, which no limit may end.
+        """Return True if a connection is within the limit, or holds a lease or a watch, which no limit may end.
 
-        To keep such a connection open, but refuse its requests, would save nothing. A worker would then hold its
-        partitions and its place in the line of a queue, and others would wait for it in vain.
+        Such a connection is served in full, because keeping it open while refusing its requests would save nothing. A
+        worker would then keep its partitions and its position in a queue without doing any work, and others would wait
+        for it in vain.
         """
         return (
             account.admits(connection) or connection.watches > 0 or any(map(self.machine.lease_ttl, connection.leases))
@@ -490,12 +534,13 @@ class Limiter(Part):
         self.log(
             "client.limit.delayed", **client_of(request.sink), limit=missing, allowed=getattr(account.limits, missing)
         )
-        self.loop.wake_for_requests()  # an idle node sleeps through its ticks
+        self.loop.wake_for_requests()  # an idle node would otherwise skip its ticks
         return False
 
     def _refuse(self, account: Account, request: _Request, name: str) -> None:
         error = self.refusal(request.sink, account.name, name)
-        # A client sends a request again after `Unavailable`, and so loses no release.
+        # If the write may be a release, answer `Unavailable`: clients retry after that error, so the release is not
+        # lost.
         self._answer(request, Unavailable(error.text) if request.may_be_release else error)
 
     def _answer(self, request: _Request, error: ApiError) -> None:
@@ -503,7 +548,7 @@ class Limiter(Part):
         self.loop.wake_for_requests()
 
     def _cancel(self, sink: Sink, request_id: int) -> None:
-        """Answer a read that waits here, because its client has cancelled it."""
+        """Remove a delayed read that its client has cancelled, and answer it with `CANCELED`."""
         if (request := self._find(sink, request_id)) is not None and request.frame is None:
             self._drop(self.backlog[sink.login.name], lambda one: one is request)
             self.outbox.refuse(sink, [(request_id, 0)], ApiError("request canceled", code=Code.CANCELED))
@@ -520,7 +565,7 @@ class Limiter(Part):
         return dropped
 
     def _pass(self, requests: Sequence[_Request]) -> None:
-        """Pass requests on in order. Writes that came in one frame stay together."""
+        """Forward requests in order. Consecutive writes that arrived in the same frame are forwarded together."""
         for _, group in groupby(requests, lambda request: id(request.frame or request)):
             some = list(group)
             first = some[0]
@@ -534,7 +579,7 @@ class Limiter(Part):
                 if one.lock_note is not None:
                     self.pass_lock_note(one.sink, one.request_id, *one.lock_note)
 
-    # ---- use
+    # ---- usage statistics and connection counts
 
     def _on_closed(self, connection: Activity, users: list[str]) -> None:
         for name in users:
@@ -542,7 +587,7 @@ class Limiter(Part):
                 self.accounts[name].connections.discard(connection)
 
     def _count(self) -> None:
-        """Renew the rates, and count the connections, among them those that ask for nothing."""
+        """Update each user's average rates, and recount each user's connections, including idle ones."""
         auth = self.machine.auth
         now = self.clock()
         if not (auth.limits or self.accounts) or (took_s := now - self._counted_at) < _COUNT_INTERVAL_S:
@@ -563,7 +608,10 @@ class Limiter(Part):
             self._count_connections(account, clients.get(name, []), now)
 
     def _count_connections(self, account: Account, clients: list[ConnectedClient], now: float) -> None:
-        """Give the places to those that have one, then to the oldest. Close those that are not served."""
+        """Reassign a user's connection slots: first to the connections that already have one, then to the oldest.
+
+        A connection that has gone unserved for `_EXCESS_S` is closed.
+        """
         placed = account.connections
         found_at = account.excess
         account.connections = set()
@@ -579,7 +627,7 @@ class Limiter(Part):
 
 
 def _connection_of(sink: Sink) -> object:
-    """Return what the sinks of one connection have in common."""
+    """Return an object that identifies the connection of a sink. Several sinks can belong to one connection."""
     return sink.activity if isinstance(sink, ClientSink) else sink
 
 
@@ -588,7 +636,10 @@ def _may_delete_fence(request: _Request) -> bool:
 
 
 def _left_ms(request: _Request) -> int:
-    """Return the timeout without the wait. A client that gets no answer in its time takes the member for broken."""
+    """Return a request's timeout, reduced by the maximum waiting time if the request was delayed.
+
+    The answer must arrive within the original timeout, or the client would consider this member broken.
+    """
     if not request.deadline or not request.timeout_ms:
         return request.timeout_ms
     return request.timeout_ms - int(min(USER_WAIT_S_MAX * 1000, request.timeout_ms * _WAIT_SHARE))

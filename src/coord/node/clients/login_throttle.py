@@ -1,8 +1,8 @@
-"""Throttles logins: addresses take turns at the thread that hashes passwords.
+"""Throttles logins by serving client addresses round-robin on the thread that hashes passwords.
 
-A hash takes 60 ms. So whoever tries thousands of passwords, for as many users, would keep all others from logging in.
-With turns, they wait for one of these. And an address gets few wrong passwords a second hashed, because the thread
-would take a CPU from the node.
+One hash takes 60 ms, so an attacker who tries thousands of passwords for as many users could keep everybody else from
+logging in. With round-robin, other clients wait for only one of the attacker's hashes. In addition, only a few wrong
+passwords per second are hashed for each address, because the thread would otherwise take a whole CPU from the node.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ Done = Callable[[BaseException | None], None]
 
 @define(eq=False)
 class LoginThrottle:
-    """A fair queue before the worker. The node's loop owns it."""
+    """A per-address fair queue in front of the password-hashing thread. It is used only from the node's event loop."""
 
     worker: Worker
     _waiting: dict[str, deque[tuple[Job, Done, float, Sink | None]]] = field(factory=dict)
-    """By address, the next one first."""
+    """The queued jobs by client address. The first address in the dict is served next."""
     _failures: Counter[str] = field(factory=Counter)
-    """The wrong passwords of this second, by address."""
+    """By client address: how many wrong passwords it has sent in the current second."""
     _count: int = 0
     _is_busy: bool = False
 
     def submit(self, address: str, job: Job, done: Done, deadline: float = math.inf, sink: Sink | None = None) -> None:
-        """Run `job` on the worker when it is this address's turn, then `done` on the loop.
+        """Run `job` on the worker thread when it is this address's turn, then call `done` on the event loop.
 
-        If the turn has not come by the deadline, or before `sink` has gone, `done` gets an `ApiError`.
-        Raises `ApiError` if the address has taken half of the places that others leave it.
+        If the deadline passes or `sink` disconnects before the job starts, `done` is called with an `ApiError`. Raises
+        `ApiError` if the address already occupies half of the queue slots that other addresses leave free.
         """
         jobs = self._waiting.get(address, ())
         if len(jobs) >= LOGINS_PENDING_MAX - self._count:
@@ -54,7 +54,10 @@ class LoginThrottle:
         self._failures[address] += 1
 
     def tick(self, now: float) -> None:
-        """Refuse jobs that are late, and let those go on who waited after wrong passwords. Call it every second."""
+        """Refuse jobs that are past their deadline, and resume the addresses that were paused after wrong passwords.
+
+        Call this every second.
+        """
         for address in list(self._waiting):
             self._refuse(address, lambda deadline, _: deadline <= now)
         self._failures.clear()

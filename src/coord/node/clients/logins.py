@@ -1,7 +1,8 @@
-"""Checks passwords and tokens, and slows down those who guess.
+"""Checks passwords and auth tokens, and slows down clients that guess passwords.
 
-A hash takes 60 ms, so a thread makes it, and the loop goes on. A password that was right once is remembered by a keyed
-digest. So a thousand clients of one user, which return together, cost one hash.
+Hashing a password takes 60 ms, so it is done on a worker thread while the event loop continues. Once a password has
+been verified, a cheap keyed digest of it is cached. A thousand clients of one user that reconnect together therefore
+cost only one hash.
 """
 
 from __future__ import annotations
@@ -45,54 +46,64 @@ from coord.protocol.ops import Method, Op, Resolved
 from coord.protocol.passwords import DUMMY_HASH, SALT_BYTES, hash_password, is_password
 
 FREE_FAILURES: Final = 5
-"""So many wrong passwords in a row are answered at once."""
+"""After this many wrong passwords in a row for one user from one address, further attempts are subject to a backoff."""
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 60.0
 _CLOCK_SKEW_S: Final = 60.0
-"""The member that made a token may have another time."""
+"""The tolerance when checking a token's expiry, because the clock of the member that issued it may differ from ours."""
 
 UserAddress = tuple[str, str]
 
 
 @define(eq=False)
 class _Attempt:
-    """A password that waits for the thread. All logins that give it meanwhile share one hash."""
+    """A password that is waiting to be hashed. Concurrent logins with the same password share this one hash."""
 
     logins: int = 0
     generation: int | None = None
-    """That of the password, or 0 if it is wrong. The thread sets it."""
+    """The generation of the user's password that matched, or 0 if none did. It is None until the worker thread sets
+    it."""
     is_counted: bool = False
 
 
 @define(eq=False, repr=False)
 class Logins(Part):
-    """Owned by the node's loop. `wall_clock` is in seconds since 1970."""
+    """Authenticates clients by password or token. It is used only from the node's event loop.
+
+    `wall_clock` returns seconds since 1970.
+    """
 
     reader: Reader
     wall_clock: Callable[[], float]
     are_members_open: Callable[[], bool]
-    """Returns True if any host could impersonate a member. Then authentication keeps nobody out."""
+    """Returns True if any host could impersonate a member, in which case client authentication would keep nobody
+    out."""
     is_replaying: Callable[[], bool]
-    """Returns True while this member's users may be those of long ago (S44)."""
+    """Returns True while this member is replaying the log, so that its users and passwords may be long outdated
+    (S44)."""
     token_life_s: float
     issued: IssuedTokens
     connected: ConnectedClients = field(init=False)
     _secret: bytes = field(default=b"", repr=False)
-    """The key of these digests. It is drawn when the first password comes."""
+    """The HMAC key for the cached password digests. It is generated when the first password arrives."""
     _known: dict[str, dict[int, bytes]] = field(factory=dict)
-    """For each user that has logged in, a digest of each of its passwords, by generation."""
+    """The cache of verified passwords: by user and by password generation, a keyed digest of the password. A user can
+    have an old and a new password at the same time."""
     _failures: OrderedDict[UserAddress, tuple[int, float]] = field(factory=OrderedDict)
-    """By user and address: the wrong passwords in a row, and when the next one may be tried."""
+    """By user and address: the number of consecutive wrong passwords, and the time at which the next attempt is
+    allowed."""
     _attempts: dict[UserAddress, dict[bytes, _Attempt]] = field(factory=dict)
-    """The passwords that have no answer yet."""
+    """By user and address: the passwords that are still waiting to be hashed or answered."""
     _awaiting_read_index: dict[str, tuple[int, float]] = field(factory=dict)
-    """By user: how many unknown passwords wait for a ReadIndex round, and until when at most."""
+    """By user: how many logins with an uncached password are waiting for a ReadIndex round, and their latest
+    deadline."""
     _used_at: OrderedDict[str, float] = field(factory=OrderedDict)
-    """By token: when a member last accepted it. The one that was idle longest comes first."""
+    """By token: the time at which a member last accepted it. The least recently used token comes first."""
     _unshared: dict[str, None] = field(factory=dict)
-    """Tokens past half of their time, whose last use the other members do not know."""
+    """Tokens that were used here past half of their lifetime, and whose use is not yet reported to the other
+    members."""
     hashes: int = 0
-    """The passwords that were hashed, for metrics."""
+    """The number of password hashing jobs that were submitted, for metrics."""
     throttle: LoginThrottle = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -121,7 +132,7 @@ class Logins(Part):
 
     @property
     def connection_count(self) -> int:
-        """See `LoginsPort`."""
+        """The number of open client connections."""
         return self.connected.count
 
     def admit(self, login: Login) -> None:
@@ -135,13 +146,19 @@ class Logins(Part):
                 raise
 
     def admit_root(self, login: Login, what: str) -> None:
-        """Do as `admit`, for something that needs the role `root`."""
+        """Check the login as `admit` does, and also raise `ApiError` if authentication is enabled and it is not root.
+
+        `what` names the action that requires the role `root`.
+        """
         self.admit(login)
         if self.machine.auth.is_enabled:
             self.machine.auth.check_root(login.name, what)
 
     def check_host(self, login: Login) -> None:
-        """Refuse a change by another member's host while this member may have missed its removal (S52)."""
+        """Refuse a change from a client that logged in with a member's host key, if this member lags (S52).
+
+        A member that is not up to date may have missed the removal of that host. Raises `ApiError`.
+        """
         is_host = login.key and any(one.key == login.key for one in self.machine.members.values())
         if is_host and self.machine.requires_keys and (error := self.reader.readiness.why_not_ready()):
             raise error
@@ -164,14 +181,16 @@ class Logins(Part):
         """
         sink = request.sink
         if len(name) > USER_NAME_BYTES_MAX or len(password) > LOGIN_PASSWORD_LENGTH_MAX:
-            # Both are kept for a while, and anybody can send them.
+            # Reject oversized input, because the name and the password are kept in memory for a while, and
+            # unauthenticated clients can send them.
             raise InvalidArgument("coord: the user name or the password is too long")
         if token is not None:
             login = self.verify_token(token, sink.login.address)
-            if login.name != name:  # or authentication is disabled, and the token proves nothing
+            if login.name != name:  # also true if auth is disabled, when a token proves nothing
                 raise self._refused(name, sink.login.address, invalid_token())
             sink.login = login
-            # S52: a token that may be forged must not give one that outlives the key.
+            # S52: a token that is signed but not recorded in the log may have been forged with a leaked key. It must
+            # not be exchanged for a recorded token, which would stay valid after the key is replaced.
             self.reader.responder.answer(request, self._token(login, is_proven=self.issued.expires_at(token) > 0))
             return
         self._check_backoff((name, sink.login.address))
@@ -181,15 +200,21 @@ class Logins(Part):
         is_known = user is not None and bool(self._cached_generation(name, digest, user.passwords))
         if user is not None and not is_known:
             authenticate = self._count_waiting(name, request.deadline, authenticate)
-        # A crowd needs no ReadIndex. If its password has just changed, these logins end as their tokens would. But a
-        # right password must not overtake the guesses before it, or they would not count.
+        # A cached password skips the ReadIndex round, so that many clients can reconnect cheaply. If the password has
+        # just been changed, these logins become invalid in the same way as existing tokens do. The exception is while
+        # uncached passwords of this user are waiting for a round: a correct password must not overtake earlier guesses,
+        # or those would not count towards the backoff.
         skips_read_index = is_known and self._awaiting_read_index.get(name, (0, 0.0))[1] < self.clock()
-        # An operator who repairs a cluster without a leader must be able to log in.
+        # Also skip the ReadIndex round if none is possible, because an operator who repairs a cluster without a leader
+        # must be able to log in.
         is_local = skips_read_index or not self.reader.can_read_index
         self.reader.queue(evolve(request, arguments=[]), authenticate, is_serializable=is_local)
 
     def _count_waiting(self, name: str, deadline: float, authenticate: Serve) -> Serve:
-        """Note that a password waits for a ReadIndex round, until the returned function is called or its time is up."""
+        """Count a login of this user as waiting for a ReadIndex round, and return a wrapper around `authenticate`.
+
+        The login counts as waiting until the wrapper is called or the deadline passes.
+        """
         count, until = self._awaiting_read_index.get(name, (0, 0.0))
         self._awaiting_read_index[name] = count + 1, max(until, deadline)
 
@@ -202,9 +227,10 @@ class Logins(Part):
         return serve
 
     def _check_backoff(self, who: UserAddress, open_attempts: int = 0) -> None:
-        """Refuse a user and address that must wait after wrong passwords. Raises `ApiError`.
+        """Raise `ApiError` if this user and address are in a backoff after too many wrong passwords.
 
-        Attempts without an answer count as wrong. Else thousands could be sent before the first one fails.
+        Attempts that are still unanswered (`open_attempts`) count as wrong. Otherwise an attacker could send thousands
+        of guesses before the first one fails.
         """
         count, until = self._failures.get(who, (0, 0.0))
         wait_s = until - self.clock()
@@ -218,8 +244,9 @@ class Logins(Part):
         who = (name, request.sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_enabled:
-            return encode("")  # clients may name their user before there is one
-        # The time of an answer must not reveal whether there is such a user. So a wrong password is always hashed.
+            return encode("")  # auth is off, so clients may log in before their user exists
+        # The response time must not reveal whether the user exists, so a password for an unknown user is hashed too,
+        # against a dummy hash.
         passwords = {0: DUMMY_HASH} if user is None else user.passwords
         attempts = self._attempts.get(who, {})
         key = digest + encode(list(passwords))
@@ -261,13 +288,17 @@ class Logins(Part):
         return hmac.digest(self._secret, password.encode(), "sha256")
 
     def _cached_generation(self, name: str, digest: bytes, passwords: dict[int, str]) -> int:
-        """Return the generation of a password if it was right once, or 0."""
+        """Return the generation of the user's password whose cached digest equals `digest`, or 0 if there is none."""
         known = self._known.get(name, {})
         return next((one for one in passwords if hmac.compare_digest(known.get(one, b""), digest)), 0)
 
     def _hash_and_compare(self, name: str, password: str, digest: bytes, passwords: dict[int, str]) -> int:
-        """Return the generation of a password, or 0 if it is wrong. This runs in the thread."""
-        # A login of this user from another address may have been checked meanwhile.
+        """Return the generation of the user's password that matches, or 0 if none does.
+
+        This runs on the worker thread.
+        """
+        # Try the cache again before hashing, because a login of this user from another address may have verified the
+        # password in the meantime.
         matching = (one for one, hashed in passwords.items() if is_password(password, hashed or DUMMY_HASH))
         found = self._cached_generation(name, digest, passwords) or next(matching, 0)
         if found:
@@ -276,7 +307,10 @@ class Logins(Part):
         return found
 
     def _finish_login(self, sink: Sink, name: str, generation: int) -> bytes:
-        """Let a user in whose password has this generation. With 0, it is wrong."""
+        """Log the connection in as the user, and return the encoded token.
+
+        `generation` identifies the password that matched. If it is 0, count a failure and raise `InvalidArgument`.
+        """
         who = name, sink.login.address
         if not generation:
             self._count_failure(who)
@@ -287,7 +321,11 @@ class Logins(Part):
         return encode(self._token(sink.login))
 
     def _count_unhashed(self, who: UserAddress) -> None:
-        """Count a password that the throttle refused. A known one is never throttled, so this one counts as wrong."""
+        """Count a password that the throttle refused to hash as a failed attempt, if the user has a cached password.
+
+        A cached password never goes through the throttle, so the refusal itself tells a guesser that the guess was not
+        it.
+        """
         if who[0] in self._known:
             self._count_failure(who)
 
@@ -299,7 +337,10 @@ class Logins(Part):
             self._failures.popitem(last=False)
 
     def hash(self, request: Request, password: str) -> None:
-        """Answer with the hash of a password, for etcd's clients, which send it as it is."""
+        """Answer the request with the hash of a password.
+
+        This is for etcd's clients, which send passwords in plain text.
+        """
         salt = self.random(SALT_BYTES)
         self._run_in_thread(request, lambda: encode(hash_password(password, salt)), lambda made: made)
 
@@ -310,7 +351,10 @@ class Logins(Part):
         then: Callable[[bytes], bytes],
         end: Callable[[], None] = lambda: None,
     ) -> None:
-        """Run `job` in the thread, and answer with what `then` makes of its result. `end` runs also if it fails."""
+        """Run `job` on the hashing thread, and answer the request with `then(result)`.
+
+        `end` is called before the answer is sent, whether or not the job succeeded.
+        """
         made: list[bytes] = []
 
         def done(error: BaseException | None) -> None:
@@ -331,11 +375,14 @@ class Logins(Part):
         self.hashes += 1
 
     def forget(self, sink: Sink) -> None:
-        """Hash no more passwords for a connection that has gone."""
+        """Cancel the queued password hashes of a connection that has closed."""
         self.throttle.forget(sink)
 
     def list_clients(self, request: Request, name: str | None = None) -> None:
-        """Answer with who is connected here, or was recently."""
+        """Answer with the clients that are connected to this member, or were recently.
+
+        If `name` is given, only the clients of that user are listed.
+        """
         sink = request.sink
 
         def serve() -> bytes:
@@ -365,7 +412,10 @@ class Logins(Part):
         return tokens.sign(auth.token_key, [*content, int(self.wall_clock() + self.token_life_s)])
 
     def verify_token(self, token: str, address: str) -> Login:
-        """Return whom a token belongs to, and prolong it. Raises `ApiError`."""
+        """Return the login that a token stands for, and extend the token's lifetime.
+
+        Raises `ApiError` if it is invalid.
+        """
         self._check_current()
         auth = self.machine.auth
         if not auth.is_enabled:
@@ -391,9 +441,10 @@ class Logins(Part):
         return login
 
     def share_tokens(self, fan_out: FanOut) -> None:
-        """Name the old tokens that are in use here to the other members. Call it each second.
+        """Report the ageing tokens that are in use here to the other members, so that they extend them too.
 
-        A client that logged in long ago would else be refused just when its member fails, and could lose its lease.
+        Call this every second. Without it, a client that logged in long ago would be refused by the other members just
+        when its own member fails, and could lose its lease.
         """
         if some := list(islice(self._unshared, TOKENS_SHARED_PER_S)):
             with suppress(ApiError):
@@ -403,7 +454,7 @@ class Logins(Part):
                     del self._unshared[token]
 
     def prolong_tokens(self, request: Request, used: list[Any], issued: list[Any] | None = None) -> None:
-        """Handle `tokens-used`."""
+        """Handle another member's `tokens-used` request: extend the tokens in `used`, and record those in `issued`."""
         self.issued.record(issued or [])
         for token in used[:TOKENS_SHARED_PER_S]:
             with suppress(ApiError):
@@ -418,20 +469,21 @@ class Logins(Part):
             self._used_at.popitem(last=False)
 
     def _has_expired(self, token: str, expires_at: int) -> bool:
-        # Many of etcd's clients log in once, and count on each use to prolong their token.
+        # A token that was used recently is valid regardless of its expiry time, because many etcd clients log in only
+        # once and rely on each use to extend their token.
         if self.clock() - self._used_at.get(token, -inf) <= self.token_life_s:
             return False
         return expires_at + min(_CLOCK_SKEW_S, self.token_life_s) < self.wall_clock()
 
     def _refused(self, name: str, address: str, error: ApiError) -> ApiError:
-        """Log a refused login, and return the reason."""
+        """Log a refused login, and return `error` for the caller to raise."""
         if ":" in name and name not in self.machine.auth.users:
-            name = f"{name.partition(':')[0]}:{HIDDEN}"  # NAME:PASSWORD is only the command line's form
+            name = f"{name.partition(':')[0]}:{HIDDEN}"  # hide the password if NAME:PASSWORD was sent as name
         self.log("client.login.refused", peer=address, user=name, reason=error.text)
         return error
 
     def why_not_watch(self, watch: Watch) -> ApiError | None:
-        """Return why an open watch is not allowed any more, or None."""
+        """Return the error with which an open watch must be cancelled because its user lost access, or None."""
         auth = self.machine.auth
         if not auth.is_enabled:
             return None
@@ -445,7 +497,10 @@ class Logins(Part):
     # ---- changes of users
 
     def resolve(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
-        """Return what the proposer resolves for a change of users (S15): a refusal, a new key for tokens, or None."""
+        """Return the node-dependent result to store in the log entry of an auth change (S15).
+
+        This is a refusal, a new random key for signing tokens, or None if the operation needs neither.
+        """
         if op == Op.ROLE_GRANT:
             try:
                 check_permission_range(*arguments[2:])
@@ -462,5 +517,5 @@ class Logins(Part):
         return Resolved.TOKEN_KEY, self.random(32)
 
     def random(self, size: int) -> bytes:
-        """Return secret bytes."""
+        """Return `size` random bytes that are suitable for secrets."""
         return b"".join(self.env.new_id().to_bytes(8, "big") for _ in range(-(-size // 7)))[:size]

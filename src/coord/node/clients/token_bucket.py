@@ -9,7 +9,10 @@ from attrs import define
 
 @define
 class TokenBucket:
-    """Gains `rate` tokens a second, and holds those of `burst_s` at most. With the rate 0, it allows everything."""
+    """A bucket that gains `rate` tokens per second, and holds at most `burst_s` seconds' worth of them.
+
+    A rate of 0 means that there is no limit.
+    """
 
     burst_s: float
     rate: float = 0.0
@@ -17,7 +20,7 @@ class TokenBucket:
     _filled_at: float = -inf
 
     def fill(self, rate: float, now: float) -> None:
-        """Add the tokens since the last call. The rate may change between calls."""
+        """Add the tokens that have accrued since the last call. The rate may change between calls."""
         self.tokens = min(self.tokens + max(now - self._filled_at, 0.0) * rate, rate * self.burst_s) if rate else inf
         self.rate = rate
         self._filled_at = now

@@ -1,7 +1,8 @@
-"""Gives a cluster a new key for auth tokens.
+"""Gives the cluster a new key for signing auth tokens whenever it has none.
 
-A removal drops the old one (S52). Members that have each restored the same backup begin without one: their stores must
-be equal, and a key that followed from the backup would let its readers sign tokens.
+Removing a member discards the old key (S52). Members that each restored the same backup also start without a key: their
+stores must be identical, so none can pick a random key, and a key derived from the backup would let anybody who can
+read the backup sign tokens.
 """
 
 from __future__ import annotations
@@ -20,13 +21,14 @@ from coord.protocol.write_batches import encode_body
 
 @define(eq=False, repr=False)
 class TokenKey(Part):
-    """A leader proposes the missing key."""
+    """Makes the leader propose a new key for signing auth tokens when authentication is enabled and there is no key."""
 
     propose: Callable[[bytes], bool]
     is_leading: Callable[[], bool]
     random: Callable[[int], bytes]
     _proposed: tuple[int, int, bool] | None = None
-    """The state for which a key is on its way."""
+    """The term, the number of removed members and `requires_keys` at the last proposal. No second key is proposed until
+    one of them changes."""
 
     def tick(self) -> None:
         """Propose a key if one is missing."""
@@ -35,7 +37,8 @@ class TokenKey(Part):
             self._proposed = None
             return
         state = self.raft.term, len(machine.removed), machine.requires_keys
-        # S52: while two configurations are joint, the removed members still get entries.
+        # S52: wait until a joint configuration has ended. Until then the removed members still receive entries, and
+        # would learn the new key.
         if state != self._proposed and self.is_leading() and not machine.outgoing:
             entry = self._entry()
             if entry and self.propose(entry):
@@ -46,8 +49,9 @@ class TokenKey(Part):
         if ISSUED_TOKENS.is_on(self.machine.version):
             return encode_token_key(self.raft.term, len(self.machine.removed), self.random(32))
         if ROOT not in auth.users or not auth.is_root(ROOT):
-            return b""  # only the first of the two writes would succeed
-        # Only enabling sets a key. This entry takes one slice, so no request sees authentication disabled.
+            return b""  # without a root user, auth could be disabled below but not enabled again
+        # In older cluster versions only enabling authentication sets a key, so disable it and enable it again. Both
+        # writes are applied in one slice, so no request ever sees authentication disabled.
         body = encode_body([[0, Op.AUTH_DISABLE, None, []], [0, Op.AUTH_ENABLE, None, []]])
         frame = Frame(0, 0, SYSTEM.name, {1: (Resolved.TOKEN_KEY, self.random(32))}, body)
         return encode_writes(WritesHeader(0, 0, self.options.max_txn_ops), [frame])

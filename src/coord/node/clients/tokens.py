@@ -1,6 +1,7 @@
-"""Tokens of logins. Each member can check them without asking another, also after a restart.
+"""Signs and verifies auth tokens. Every member can verify a token without asking another, even after a restart.
 
-A token is `content.signature` or `content.nonce.signature`, each in base64. The key is part of the replicated state.
+A token is `content.signature` or `content.nonce.signature`, with each part in base64. The signing key is part of the
+replicated state.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from coord.mvcc.auth.store import invalid_token
 
 
 def sign(key: bytes, content: list[Any], nonce: bytes = b"") -> str:
-    """Return a token with `content`."""
+    """Return a token that holds `content` and the optional nonce, signed with `key`."""
     signed = b".".join(urlsafe_b64encode(part) for part in (encode(content), nonce) if part)
     return f"{signed.decode()}.{urlsafe_b64encode(hmac.digest(key, signed, 'sha256')).decode()}"
 
@@ -30,7 +31,7 @@ def read(key: bytes, token: str) -> list[Any]:
 
 
 def content_of(token: str) -> list[Any]:
-    """Return the content of a token that is known to be a member's."""
+    """Return the content of a token without checking its signature. Use it only for tokens known to be genuine."""
     try:
         content: list[Any] = decode(urlsafe_b64decode(token.partition(".")[0]))
     except (ValueError, DecodeError):

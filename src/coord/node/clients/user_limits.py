@@ -1,4 +1,7 @@
-"""Answers how near users are to their limits, and which leases a user has. A user without root sees only its own."""
+"""Answers requests about how close users are to their limits, and about which leases a user owns.
+
+A user without the role `root` sees only their own usage.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class UserLimits(Part):
     fan_out: FanOut
 
     def of_cluster(self, request: Request, user: str = "") -> None:
-        """Answer with the highest use at any member, and name the members that gave no answer."""
+        """Answer with each limit's highest usage on any member, and list the members that did not respond."""
         login = request.sink.login
         user = self._visible(login.name, user)
 
@@ -51,7 +54,7 @@ class UserLimits(Part):
         self.fan_out.ask(login, Method.MEMBER_LIMIT_USE, [user], done)
 
     def of_member(self, request: Request, user: str = "") -> None:
-        """Answer with the use at this member."""
+        """Answer with how much of their limits users are using at this member."""
         user = self._visible(request.sink.login.name, user)
 
         def serve() -> Steps[bytes]:
@@ -67,7 +70,10 @@ class UserLimits(Part):
         self.reader.serializable(request, serve)
 
     def leases(self, request: Request, user: str) -> None:
-        """Answer with some leases of a user, which may have been deleted, and with the number of all."""
+        """Answer with up to `LISTED_MAX` lease ids of a user, and their total number.
+
+        The user need not exist any more.
+        """
 
         def serve() -> bytes:
             owned = self.machine.auth.leases.by_user.get(user, {})
@@ -76,7 +82,7 @@ class UserLimits(Part):
         self.reader.queue(request, serve)
 
     def nearest(self) -> dict[str, LimitUse]:
-        """Return for each limit the user that is nearest to it. Idle users are left out."""
+        """Return, for each kind of limit, the usage of the user who is closest to it. Idle users are left out."""
         auth = self.machine.auth
         found = dict[str, LimitUse]()
         for user in auth.limits.keys() & {*self.limiter.accounts, *auth.leases.by_user}:
@@ -85,13 +91,16 @@ class UserLimits(Part):
         return found
 
     def _visible(self, asker: str, user: str) -> str:
-        """Return whose limits are shown, or an empty name for all. Raises `ApiError`."""
+        """Return the name of the user whose limits are shown to `asker`, or an empty string for all users.
+
+        Raises `ApiError` if `asker` may not see that user, or if the user does not exist.
+        """
         auth = self.machine.auth
         if auth.is_enabled and not auth.is_root(asker):
             user = user or asker
             auth.check(asker, Method.USER_GET, [user])
         if user:
-            auth.roles_of(user)  # a wrong name must not look like a user without limits
+            auth.roles_of(user)  # raises for an unknown user, who must not appear to have no limits
         return user
 
     def _use_of(self, user: str) -> Iterator[LimitUse]:
