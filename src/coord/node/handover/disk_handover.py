@@ -1,7 +1,8 @@
-"""A leader whose disk is stuck hands over, but only to members whose disks have shown themselves faster (S48).
+"""Transfers leadership when the leader's disk is stuck, but only if other members' disks have proven faster (S48).
 
-Heartbeats need no disk, so nobody else would campaign, and this member's clients would wait forever. But members often
-share their storage. Then an election takes three slow syncs, in which nobody renews a lease, and gains nothing.
+Heartbeats need no disk, so no follower would start an election, and the leader's clients would wait forever. However,
+members often share their storage. If all disks are slow, an election gains nothing, and takes three slow syncs during
+which no lease can be renewed.
 """
 
 from __future__ import annotations
@@ -27,16 +28,22 @@ from coord.protocol.ops import EntryKind, Method
 from coord.raft.quorum import quorum_value
 
 _MARGIN: Final = 3
-"""The leader's write must take so many times as long as the slowest recent one of the others."""
+"""The leader's disk counts as stuck only if its write takes this many times as long as the followers' slowest recent
+sync."""
 _SYNCS_MIN: Final = 4
-"""The others must finish so many syncs in a row meanwhile. One may have been the last before all disks stalled."""
+"""The followers must complete this many syncs while the leader's write is stuck. A single sync proves little, because
+it may have been the last one before all disks stalled."""
 _SLOW_TIMEOUTS_MAX: Final = 3
-"""A longer wait for the others was an outage or a catch-up. It must not keep a hung leader in office for minutes."""
+"""The cap on a measured sync time of the followers, in election timeouts. A longer wait was really an outage or a
+catch-up, and must not keep a leader with a hung disk in office for minutes."""
 
 
 @define(eq=False, repr=False)
 class DiskHandover(Part):
-    """Times how long a quorum of the others takes to sync an entry, and compares. It lasts for one term."""
+    """Times the followers' syncs, and transfers leadership if the leader's own disk is far slower.
+
+    An instance lasts for one term of leadership.
+    """
 
     disk: DiskHealth
     readiness: Readiness
@@ -47,18 +54,22 @@ class DiskHandover(Part):
     _next_try: float = 0.0
     _timed_index: int = 0
     _timed_s: float | None = None
-    """For how long a quorum of the others has lacked the entry at `_timed_index`. None once they have it."""
+    """How long the entry at `_timed_index` has been waiting to be synced by a quorum of followers. None once they have
+    it."""
     _others_s: RecentMax = field(factory=lambda: RecentMax(SLOW_DISK_REMEMBERED_S))
     _syncs: int = 0
-    """How often the others have synced since the current write of this member's log began."""
+    """How many syncs a quorum of followers has completed since the leader's current log write began."""
 
     def turn(self) -> bool:
-        """Compare the disks, about once a heartbeat."""
+        """Compare the leader's disk with those of the followers, and hand over if it is stuck.
+
+        The comparison runs about once per heartbeat interval.
+        """
         now = self.clock()
         options = self.options
         if now < self._checked_at + options.heartbeat_s / 2:
             return False
-        # A stall of this member says nothing of the others.
+        # Cap the elapsed time, so that a stall of this process is not counted as slowness of the followers.
         self._time_others(min(now - self._checked_at, 2 * options.heartbeat_s), now)
         self._checked_at = now
         log_s = self.disk.log_writer().writing_for_s
@@ -81,7 +92,10 @@ class DiskHandover(Part):
 
     @property
     def _store_s(self) -> float:
-        """For how long a flush has held up writes. It does so only once apply waits for it."""
+        """How long the current flush of the store has been running, or 0 unless applying entries has fallen behind.
+
+        A slow flush holds up writes only once applying has to wait for it.
+        """
         return self.disk.flush_worker.busy_for_s if self.readiness.is_behind else 0.0
 
     def _time_others(self, passed_s: float, now: float) -> None:
@@ -103,13 +117,17 @@ class DiskHandover(Part):
             self._timed_s = 0.0
 
     def _probe(self) -> None:
-        """Give the others an empty entry to sync. Without clients that write, they would have nothing to show."""
+        """Propose an empty entry in order to time the followers' disks, which sync nothing while no client writes."""
         if self.propose(encode_entry(EntryKind.NOOP, None, b"")):
             self._timed_index = self.raft.log.last_index + 1
             self._timed_s = 0.0
 
     def _compare_stores(self, answers: list[Answer]) -> None:
-        """The log shows nothing of the others' stores. One good store is enough, since this member's log counts."""
+        """Hand over to a voter whose report shows that it flushes its store much faster than this member does.
+
+        Log replication reveals nothing about the followers' stores, which is why they are asked for reports. One voter
+        with a fast store is enough, because this member's log still works and counts towards the quorum.
+        """
         store_s = self._store_s
         configuration = self.raft.configuration
         if not store_s:

@@ -1,4 +1,4 @@
-"""A leader that is far from its quorum hands over to a voter that is much nearer to one (S48)."""
+"""Transfers leadership to a voter whose network round trip to a quorum is much shorter than the leader's (S48)."""
 
 from __future__ import annotations
 
@@ -23,9 +23,11 @@ from coord.protocol.ops import Method
 from coord.transport.link import ROUND_TRIP_INTERVAL_S
 
 _MARGIN_S: Final = 0.006
-"""What a move must save. Round trips are shorter on a LAN, between the zones of a region, and in `coord.testing`."""
+"""The least round-trip time that a leadership transfer must save. Round trips on a LAN, between the zones of one region
+and in `coord.testing` are shorter than this, so the leader never moves there."""
 _COMPARISONS: Final = 4
-"""A voter must be nearer in so many comparisons in a row. Each has a new sample of every link."""
+"""A voter must be closer to a quorum than the leader in this many consecutive comparisons before it gets the
+leadership. Each comparison uses a new round-trip sample of every link."""
 _COMPARISONS_MAX: Final = 256
 _BACKOFF_S: Final = 3_600.0
 _STALLS_KEPT: Final = 20
@@ -33,31 +35,39 @@ _STALLS_KEPT: Final = 20
 
 @define(eq=False, repr=False)
 class LeaderPlacement(Part):
-    """Compares this leader's place with those of the other voters. On a LAN it sends nothing."""
+    """Compares the leader's round trip to a quorum with those of the other voters, and hands over to a much closer one.
+
+    On a LAN, the leader's round trip is so short that this sends no requests at all.
+    """
 
     peers: Peers
     fan_out: FanOut
     election: Election
     _stalls_s: deque[float] = field(factory=lambda: deque([0.0], maxlen=_STALLS_KEPT))
-    """The longest stall of this member in each of the last seconds."""
+    """For each of the last few seconds: the longest time by which a tick of this member's event loop was late."""
     _next_comparison: float = 0.0
     _term: int = 0
     _committed: int = 0
-    """The term and the commit index when the members were last asked."""
+    """The leader's commit index when the members were last asked for their reports. `_term` is the term at that
+    time."""
     _wins: dict[int, int] = field(factory=dict)
-    """In how many comparisons in a row each voter was nearer."""
+    """By voter: the number of consecutive comparisons in which it was much closer to a quorum than the leader."""
     _wins_needed: int = _COMPARISONS
     _moved_at: float = -inf
     _boots: dict[int, int] = field(factory=dict)
-    """Those of the other members at the last move."""
+    """The boot counters of the other members at the last leadership transfer. A difference shows that one has
+    restarted."""
 
     def note_stall(self) -> None:
-        """Note how late the current tick is."""
+        """Record how late the current tick is, if that is the longest delay within this second."""
         if self.schedule.late_s > self._stalls_s[-1]:
             self._stalls_s[-1] = self.schedule.late_s
 
     def check(self) -> None:
-        """Ask the voters for their round trips, if one of them could be much nearer. Call it each second."""
+        """Ask the members for their round-trip times, if the leader is so far from a quorum that a move may help.
+
+        Call this every second.
+        """
         self._stalls_s.append(0.0)
         if self.clock() < self._next_comparison:
             return
@@ -87,8 +97,9 @@ class LeaderPlacement(Part):
         seconds = {member: to_quorum_s(member, measured, self.raft.configuration) for member in reports}
         nearer = self._find_nearer(reports, seconds) if self._may_move and self._term == self.raft.term else []
         self._wins = {member: self._wins.get(member, 0) + 1 for member in nearer}
-        # The leadership may come back, as over a network that keeps changing. So each move doubles the next wait. A
-        # restart ends that, because it is the usual reason for a leader in the wrong place.
+        # Leadership may keep coming back to this member, for example if network latencies keep changing, so each
+        # transfer doubles the number of comparisons needed for the next one. The restart of a member resets this
+        # backoff, because restarts are the usual reason for a badly placed leader.
         boots = {member: replicator.boot for member, replicator in self.peers.replicators.items()}
         if boots != self._boots or self.clock() >= self._moved_at + _BACKOFF_S:
             self._wins_needed = _COMPARISONS
@@ -103,8 +114,12 @@ class LeaderPlacement(Part):
             self.wake()
 
     def _find_nearer(self, reports: Mapping[int, Report], seconds: Mapping[int, float]) -> list[int]:
-        """Return the able voters whose round trip to a quorum is at most half this member's, and 6 ms less."""
-        # A busy leader seems far from everybody, and so would its successor. A ping can wait here on both its ways.
+        """Return the healthy voters that are much closer to a quorum than the leader is.
+
+        Their round trip to a quorum must be at most half the leader's, and at least 6 ms shorter.
+        """
+        # Subtract this member's typical stall twice, because a ping can be delayed here both on its way out and on its
+        # way back. A busy leader seems far from everybody, and its successor would be just as busy.
         own_s = seconds.get(self.member_id, inf) - 2 * median(self._stalls_s)
         if own_s == inf:
             return []
@@ -116,7 +131,10 @@ class LeaderPlacement(Part):
         ]
 
     def _is_able(self, member: int, reports: Mapping[int, Report]) -> bool:
-        """A member that lags would hold up writes. One with a bad disk would hand the leadership back."""
+        """Return True if a member is fit to take over: it is caught up, has no alarm, and its disk is not much slower.
+
+        A lagging member would hold up writes, and a member with a bad disk would hand the leadership back.
+        """
         report = reports[member]
         slower_s = (report.sync_us - reports[self.member_id].sync_us) / 1e6
         has_alarm = any(owner == member for one in reports.values() for owner, _ in one.alarms)
