@@ -1,1 +1,6 @@
-"""Who may speak as which member: the checks of hellos, keys and certificates (S1, S2, S52). Pure."""
+"""Decides whether a peer really is the member that it claims to be (S1, S2, S52). The modules do no I/O.
+
+Read `hello_check.py` first: it checks the hello that opens each peer link, and detects wiped, rolled-back and cloned
+data directories. `keyring.py` checks the peer's registered host key, and `certificates.py` checks the names in its TLS
+certificate.
+"""

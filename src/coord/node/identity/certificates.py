@@ -13,15 +13,15 @@ from coord.protocol.peer.hello import Hello, Refusal, RefusalCode
 def check_certificate_names(
     names: Collection[str] | None, hello: Hello, members: Mapping[int, Member]
 ) -> Refusal | None:
-    """Return why a link is refused whose certificate has these names. A link without TLS has none.
+    """Return a refusal if the `names` in a peer's certificate do not fit the member that it claims to be, else None.
 
-    One of the names must be a host of the member's peer URLs. So the certificate of one member does not pass for
-    another.
+    One of the names must match a host in that member's peer URLs, so that one member's certificate cannot be used to
+    impersonate another. `names` is None for a link without TLS, which is not checked.
     """
     if names is None:
         return None
-    # A member that is not known here may have been added lately, so its own word for its URLs counts. Without this
-    # check, each client of the same CA could speak as such a member.
+    # A member that is unknown here may have been added recently, so check against the peer URLs in its own hello. If
+    # such members were not checked at all, any client with a certificate from the same CA could pose as one.
     member = members.get(hello.member) or Member(hello.member, hello.name, hello.peer_urls, ())
     hosts = _hosts(member)
     if any(is_certified(host, names) for host in hosts):
@@ -34,7 +34,7 @@ def check_certificate_names(
 
 
 def shared_wildcards(names: Collection[str], members: Collection[Member]) -> list[str]:
-    """Return the wildcards among a certificate's names with which it passes for several members."""
+    """Return the wildcard names of a certificate that match the peer hosts of more than one member."""
     return [
         name
         for name in sorted(names)

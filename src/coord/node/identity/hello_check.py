@@ -1,7 +1,10 @@
-"""Checks a hello and its answer: which members may talk to each other (S1, S2). Pure; `Peers` acts on the result.
+"""Checks the hello that opens a peer link, and its answer, to decide which members may talk to each other (S1, S2).
 
-A member with a wiped disk has forgotten its votes and acknowledgements, and could give them again. It is refused until
-it was removed and added again. A rolled-back member is refused until it has rejoined, a clone for good.
+This module does no I/O; `Peers` acts on the results.
+
+A member whose disk was wiped has forgotten its votes and acknowledgements, and could contradict them. It is refused
+until it has been removed and added again. A member whose disk was rolled back is refused until it has rejoined. A clone
+(a second process on a copy of a member's data) is refused permanently.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.protocol.release import FIRST, Release, numbers_of
 
 BootId = tuple[int, int, int]
-"""`(incarnation, boot, nonce)`: one start of one data directory."""
+"""`(incarnation, boot, nonce)`, which identifies one process start on one data directory."""
 
 ROLLBACK_CODES = {RefusalCode.OLD_BOOT, RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING}
 _DISK_CODES = {*ROLLBACK_CODES, RefusalCode.OTHER_INCARNATION}
@@ -33,7 +36,8 @@ _CANNOT_REJOIN = (
     "it cannot come back by itself: if its release of coord is older than the others', start it with theirs; else {}"
 )
 RESTORED_BOOTSTRAP_ID: Final = 1
-"""That of members which found a cluster on a backup. Their member ids show whether it is the same one."""
+"""The bootstrap id of all members that create a cluster from a backup. Whether two of them restored the same backup is
+shown by their member ids instead."""
 
 
 @frozen
@@ -59,25 +63,27 @@ class LocalView:
     peers: Mapping[int, BootId]
     leader_id: int
     acknowledged: Mapping[int, EntryId]
-    """By member: the last committed entry that it was known to have acknowledged when this view was made."""
+    """By member: the last committed entry that the member was known to have acknowledged when this view was created."""
     evidence: RollbackEvidence | None
     rolled_back: Mapping[int, tuple[int, ...]]
     """By member: the incarnations whose disks are known to have been rolled back."""
     went_on_without: Callable[[int, int], bool]
-    """Returns whether the log here has later terms, but not the entry `(term, index)`."""
+    """Called with `(term, index)`. Returns True if the local log lacks that entry although it has entries of later
+    terms."""
     cluster_version: int
     release: Release
     has_majority_without: Callable[[int], bool]
-    """False if the cluster could never publish that member again, because too few others remember what was decided."""
+    """Called with a member id. Returns False if too few other voters have intact disks to form a majority without that
+    member, so that the cluster could never commit a new incarnation for it."""
     counts_rolled_back: bool
-    """True if rolled-back members are accepted before they are published again (S35)."""
+    """True if members with rolled-back disks are accepted even before their new incarnations are committed (S35)."""
     applied_index: int
-    """The last applied entry, which `members` already reflect."""
+    """The index of the last applied entry. `members` is the membership as of that entry."""
 
 
 @frozen
 class Introduction:
-    """A member that said hello and was accepted."""
+    """What this node knows about a member whose hello it has accepted."""
 
     member: int
     incarnation: int
@@ -100,7 +106,7 @@ class Responder:
 
 
 def boot_id_of(hello: Hello) -> BootId:
-    """Return which start of which data directory says hello."""
+    """Return the boot id of a hello's sender, which identifies its data directory and this start of its process."""
     return hello.incarnation, hello.boot, hello.nonce
 
 
@@ -126,14 +132,16 @@ def bootstrap_id(token: str, initial_cluster: Sequence[tuple[str, Sequence[str]]
 
 
 def check_hello(hello: Hello, local: LocalView, responder: Responder | None = None) -> Welcome | Refusal:
-    """Return the answer to a hello. `responder` is who answers at the dialer's registered address, if that was asked.
+    """Return the welcome or the refusal with which to answer a hello.
 
-    If the dialer is that responder, the caller makes its identity durable before it sends a welcome (S1).
+    `responder` is the process that answered a probe at the dialing member's registered address, if a probe was made. If
+    the dialer is that process, the caller must persist its boot id before sending the welcome (S1).
     """
     your_member = hello.member
     refusal = _check_cluster(hello.cluster_id, hello.bootstrap_id, local) or _check_receiver(hello.to, local)
-    # Any process of the cluster may ask who answers here, whatever its data, because nothing depends on the answer. A
-    # process that asks for this member's id may have been copied before its store had the cluster's id.
+    # A probe only asks who answers here, and changes nothing, so any process of the cluster may send one whatever the
+    # state of its data. A probe that is addressed to this member's id is accepted even without a cluster id, because
+    # the sender's data may have been copied before its store had one.
     is_question = hello.purpose is Purpose.PROBE and (hello.to or hello.cluster_id == local.cluster_id != 0)
     if refusal is None and not is_question:
         refusal = _check_dialer_release(hello, local)
@@ -163,41 +171,47 @@ def check_hello(hello: Hello, local: LocalView, responder: Responder | None = No
 
 
 def needs_probe(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bool:
-    """Return whether this answer must wait for a probe of the dialer's registered address (S1).
+    """Return whether `answer` must be held back until the dialer's registered address has been probed (S1).
 
-    A clone has the same boot number as the member, or a newer one. A node that believed the clone would take the member
-    itself for the clone, and stop it. The sender of a probe is not checked like this: two nodes that start together
-    would wait for each other. A log that seems too short is asked for again: see `recheck_hello`.
+    A clone has the same boot number as the real member, or a higher one. A node that believed the clone would mistake
+    the real member for the clone, and make it stop. The sender of a probe is not probed in turn, because two nodes that
+    start together would wait for each other. If the dialer's log seems too short, the probe also fetches its current
+    length: see `recheck_hello`.
     """
     if not hello.member or hello.purpose is Purpose.PROBE:
         return False
     if boot_id_of(hello) == local.peers.get(hello.member):
-        # S35: only a probe gets a rejoining member published, even if its boot was accepted here before.
+        # S35: this boot was accepted here before, but a member that is refused for a rollback still needs a probe,
+        # because only a probe leads to its new incarnation being published.
         return isinstance(answer, Refusal) and answer.code in (RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING)
     return isinstance(answer, Welcome) or answer.code in ROLLBACK_CODES
 
 
 def has_lost_acknowledged(acknowledged: EntryId | None, last_index: int, evidence: RollbackEvidence | None) -> bool:
-    """Return whether a log lacks a committed entry that its member has acknowledged.
+    """Return whether a member's log lacks a committed entry that the member acknowledged earlier.
 
-    S31: an old log can be as long, with entries that were never committed. The first release does not send its term.
+    S31: the term is compared as well as the index, because a rolled-back log can be just as long if it ends in entries
+    that were never committed. Members of the first release send no `evidence`, and hence no term.
     """
     term, index = acknowledged or (0, 0)
     return last_index < index or (evidence is not None and evidence.last[0] < term)
 
 
 def refreshed(hello: Hello, responder: Responder | None) -> Hello:
-    """Return the hello with what its sender has reported since, in its answer to the probe."""
+    """Return the hello, updated with the newer log position that its sender reported in answer to the probe."""
     if responder is None or responder.boot_id != boot_id_of(hello) or responder.evidence is None:
         return hello
     return evolve(hello, last_index=responder.evidence.last[1], evidence=responder.evidence)
 
 
 def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: Responder | None) -> Welcome | Refusal:
-    """Return the answer to a `refreshed` hello. `before` is what this node knew before it asked for the responder.
+    """Return the final answer to a hello that was updated by `refreshed` after a probe.
 
-    S32: a member keeps taking entries while its hello is in flight. So only its answer to the probe proves a loss,
-    and only of what was known before. A member that is wrongly refused leaves the quorum.
+    `before` is this node's view from before the probe, and `local` is its current view.
+
+    S32: a member keeps receiving entries while its hello is in flight, so the log position in the hello may be
+    outdated. Only the answer to the probe can prove that entries were lost, and only entries known to be acknowledged
+    before the probe. This matters because a member that is wrongly refused drops out of the quorum.
     """
     answer = check_hello(hello, local, responder)
     is_answered = responder is not None and responder.boot_id == boot_id_of(hello)
@@ -210,13 +224,14 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
             why = f"this hello is older than the member's last acknowledgement: try again{remedy}"
             return Refusal(RefusalCode.NOT_READY, why, local.evidence)
     if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
-        # The caller would be published, and it may be a clone.
+        # While rolled-back members count (S35), accepting the dialer would get its incarnation published. It did not
+        # answer the probe, so it may be a clone.
         return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.evidence)
     return answer
 
 
 def claimant_of(hello: Hello, peer: str) -> Claimant:
-    """Describe a process that claims to be a member, so that the member can log it."""
+    """Return a description of a process that claims to be a member, which the real member can log."""
     where = [f"listens at {', '.join(hello.listen_urls)}"] if hello.listen_urls else []
     if hello.client_urls:
         where.append(f"serves clients at {', '.join(hello.client_urls)}")
@@ -234,9 +249,12 @@ def clone_error(member: int, responder: Responder) -> str:
 
 
 def check_welcome(welcome: Welcome, to: int, local: LocalView) -> Refusal | None:
-    """Return why the dialer must close the link, or None. `to` is the member that it called, 0 if it did not know."""
+    """Return the reason why the dialer must close the link after this welcome, or None if the link may be used.
+
+    `to` is the id of the member that was dialed, or 0 if the dialer did not know it.
+    """
     if to and welcome.member != to:
-        # S2: a dialer that reached another member than it called closes the link.
+        # S2: if a different member answers than the one that was dialed, the dialer closes the link.
         return Refusal(
             RefusalCode.OTHER_NAME,
             f"member {to:x} was called, but member {welcome.member:x} answered: its peer URLs lead to another "
@@ -266,17 +284,21 @@ def _check_cluster(cluster_id: int, bootstrap: int, local: LocalView) -> Refusal
 
 
 def check_flags(theirs: int, own: int, *, is_member: bool) -> Refusal | None:
-    """Return the refusal for another bootstrap id than this node's `own`. `is_member` is true if it has a cluster."""
+    """Return a refusal if the peer's bootstrap id (a hash of its initial-cluster flags) conflicts with `own`.
+
+    Return None if there is no conflict. `is_member` is True if this node already belongs to a cluster.
+    """
     if theirs and theirs != own == RESTORED_BOOTSTRAP_ID:
-        # The refusal is final, because empty members would else found an empty cluster beside the restored one.
+        # This node was restored from a backup and the dialer was not. Until this node has a cluster, it refuses with a
+        # final code, because the empty members would otherwise create an empty cluster next to the restored one.
         why = "the member that was called starts from a backup of etcd: restore the same backup on all members"
         return None if is_member else Refusal(RefusalCode.OTHER_FLAGS, why)
     if own and own != theirs == RESTORED_BOOTSTRAP_ID:
         why = "the member that was called was not restored: stop it, and restore the same backup there"
         return Refusal(RefusalCode.FLAGS_DIFFER, why)
     if theirs and own and theirs != own:
-        # Without a cluster, nobody knows which of the two has the right flags. One member with wrong flags must not
-        # keep out the others.
+        # While this node has no cluster, nobody knows which side has the correct flags, so the refusal is not final.
+        # One member with wrong flags must not lock out the others.
         return Refusal(
             RefusalCode.OTHER_FLAGS if is_member else RefusalCode.FLAGS_DIFFER,
             "--initial-cluster or --initial-cluster-token differ between the two members: give all members the same",
@@ -300,8 +322,9 @@ def _check_dialer_release(hello: Hello, local: LocalView) -> Refusal | None:
     row = local.members.get(hello.member)
     is_late_founder = hello.bootstrap_id and not hello.cluster_id and row is not None and not row.incarnation
     if refusal is not None and is_late_founder and hello.purpose is Purpose.MESSAGES:
-        # It was cut off while the others began, and would wait for a leader forever. A running node of an earlier
-        # release stops, and shows the text, only for a code that is about its data directory.
+        # This initial member was cut off while the others formed the cluster, and would wait for a leader forever.
+        # Change the refusal code, because a running node of an earlier release stops and shows the text only for a code
+        # that concerns its data directory.
         return evolve(refusal, code=RefusalCode.OTHER_INCARNATION)
     return refusal
 
@@ -335,8 +358,9 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
             f"member {member:x} was removed from the cluster, and its id never returns: stop it; to use the host "
             f"again, move its --data-dir aside and {start}",
         )
-    # A member that lags does not know the members that were added since, and one of them may be its leader. The
-    # cluster's id rules out a mistake. Only TLS keeps impostors out: see `check_certificate_names`.
+    # Accept an unknown member if it has this cluster's id: this node may lag and not know recently added members, one
+    # of which may be the leader. The cluster id rules out misconfiguration, but only TLS keeps impostors out: see
+    # `check_certificate_names`.
     is_vouched_for = bool(hello.cluster_id and hello.cluster_id == local.cluster_id)
     if local.members and member not in local.members and not is_vouched_for:
         return Refusal(
@@ -347,15 +371,17 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
     boot_id = boot_id_of(hello)
     is_rejoining = hello.evidence is not None and hello.evidence.is_rejoining
     if responder is not None and responder.boot_id != boot_id and (is_rejoining or responder.boot_id[0] == boot_id[0]):
-        # S1: the member is whoever answers at its registered address.
+        # S1: the real member is the process that answers at its registered address, and the dialer is a different one.
         return _not_the_responder(hello, responder)
     if refusal := _check_history(member, boot_id, hello.evidence, local):
         return refusal
-    # What was acknowledged binds the published incarnation. A new one would be refused for the same loss forever.
+    # Earlier acknowledgements are held only against the incarnation that is published in the log. Otherwise a member
+    # that took a new incarnation after a rollback would be refused for the same lost entries forever.
     is_published = member in local.members and local.members[member].incarnation == boot_id[0]
     acknowledged = local.acknowledged.get(member) if is_published else None
     if has_lost_acknowledged(acknowledged, hello.last_index, hello.evidence) and local.has_majority_without(member):
-        # S1: committed entries may rest on its acknowledgement. Others may be truncated from its log.
+        # S1: entries may have been committed on the strength of this member's acknowledgement, so losing them gets it
+        # refused. Only committed entries are checked, because uncommitted ones may legitimately be truncated.
         return Refusal(
             RefusalCode.LOST_ENTRIES,
             f"the log of member {member:x} ends at {hello.last_index}, below what it acknowledged or in an earlier "
@@ -365,12 +391,17 @@ def _check_sender(hello: Hello, local: LocalView, responder: Responder | None) -
 
 
 def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
-    """A network can hold up a hello until its member has started again. Only the sender knows that it still runs."""
+    """Return the refusal for a hello whose sender is not the process that answers at the member's address.
+
+    The sender is either a clone or an earlier start of the member, whose hello was delayed in the network until after a
+    restart. Only the sender can tell which, because it knows whether it is still running.
+    """
     former = responder.evidence.former if responder.evidence is not None else ()
     member = hello.member
     (incarnation, boot, _) = responder.boot_id
     is_earlier = hello.incarnation in former or (hello.incarnation == incarnation and hello.boot < boot)
-    # A copy that runs an earlier release would not stop for this code.
+    # Send `EARLIER_START` only to releases that know it. A clone that runs an older release would not stop on that
+    # code.
     if is_earlier and numbers_of(hello.release.name) >= (0, 5):
         late = "this hello is of an earlier start, and only late if that has ended"
         return Refusal(RefusalCode.EARLIER_START, f"{late}; else {clone_error(member, responder)}")
@@ -379,7 +410,8 @@ def _not_the_responder(hello: Hello, responder: Responder) -> Refusal:
 
 def _check_history(member: int, boot_id: BootId, evidence: RollbackEvidence | None, local: LocalView) -> Refusal | None:
     if evidence is not None and local.went_on_without(*evidence.held):
-        # S1: two histories must not be mixed unnoticed. It would answer with writes that the others do not have.
+        # S1: the member committed an entry that the rest of the cluster has lost, so their histories have diverged and
+        # must not be mixed silently. The member would serve writes that the others do not have.
         term, index = evidence.held
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
@@ -388,7 +420,8 @@ def _check_history(member: int, boot_id: BootId, evidence: RollbackEvidence | No
             f"--data-dir, because nothing else has the lost writes; then {_REMEDY.format(member)}",
         )
     if boot_id[0] in local.rolled_back.get(member, ()):
-        # Refuse until the member takes a new incarnation. Otherwise it would count nowhere, and never learn why.
+        # This incarnation is known to be rolled back, so refuse it until the member takes a new one. If it were
+        # accepted, it would count in no quorum and never learn why.
         return Refusal(
             RefusalCode.OLD_BOOT,
             f"the data directory of member {member:x} was rolled back to an older copy; "
@@ -396,11 +429,13 @@ def _check_history(member: int, boot_id: BootId, evidence: RollbackEvidence | No
         )
     row = local.members.get(member)
     if evidence is not None and evidence.is_rejoining and row is not None and row.incarnation not in (0, boot_id[0]):
-        # S33, S35: it is accepted once the cluster has published its new incarnation, or cannot do so without it.
+        # S33, S35: a rejoining member is accepted only once the cluster has published its new incarnation, or if the
+        # cluster cannot publish anything without this member.
         return None if local.counts_rolled_back else _rejoining(member)
     refusal = _check_boot_id(member, boot_id, evidence, local)
     if refusal is not None and refusal.code is RefusalCode.OLD_BOOT and not local.has_majority_without(member):
-        # Its vote is still bound by what the others know: see `raft.vote_guard`.
+        # Accept the rolled-back member, because there is no majority without it. Its vote is still restricted by what
+        # the other members know: see `raft.vote_guard`.
         return None
     return refusal
 
@@ -414,14 +449,18 @@ def _rejoining(member: int) -> Refusal:
 
 
 def _check_boot_id(member: int, boot_id: BootId, evidence: RollbackEvidence | None, local: LocalView) -> Refusal | None:
-    """S1: a member keeps its incarnation, its boots rise, and each boot has one nonce."""
+    """Return a refusal if a member's boot id contradicts what is known about that member, else None.
+
+    S1: a member keeps its incarnation, its boot counter never decreases, and each boot has exactly one nonce.
+    """
     row = local.members.get(member)
     known = local.peers.get(member, (0, 0, 0))
     former = evidence.former if evidence is not None else ()
-    # The log decides, because a member that never joined may have been accepted again since it was seen here.
+    # The incarnation in the log takes precedence over the one last seen here, because a member that never finished
+    # joining may since have been accepted with a new data directory.
     expected = (row.incarnation if row is not None else 0) or known[0] or boot_id[0]
-    # A rolled-back member may have been published again since. This node may have to learn that from the member
-    # itself, if that one leads.
+    # A different incarnation is acceptable if the member was rolled back and has been published again since. If that
+    # member is now the leader, this node can only learn of the new incarnation from the member itself.
     if boot_id[0] != expected and expected not in former and not _was_published_since(evidence, local):
         return Refusal(
             RefusalCode.OTHER_INCARNATION,
@@ -446,9 +485,10 @@ def _check_boot_id(member: int, boot_id: BootId, evidence: RollbackEvidence | No
 
 
 def _was_published_since(evidence: RollbackEvidence | None, local: LocalView) -> bool:
-    """Return whether a rolled-back member was published again by an entry that is not applied here yet.
+    """Return whether a rolled-back member's new incarnation may be published in an entry that is not applied here yet.
 
-    After a second rollback, it may have forgotten the incarnation by which it is known here.
+    Its list of former incarnations is not enough to tell, because after a second rollback the member may have forgotten
+    the incarnation by which this node knows it.
     """
     if evidence is None or not evidence.former or evidence.is_rejoining:
         return False
@@ -456,12 +496,18 @@ def _was_published_since(evidence: RollbackEvidence | None, local: LocalView) ->
 
 
 def _rejoin_remedy(member: int, evidence: RollbackEvidence | None) -> str:
-    """Return how a rolled-back member can rejoin. The first release sends no evidence, and stops instead."""
+    """Return the advice, for a refusal text, on how a rolled-back member can rejoin.
+
+    A member of the first release sends no `evidence`. It cannot rejoin by itself, and stops instead.
+    """
     return _REJOINS if evidence is not None else _CANNOT_REJOIN.format(_REMEDY.format(member))
 
 
 def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:
-    """Return the id of a member that does not know it yet (S2)."""
+    """Return the member id for a joining node that does not know its id yet, or a refusal (S2).
+
+    The member is looked up by the peer URLs in the hello.
+    """
     if not local.cluster_id:
         return Refusal(RefusalCode.NOT_READY, "this member has no cluster yet: try again")
     waiting = _members_at(hello, local)
@@ -482,7 +528,7 @@ def _check_joiner(hello: Hello, local: LocalView) -> int | Refusal:
 
 
 def _members_at(hello: Hello, local: LocalView) -> list[Member]:
-    """Return the members that have a peer URL of the dialer."""
+    """Return the members, other than removed ones, that share a peer URL with the sender of the hello."""
     urls = set(hello.peer_urls)
     return [row for row in local.members.values() if urls.intersection(row.peer_urls) and row.id not in local.removed]
 

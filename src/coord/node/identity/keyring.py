@@ -1,8 +1,9 @@
-"""Decides which key speaks for which member (S52). Pure.
+"""Decides which host key may act as which member (S52). This module does no I/O.
 
-A removed host still has the CA's key, so a certificate proves nothing. Only the key that the log has registered does.
-But a member needs a link to get the log, and its leader may have joined while it was down. So each welcome carries the
-keys that its sender knows, and a member takes newer ones from a key that it knows already.
+A removed host still has the CA's private key, so a valid certificate proves nothing. Only the key that is registered
+for a member in the log does. However, a member needs a link to receive the log, and the leader may have joined while
+this member was down. Each welcome therefore carries the member keys that its sender knows, and a member adopts a newer
+list if it already trusts the sender's key.
 """
 
 from __future__ import annotations
@@ -18,24 +19,29 @@ from coord.protocol.peer.member_keys import MemberKeys
 
 @define(eq=False)
 class Keyring:
-    """`learned` comes from the host's file or from another member. It counts while the applied state is older."""
+    """The host keys of the members, against which peer links are checked.
+
+    `learned` is a list of keys from this host's keys file or from another member. It takes precedence over the applied
+    state for as long as it is newer.
+    """
 
     learned: MemberKeys | None
     own_key: bytes
     applied: Callable[[], MemberKeys]
     is_current: Callable[[], bool]
-    """Returns whether a leader confirms that the applied state is current."""
+    """Returns whether a leader confirms that this member's applied state is up to date."""
     is_registered: Callable[[int, bytes], bool]
-    """Returns whether the applied state has this key for a member that stays."""
+    """Called with a member id and a key. Returns whether the applied state has that key for that member, and the member
+    has not been removed."""
 
     @classmethod
     def without_state(cls, learned: MemberKeys | None = None) -> Keyring:
-        """Return the keyring of a process that applies no log: it has no cluster yet, or has stopped serving."""
+        """Return a keyring for a process that applies no log, because it has no cluster yet or has stopped serving."""
         return cls(learned, b"", MemberKeys, is_current=lambda: False, is_registered=lambda member, key: False)
 
     @property
     def newest(self) -> MemberKeys:
-        """The keys that count."""
+        """The member keys in effect: the learned ones if they are newer, otherwise those of the applied state."""
         applied = self.applied()
         learned = self.learned
         if learned is None or applied.cluster_id not in (0, learned.cluster_id) or learned.index <= applied.index:
@@ -44,43 +50,59 @@ class Keyring:
 
     @property
     def is_required(self) -> bool:
-        """True if links are checked at all."""
+        """True if the cluster requires registered keys on peer links. Otherwise keys are not checked at all."""
         return self.newest.keys is not None
 
     def allows(self, member: int, key: bytes) -> bool:
-        """Return whether a link with this key may count as `member`."""
+        """Return whether a peer that presents this key may act as `member`."""
         keys = self.newest.keys
         return keys is None or keys.get(member) == key
 
     def knows(self, key: bytes) -> bool:
-        """Return whether the answers of this key count. A member that has lost its disk has its key, and a new id."""
+        """Return whether answers from a peer with this key can be trusted, whichever member the key belongs to.
+
+        The member id is ignored, because a host that has lost its disk keeps its key but gets a new id.
+        """
         keys = self.newest.keys
         return keys is None or key in keys.values() or key == self.own_key != b""
 
     def is_member(self, member: int, key: bytes) -> bool:
-        """Return whether this is the registered key of a present member, even if the cluster requires no keys."""
+        """Return whether `key` is the registered key of the current member `member`.
+
+        Unlike `allows`, this demands a registered key even if the cluster does not require keys.
+        """
         return self.is_registered(member, key) and self.allows(member, key)
 
     def learn(self, keys: MemberKeys, key: bytes) -> bool:
-        """Take the keys in a welcome from `key`, if they are news. Return whether they are."""
+        """Adopt the member keys from a welcome if they are newer and the sender's `key` is trusted.
+
+        Return whether they were adopted.
+        """
         newest = self.newest
         if not self.knows(key) or self.is_current():
             return False
-        # An empty node may have the file of a cluster that was recovered since.
+        # Keys of a different cluster are adopted only by a node without a cluster, whose keys file may date from before
+        # the cluster was recovered under a new id.
         is_news = keys.index > newest.index if keys.cluster_id == newest.cluster_id else not self.applied().cluster_id
         if is_news:
             self.learned = keys
         return is_news
 
     def forget_if_current(self) -> None:
-        """Drop what was learned. Else a made-up index would let one member's word outlast its removal."""
+        """Drop the learned keys once the applied state is known to be up to date.
+
+        Otherwise a member could send a list of keys with a made-up high index, which would stay in effect even after
+        that member was removed.
+        """
         if self.is_current():
             self.learned = None
 
     def check_hello(self, hello: Hello, key: bytes, answer: Welcome | Refusal, local: LocalView) -> Welcome | Refusal:
-        """Return the answer to a hello whose key is not its member's. `answer` is the one that ignores keys.
+        """Return the answer to a hello whose sender does not have the key of the member that it claims to be.
 
-        A probe only asks, and its answer has no secret. A replaced cluster and `coord recover` depend on that answer.
+        `answer` is what the answer would be if keys were ignored. Most probes still get that answer: a probe only asks
+        who is here, and the answer contains no secret. `coord recover` and the detection of a replaced cluster depend
+        on this.
         """
         if isinstance(answer, Refusal) and answer.code in (RefusalCode.REMOVED, RefusalCode.OTHER_CLUSTER):
             return answer
