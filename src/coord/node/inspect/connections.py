@@ -1,4 +1,7 @@
-"""Answers who is connected, to this member or to any. A user without the role `root` sees only its own connections."""
+"""Lists and closes client connections, on this member or across the cluster.
+
+A user without the role `root` sees only their own connections.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +30,13 @@ from coord.protocol.connections import ORDERS, Connection, sort_connections
 from coord.protocol.ops import Method
 
 _ANSWER_TIMEOUT_S = 1.0
-"""Twice the usual time, because a member goes over all its connections."""
+"""How long to wait for the other members' answers. This is twice the usual fan-out timeout, because each member has to
+go through all its connections."""
 
 
 @define(eq=False, repr=False)
 class Connections(Part):
-    """The handlers of `connections` and `client-close`, and of their parts for one member."""
+    """Handles the cluster-wide requests `connections` and `client-close`, and their per-member counterparts."""
 
     connected: ConnectedClients
     watches: WatchBroadcaster
@@ -50,7 +54,8 @@ class Connections(Part):
             found = [Connection(*row[: len(Connection._fields)]) for result in results for row in result[0]]
             count = sum(result[1] for result in results)
             if not sees_all and any(one.user != login.name for one in found):
-                # A member that lags may not know yet that this user has lost its permissions.
+                # Filter again here, because a lagging member may not know yet that this user has lost the role `root`,
+                # and may have returned other users' connections.
                 found = [one for one in found if one.user == login.name]
                 count = len(found)
             sort_connections(found, column, is_reversed)
@@ -73,7 +78,10 @@ class Connections(Part):
         self.reader.serializable(request, serve)
 
     def close_in_cluster(self, request: Request, user: str, address: str) -> None:
-        """Close connections at all members. Answer with their number, and name the members that gave no answer."""
+        """Close the matching client connections on all members.
+
+        The answer has the number of closed connections, and lists the members that did not respond.
+        """
         _check_choice(user, address)
 
         def merge(answers: list[Answer]) -> list[Any]:
@@ -135,7 +143,7 @@ class Connections(Part):
         return not self.machine.auth.is_enabled or self.machine.auth.is_root(login.name)
 
     def _lags(self, budget: SliceBudget) -> Steps[Counter[Activity]]:
-        """Return how many revisions the slowest watch of each connection lags."""
+        """Return, for each connection, how many revisions its slowest watch is behind the store."""
         behind = Counter[Activity]()
         for watch_set in self.watches.watch_sets():
             if isinstance(sink := watch_set.sink, ClientSink):

@@ -12,11 +12,15 @@ from coord.observe.recent import ProcessLines, page
 
 
 class EventPages(Part):
-    """Serves the events of this process. Who names an earlier `boot` first gets those that were saved since then."""
+    """Serves pages of this node's recent log events.
+
+    A request that names an earlier `boot` (process start) first gets the saved events from that boot onwards, and then
+    those of the current process.
+    """
 
     def handle(self, request: Request, after_seq: int = 0, boot: int = 0) -> None:
         """Answer a request, whose arguments and permissions have been checked."""
-        assert isinstance(self.log, Log)  # to all other parts it is only a function
+        assert isinstance(self.log, Log)  # other parts use the log only as a callable
         recent = self.log.recent
         own = ProcessLines(self.options.boot, "", recent.lines)
         for process in (*(one for one in self._of_this_cluster(recent.earlier) if 0 < boot <= one.boot), own):
@@ -28,8 +32,12 @@ class EventPages(Part):
         self.outbox.reply(request.sink, reply_value(request.request_id, 0, result))
 
     def _of_this_cluster(self, earlier: list[ProcessLines]) -> list[ProcessLines]:
-        """Leave out the time before `coord recover`. The old cluster's quorum would seem to be lost for ever."""
+        """Return the saved events of earlier processes, without those from before the cluster id last changed.
+
+        After `coord recover`, the old cluster's events would make it look as if its quorum were still lost.
+        """
         ours = ("", show_id(self.machine.cluster_id))
-        # A member that had not flushed its store yet may not know its cluster until it has a leader.
+        # Filter nothing while the cluster id is unknown. A member that had not yet flushed its store may not know its
+        # cluster id until it hears from a leader.
         others = [one.boot for one in earlier if one.cluster not in ours and self.machine.cluster_id]
         return [one for one in earlier if one.boot > max(others, default=0)]

@@ -1,4 +1,4 @@
-"""Judges the health of a cluster by its members' reports, and says it in words. Pure."""
+"""Judges the health of a cluster from its members' reports, and summarizes it in a sentence. It does no I/O."""
 
 from __future__ import annotations
 
@@ -21,19 +21,25 @@ _NUMBERS: Final = ("no", "one", "two", "three", "four")
 
 @frozen
 class Heard:
-    """What the node that is asked has heard of a member. One of an older release is reachable, and has no report."""
+    """What the node that serves the overview has learned about one member.
+
+    A member that runs an older release is reachable, but has no report.
+    """
 
     member: int
     name: str
     is_reachable: bool
     report: Report | None = None
     silence: str = ""
-    """Why there is no report."""
+    """The reason why this member gave no report, if it gave none."""
 
 
 @frozen
 class MemberHealth:
-    """`problem` is empty if the member does its part. `lag` counts the committed entries that it has not applied."""
+    """The health of one member.
+
+    `problem` is empty if the member works normally. `lag` is the number of committed entries that it has not applied.
+    """
 
     role: str
     lag: int | None
@@ -42,7 +48,11 @@ class MemberHealth:
 
 @frozen
 class Health:
-    """`may_fail` counts the voters that can stop before the quorum is lost. It is below 0 without a quorum."""
+    """The health of the cluster.
+
+    `may_fail` is the number of further voters that can fail without losing the quorum. It is negative if there is no
+    quorum.
+    """
 
     state: str
     summary: str
@@ -53,7 +63,8 @@ class Health:
 def judge(own_name: str, members: Sequence[Heard], configuration: Configuration, alarms: Collection[str]) -> Health:
     """Return the health of the cluster, as the member `own_name` sees it."""
     reports = {one.member: one.report for one in members if one.report is not None}
-    # A leader that was cut off may not know yet that there is a newer term.
+    # Take the leader from the report with the highest term, because a leader that was cut off may not know yet that
+    # there is a newer term.
     leader = max(((report.term, report.leader) for report in reports.values()), default=(0, 0))[1]
     leading = reports.get(leader)
     followers = {one.member: one for one in leading.followers} if leading is not None else {}
@@ -81,7 +92,8 @@ def judge(own_name: str, members: Sequence[Heard], configuration: Configuration,
         state = UNAVAILABLE
         summary = f"No quorum: {own_name} reaches {len(reached & voters)} of {len(voters)} voters"
     elif not leader:
-        # Members that give no report may have a leader, and then a candidate's pre-vote elects nobody.
+        # Claim that an election is under way only if a quorum has reported. The members that gave no report may still
+        # have a leader, in which case a candidate's pre-vote elects nobody.
         has_candidate = any(report.role == "candidate" for report in reports.values())
         is_electing = has_candidate and _spare(configuration, set(reports)) >= 0
         why = "an election is under way" if is_electing else f"{own_name} hears none"
@@ -120,7 +132,11 @@ def _role(one: Heard, leader: int, configuration: Configuration) -> str:
 
 
 def _lag(report: Report | None, follower: Follower | None, committed: int) -> int | None:
-    """Prefer what the leader knows. Reports are made at different times, which under load would look like lag."""
+    """Return how many committed entries a member lags behind, or None if that is unknown.
+
+    The leader's view of the follower is preferred. The members' own reports are made at slightly different times, and
+    under load that difference would look like lag.
+    """
     if follower is not None and follower.match:
         return max(0, committed - follower.match, report.committed - report.applied if report else 0)
     if report is None:
@@ -129,12 +145,15 @@ def _lag(report: Report | None, follower: Follower | None, committed: int) -> in
 
 
 def _problem(one: Heard, leader: int, follower: Follower | None, configuration: Configuration) -> str:
-    """Return the rest of a sentence that begins with the member's name. The leader knows best whom it hears."""
+    """Return what is wrong with a member, as a phrase to follow its name, or an empty string.
+
+    Whether the leader hears the member takes precedence over whether this node can reach it.
+    """
     if follower is not None and not follower.is_heard:
         return "is cut off from the leader" if one.is_reachable else "does not answer"
     if follower is None and not one.is_reachable:
         return "does not answer"
     if one.member in configuration.blank:
         return "has not joined yet"
-    # Without a leader no member is ready, and that is no fault of any.
+    # Report "not ready" only if there is a leader. Without one, no member is ready, and that is not the member's fault.
     return "is not ready" if leader and one.report is not None and one.report.problem else ""

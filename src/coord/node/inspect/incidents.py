@@ -1,7 +1,8 @@
-"""Answers `incidents`: fetches the new events of all members, and lets the rules of `coord explain` read them.
+"""Answers `incidents`: fetches new log events from all members, and runs the rules of `coord explain` on them.
 
-Nothing runs while nobody asks. Requests that come together share one search.
-The members are asked in the node's own name, because each user gets its part of that search.
+No work is done unless somebody asks. Concurrent requests share one search through the events. The events are fetched
+with the node's own privileges rather than the user's, because the search is shared. Each user is then shown only the
+part that they may see.
 """
 
 from __future__ import annotations
@@ -39,12 +40,14 @@ from coord.protocol.ops import Method
 from coord.protocol.requests import Access
 
 FRESH_S: Final = 0.5
-"""The members are not asked more often."""
+"""Fetched events count as fresh for this long, so the members are asked at most once in this interval."""
 _PAUSE_PER_WORK: Final = 300
-"""After a search, the next one waits this many times as long as it took. So searches take 0.3 % of a processor."""
+"""After a search through the events, the next one waits this many times as long as the last one took. This limits
+searches to 0.3 % of a CPU."""
 _PAUSE_S_MAX: Final = 30.0
 _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
-"""A page has the lines of one process."""
+"""The most pages of events to fetch from one member in one go. A page holds lines of only one process, so each saved
+earlier process needs an extra page."""
 _LINE_WORK: Final = 4
 _OF_USERS: Final = re.compile("|".join(user_incidents.EVENTS).encode())
 _ONLY_OWN: Final = "You see only your losses, and what quotas and limits did to you. The role root sees all."
@@ -52,7 +55,10 @@ _ONLY_OWN: Final = "You see only your losses, and what quotas and limits did to 
 
 @define
 class _Events:
-    """What one member has logged. It outlives the member's process, and needs no answer of it."""
+    """The log events fetched so far from one member.
+
+    They stay available when that member restarts or stops answering.
+    """
 
     name: str = ""
     boot: int = 1
@@ -72,7 +78,7 @@ class _Events:
 
 @define(eq=False)
 class Incidents:
-    """Owns the members' events, and what the rules have found in them."""
+    """Caches the log events of all members, and the incidents that the `coord explain` rules have found in them."""
 
     fan_out: FanOut
     reader: Reader
@@ -91,10 +97,11 @@ class Incidents:
     _search_s: float = 0.0
     _next_search_at: float = -inf
     _encoded: dict[bool, list[bytes]] = field(factory=dict)
-    """The newest incidents on the wire, with and without evidence."""
+    """The newest incidents in wire encoding, keyed by whether they include their evidence."""
     _count: int = 0
     _besides: bytes = encode([]) * 3
-    """What the events do not cover, the changes and the warnings, on the wire."""
+    """The last three fields of the response, already encoded: notes on what the events do not cover, the changes, and
+    the warnings."""
     _read: list[Logs] = field(factory=list)
     _unseen: list[str] = field(factory=list)
 
@@ -175,7 +182,8 @@ class Incidents:
             self._search_s = 0.0
             self._has_news = False
             self._has_news_of_users = False
-        # The search belongs to no request. If this one is cancelled, the next one goes on with it.
+        # The search is shared between requests. If this request is cancelled, the next one continues the search where
+        # it left off.
         while self._search is not None:
             self._step(self._search)
             yield
@@ -192,7 +200,7 @@ class Incidents:
         try:
             return self._may(Access.WRITE, user, prefix)
         except ApiError:
-            return True  # the user was deleted since, so its permissions are unknown
+            return True  # the user has since been deleted, so its permissions are unknown
 
     def _may(self, access: Access, user: str, prefix: str) -> bool:
         auth = self.machine.auth
@@ -201,7 +209,8 @@ class Incidents:
 
     def _own(self, viewer: user_incidents.Viewer, limit: int, has_evidence: bool, unseen: list[str]) -> Steps[bytes]:
         if self._has_news_of_users:
-            # Who has just lost a lock asks once, and must not conclude that the cluster knows nothing.
+            # Say that newer events have not been searched yet. A user who has just lost a lock asks only once, and must
+            # not conclude that the cluster knows nothing about it.
             wait_s = max(1, ceil(self._next_search_at - self.clock()))
             unseen.append(f"The newest events are not read yet. Ask again in {wait_s} s.")
         found, omitted = yield from user_incidents.own_incidents(self._read, viewer, SliceBudget().should_yield)
@@ -213,7 +222,7 @@ class Incidents:
         try:
             self._search = search if next(search, True) is None else None
         except Exception:
-            self._search = self._find()  # or the next request would get the old incidents as if they were all
+            self._search = self._find()  # restart, or the next request would get stale results as complete
             raise
         self._search_s += self.clock() - began
         self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)
@@ -262,7 +271,10 @@ def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:
 
 
 def _write_of(event: dict[str, Any]) -> tuple[int, str]:
-    """Return the revision and the lease of a line, by which `coord explain` matches it to a write of the history."""
+    """Return the revision and the lease id in a log event, or 0 and an empty string if it has none.
+
+    `coord explain` uses them to match the event to a write in the store's history.
+    """
     revision = event.get("revision")
     lease = event.get("lease")
     return revision if type(revision) is int and revision > 0 else 0, lease if type(lease) is str else ""

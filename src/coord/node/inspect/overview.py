@@ -1,6 +1,7 @@
-"""Serves the overview of the cluster, and this member's report for it.
+"""Serves the overview of the cluster, and this member's report from which overviews are built.
 
-Every user gets what `status` and `member list` show. Requests a second, sync times and series need the role `root`.
+Every user gets the information that `status` and `member list` show. Request rates, sync times and time series require
+the role `root`.
 """
 
 from __future__ import annotations
@@ -30,19 +31,23 @@ from coord.types import AlarmType, Role
 _ROLES: Final = {role: role.name.lower().removeprefix("pre_") for role in Role}
 _ALARMS: Final = {int(alarm): alarm.name for alarm in AlarmType}
 _CLOCK_SKEW_MS_MAX: Final = 1000
-"""The times of revisions are good to a second only if the clocks are."""
+"""A member whose clock differs from this node's by more than this gets a warning. The recorded times of revisions are
+accurate to a second only if the clocks are."""
 
 
 @define(eq=False)
 class Overview:
-    """Only reads from the node."""
+    """Handles the `overview` and `member-report` requests. It only reads the node's state, and never changes it."""
 
     node: Node
     _sampler: Sampler = field(factory=Sampler)
     _series: Series = field(factory=Series)
 
     def connect(self) -> Callable[[], None]:
-        """Serve both methods. Return what the node must call each second."""
+        """Register the handlers of `overview` and `member-report`.
+
+        Return a callback that samples the node's load, which the node must call every second.
+        """
         self.node.dispatcher.add(Method.OVERVIEW, self._overview)
         self.node.dispatcher.add(Method.MEMBER_REPORT, self._report)
         return lambda: self._sampler.note(self._reading())
@@ -110,11 +115,15 @@ class Overview:
         self.node.fan_out.ask(request.sink.login, Method.MEMBER_REPORT, request.arguments, done)
 
     def present(self, answers: list[Answer]) -> tuple[str, Present]:
-        """Return the cluster's id, and the same judgement for the rules of `coord explain`."""
+        """Return the cluster id and the cluster's current health, in the form that `coord explain`'s rules need.
+
+        `answers` are the members' reports.
+        """
         members, alarms, health = self._judge(answers)
         rows = self.node.members.by_id()
         cluster = self.node.cluster_id
-        # A learner that was never started is a change under way.
+        # A learner that has never been started is part of a membership change in progress, and is not reported as a
+        # problem.
         awaited = {member for member, row in rows.items() if row.is_learner and not row.client_urls}
         problems = {
             one.name: problem_of(health.members[one.member].problem, one.report.problem if one.report else one.silence)
@@ -124,7 +133,7 @@ class Overview:
         has_quorum = health.may_fail >= 0 and any(one.role == LEADER for one in health.members.values())
         answering = frozenset(one.name for one in members if one.is_reachable)
         log = self.node.env.log
-        assert isinstance(log, Log)  # its clock is that of the events
+        assert isinstance(log, Log)  # use the log's clock, which also timestamps the events
         now = Present(log.now_ms / 1000, health.summary, has_quorum, problems, frozenset(alarms), answering)
         return f"{cluster:x}" if cluster else "", now
 
@@ -168,11 +177,12 @@ class Overview:
         return int(1000 * self.node.env.wall_clock())
 
     def _warnings(self, report: Report, asked_ms: int) -> list[str]:
-        # The report was made between the question and now, so a slow answer never looks like a wrong clock.
+        # The report was created some time between our request and now. Only a timestamp outside that interval counts as
+        # skew, so that a slow answer is never mistaken for a wrong clock.
         skew_ms, side = max((report.now_ms - self._now_ms(), "ahead of"), (asked_ms - report.now_ms, "behind"))
         if skew_ms <= _CLOCK_SKEW_MS_MAX:
             return report.warnings
-        # Clients read this text: see `client/recipes/workers/once/clock_skew.py`.
+        # Clients parse this text, so keep its wording: see `client/recipes/workers/once/clock_skew.py`.
         skew = f"its clock is {skew_ms / 1000:.0f} s {side} that of {self.node.name}"
         return [*report.warnings, f"{skew}, so the times of revisions may be wrong"]
 

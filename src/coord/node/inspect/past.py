@@ -1,4 +1,4 @@
-"""Serves the methods that read the past. They wait for a ReadIndex, as ranges do."""
+"""Serves the methods that read the store's history. Like range reads, they first wait for a ReadIndex round."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _READS: Final[dict[int, Callable[..., bytes | Steps[bytes | None]]]] = {
 
 
 def serve_past(dispatcher: Dispatcher) -> None:
-    """Add the handlers to a dispatcher."""
+    """Register the handlers of the history methods with a dispatcher."""
 
     def handle(request: Request, *arguments: Any) -> None:
         dispatcher.reader.queue(request, partial(_READS[request.method], dispatcher.machine, *arguments))

@@ -1,4 +1,7 @@
-"""What one member says of itself for the overview: coord.cddl's `member-report-result`. Pure."""
+"""The report that one member gives about itself for the cluster overview. This module does no I/O.
+
+Its wire format is `member-report-result` in coord.cddl.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,11 @@ class Follower(NamedTuple):
 
 
 class Report(NamedTuple):
-    """`problem` says why the member is not ready, or is empty. Load and samples are for the role `root`."""
+    """One member's report on its own state.
+
+    `problem` says why the member is not ready, or is empty. `requests_per_s`, `sync_us` and `samples` are filled in
+    only for callers with the role `root`.
+    """
 
     role: str
     term: int
@@ -40,9 +47,11 @@ class Report(NamedTuple):
     samples: list[Any]
     now_ms: int
     flush_ms: int = 0
-    """The slowest recent flush of the store, also one that has not ended. Release 0.4 does not send it."""
+    """The duration of the slowest recent flush of the store, including one that is still running. Release 0.4 does not
+    send this field."""
     round_trips_us: Sequence[Sequence[int]] = []
-    """Pairs of a linked member and the least recent round trip to it. Release 0.5 does not send them."""
+    """A `[member, microseconds]` pair for each connected member, with the shortest of the recent round trips to it.
+    Release 0.5 does not send this field."""
 
 
 def _fields(names: tuple[str, ...], *kinds: Any) -> tuple[Field, ...]:
@@ -74,5 +83,5 @@ def read_report(items: Any) -> Report:
 
 
 def round_trips_of(reports: Mapping[int, Report]) -> RoundTrips:
-    """Return what the members with these reports have measured."""
+    """Return the round-trip times in seconds from these reports, by reporting member and then by peer."""
     return {member: {other: us / 1e6 for other, us in report.round_trips_us} for member, report in reports.items()}

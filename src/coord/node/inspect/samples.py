@@ -1,7 +1,7 @@
-"""A member's load: now, and at each step of the last 15 minutes. Pure.
+"""Tracks a member's load, both right now and in five-second steps over the last 15 minutes. It does no I/O.
 
-The node reads its counters once a second, in a tick that it has anyway. So requests cost nothing more, and an idle node
-sleeps as long as before.
+The node reads its counters once a second, during a tick that runs anyway. Sampling therefore adds no cost to requests,
+and does not wake an idle node more often.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _RECENT_READINGS: Final = 3
 
 
 class Reading(NamedTuple):
-    """A node's counters at one time. `writing_s` is the age of the write to the log that is under way."""
+    """A node's counters at one moment. `writing_s` is how long the current write to the log has been running."""
 
     at: float
     requests: int
@@ -33,14 +33,17 @@ class Reading(NamedTuple):
         return round((self.requests - earlier.requests) / (self.at - earlier.at)) if self.at > earlier.at else 0
 
     def sync_us(self, earlier: Reading) -> int:
-        """Return the mean time of the syncs since then, or 0 if there was none. One that hangs counts at once."""
+        """Return the mean duration in microseconds of the log syncs since an earlier reading, or 0 if none ran.
+
+        If a write that is still running has already taken longer than that, its duration is returned instead.
+        """
         syncs = self.syncs - earlier.syncs
         took_s = max((self.synced_s - earlier.synced_s) / syncs if syncs else 0.0, self.writing_s)
         return max(round(took_s * 1e6), min(syncs, 1))
 
 
 class Sample(NamedTuple):
-    """One step of one member. `age` counts the steps that have ended since."""
+    """One member's load during one five-second step. `age` is the number of steps that have ended since then."""
 
     age: int
     requests_per_s: int
@@ -50,13 +53,13 @@ class Sample(NamedTuple):
 
 
 def step_at(now: float) -> int:
-    """Return the number of the last step that has ended."""
+    """Return the number of the last `STEP_S`-second step that has ended by the time `now`."""
     return int(now // STEP_S) - 1
 
 
 @define
 class Sampler:
-    """Keeps the samples of this member. A step in which it did not run has none."""
+    """Keeps this member's load samples. There is no sample for a step during which the process was not running."""
 
     _recent: deque[Reading] = field(factory=lambda: deque(maxlen=_RECENT_READINGS))
     _step_began: Reading | None = None
@@ -65,7 +68,7 @@ class Sampler:
     _samples: deque[tuple[int, Sample]] = field(factory=lambda: deque(maxlen=STEPS))
 
     def note(self, reading: Reading) -> None:
-        """Take the reading of this second."""
+        """Record this second's reading of the counters, and add a sample if a step has just ended."""
         began = self._step_began = self._step_began or reading._replace(syncs=0, synced_s=0.0)
         if reading.syncs > (before := self._recent[-1] if self._recent else began).syncs:
             self._last_sync_us = reading._replace(writing_s=0.0).sync_us(before)
@@ -80,38 +83,42 @@ class Sampler:
 
     @property
     def last_step(self) -> int:
-        """The step of the newest sample."""
+        """The number of the five-second step in which the newest sample was taken, or 0 if there is no sample."""
         return self._samples[-1][0] if self._samples else 0
 
     def load(self, reading: Reading) -> tuple[int, int]:
-        """Return the requests a second and the sync time of the last few seconds. An idle disk keeps its last time."""
+        """Return the requests per second and the log sync time in microseconds, over the last few seconds.
+
+        If there was no sync in that time, the last measured sync time is returned.
+        """
         earlier = self._recent[0] if self._recent else reading
         return reading.requests_per_s(earlier), reading.sync_us(earlier) or self._last_sync_us
 
     def samples(self) -> list[list[int]]:
-        """Return the samples for the wire. Members share no clock, so each names its age."""
+        """Return the samples in wire format. Each has an age rather than a time, because members share no clock."""
         last = self.last_step
         return [[last - step, *sample[1:]] for step, sample in self._samples if last - step < STEPS]
 
 
 @define
 class Series:
-    """Merges the samples of all members.
+    """Merges the load samples of all members into time series for the cluster.
 
-    It keeps what each has said. Otherwise the past of a chart would change when a member dies, or starts again.
+    It remembers the samples that each member has reported. Otherwise the past part of a chart would change whenever a
+    member dies or restarts.
     """
 
     _steps: dict[int, dict[int, Sample]] = field(factory=dict)
-    """By step and by member."""
+    """The samples, by step number and then by member id."""
 
     def add(self, member: int, samples: Iterable[Sample], last_step: int) -> None:
-        """Take a member's samples. The one of age 0 belongs to `last_step`."""
+        """Store a member's samples. Their ages are counted back from the step `last_step`."""
         for sample in samples:
             if sample.age < STEPS:
                 self._steps.setdefault(last_step - sample.age, {})[member] = sample
 
     def to_wire(self, last_step: int) -> list[Any]:
-        """Return coord.cddl's `series`, and forget what is older."""
+        """Return the series up to `last_step` as coord.cddl's `series`, and discard steps older than 15 minutes."""
         steps = range(last_step - STEPS + 1, last_step + 1)
         self._steps = {step: self._steps[step] for step in steps if step in self._steps}
         rows = [_merged(self._steps[step].values()) if step in self._steps else (None,) * 4 for step in steps]

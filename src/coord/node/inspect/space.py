@@ -1,6 +1,7 @@
-"""Answers what fills the store, and lists keys as a tree. A user sees only the keys that it may read.
+"""Answers requests about what fills the store, and lists keys as a tree. Users see only keys that they may read.
 
-All are reads in slices. So they wait for a ReadIndex round, and end at their deadline or with their connection.
+All these requests are reads that run in slices. Like other reads, they wait for a ReadIndex round, and are aborted at
+their deadline or when their connection closes.
 """
 
 from __future__ import annotations
@@ -29,8 +30,9 @@ class Space:
     def disk_usage(
         self, request: Request, prefix: bytes = b"", depth: int = 0, limit: int = 0, is_serializable: bool = False
     ) -> None:
-        """Answer with keys and bytes by prefix."""
-        # Each row repeats the prefix, which can be as large as a key.
+        """Answer with the number of keys and bytes stored under each sub-prefix of `prefix`."""
+        # Limit the number of rows by their size too, because each row repeats the prefix, which can be as long as a
+        # key.
         limit = min(limit or LISTED_DEFAULT, LISTED_MAX, 1 + RANGE_PAGE_BYTES // (len(prefix) + NAME_BYTES_MAX))
         sink = request.sink
 
@@ -48,7 +50,7 @@ class Space:
         text: bytes = b"",
         is_serializable: bool = False,
     ) -> None:
-        """Answer with one page of a level of the tree, or of a search."""
+        """Answer with one page of the entries directly under `prefix`, or of the keys that match a search `text`."""
         sink = request.sink
 
         def serve() -> Steps[bytes | None]:
@@ -61,7 +63,10 @@ class Space:
         self.reader.queue(request, serve, is_serializable=is_serializable)
 
     def quota_list(self, request: Request, is_serializable: bool = False) -> None:
-        """Answer with the quotas that can refuse the user's writes, and those whose keys it may all read."""
+        """Answer with the prefix quotas that the user may see.
+
+        These are the quotas that can refuse the user's writes, and those whose whole prefix the user may read.
+        """
         sink = request.sink
 
         def serve() -> Steps[bytes | None]:
@@ -87,7 +92,8 @@ class Space:
         compacted = machine.compact_revision
         revision = machine.revision
         view = self.reader.views.open(revision, ())
-        # S7: history counts too, so any later compaction has to wait with its removals.
+        # S7: old versions are counted too, so the view must hold back the removals of any later compaction until the
+        # count is done.
         view.oldest = compacted
         try:
             intervals = (yield from machine.auth.readable(user)).within(*prefix_interval(rows.prefix))

@@ -1,4 +1,4 @@
-"""What a member says of itself: its status, and the checks of its health."""
+"""Builds a member's own status, and the results of its readiness checks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from coord.types import AlarmType, Role
 
 
 def status(node: Node) -> dict[str, Any]:
-    """Return the fields of `endpoint status`, with etcd's names and in the order of the wire."""
+    """Return the fields of `endpoint status`, with etcd's names and in the order in which they are encoded."""
     return {
         "version": __version__,
         "dbSize": node.quota.size_bytes,
@@ -41,7 +41,7 @@ def health(node: Node) -> dict[str, ApiError | None]:
 
 
 def _why_failed(node: Node, check: Check, state: State) -> ApiError:
-    """Find the words for what the table has decided."""
+    """Return the error that explains why a readiness check fails. The life cycle's table of states decides that."""
     if check is Check.DATA_CORRUPTION:
         return errors.corrupt(_corrupt_remedy(node))
     if check is Check.NON_LEARNER:
@@ -82,6 +82,6 @@ def _corrupt_remedy(node: Node) -> str:
 
 
 def why_stalled(node: Node, stall_s: float) -> dict[str, object]:
-    """Return the fields of an event about a stall of the loop that has just ended."""
+    """Return the fields for the log event about a stall of the event loop that has just ended: duration and cause."""
     cause = node.env.explain_stall(stall_s)
     return {"ms": round(stall_s * 1000, 1), **cause}
