@@ -1,8 +1,8 @@
-"""Lets a blank member learn without a leader that its incarnation is published (S1).
+"""Lets a member learn without a leader that its incarnation is published in the log, so that its vote counts (S1).
 
-Normally it learns that from the entry that publishes it, and only a leader sends entries. If the leader dies before,
-the others may need this member's vote to elect a new one. So it asks them. The members in a welcome are applied by its
-sender, and therefore committed.
+Normally a member learns this from the log entry itself, but only a leader sends entries. If the leader dies first, the
+others may need this member's vote to elect a new one. The member therefore probes the others. The member list in a
+welcome has been applied by its sender, and is therefore committed.
 """
 
 from __future__ import annotations
@@ -19,30 +19,31 @@ from coord.protocol.peer.hello import Welcome
 
 @define(eq=False, repr=False)
 class Publication(Part):
-    """Asks the others whether this member is published, and calls `on_published` once it is."""
+    """Asks the other members whether this member's incarnation is committed, and calls `on_published` once it is."""
 
     incarnation: int
     members: KnownMembers
     on_published: Callable[[], None]
     is_known: bool = False
-    """True once another member has said that it applied the entry."""
+    """True once another member has reported that it applied the entry that publishes this member's incarnation."""
 
     @property
     def is_blank(self) -> bool:
-        """True while this member's vote counts nowhere."""
+        """True while this member counts in no quorum, because its incarnation is not yet published in the log."""
         return self.raft.member_id in self.raft.configuration.blank
 
     def set_incarnation(self, incarnation: int) -> None:
-        """Wait until another incarnation is published."""
+        """Switch to a new incarnation of this member, and start waiting for it to be published."""
         self.incarnation = incarnation
         self.is_known = False
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Check whether the sender of a welcome has applied this member's incarnation.
+        """Call `on_published` if a welcome shows that its sender has applied this member's incarnation.
 
-        S1: the others have committed that this data directory is the member, and no other one can be it any more. So
-        its vote and its acknowledgements count from now on, whether it has that entry or not. Everything committed
-        before is held by a majority without this member. Each majority with it includes one of those.
+        S1: the cluster has then committed that this data directory is the member, and no other directory can take its
+        place. Its votes and acknowledgements therefore count from now on, even if it does not have that entry yet. This
+        is safe because everything committed earlier is held by a majority that excludes this member, and any majority
+        that includes this member overlaps with that one.
         """
         is_published = any(
             row.id == self.raft.member_id and row.incarnation == self.incarnation for row in welcome.members
@@ -52,7 +53,10 @@ class Publication(Part):
             self.on_published()
 
     async def run(self) -> None:
-        """Ask the others as often as needed, until cancelled."""
+        """Probe the other members after each election timeout while this member is unpublished and knows no leader.
+
+        Runs until cancelled.
+        """
         while True:
             await trio.sleep(self.options.election_s)
             if self.is_blank and not self.raft.leader_id:

@@ -1,7 +1,7 @@
-"""Stops this node when most other members refuse its data directory for good (S1).
+"""Stops this node when most other members permanently refuse its data directory (S1).
 
-A data directory that was wiped, cloned or restored stays so. If the node kept running, it would only fill the logs, and
-look as if it could still come up.
+A data directory that was wiped, cloned or restored will never be accepted. If the node kept running, it would only fill
+the logs, and look as if it might still come up.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ _DATA_DIR_CODES = {
     RefusalCode.OTHER_INCARNATION: ReasonCode.OTHER_DIRECTORY,
     RefusalCode.COPIED: ReasonCode.SECOND_PROCESS,
 }
-"""Other final refusals are about URLs and flags. Somebody may correct those elsewhere."""
+"""The refusals that concern the data directory, with the reason that the node gives when it stops. Other final refusals
+concern URLs and flags, which an operator may correct on another host, so they do not stop this node."""
 
 
 @define
 class Refusals:
-    """Tracks which members refuse this one for its data directory."""
+    """Tracks which other members refuse this member because of its data directory."""
 
     member_id: int
     configuration: Callable[[], Configuration]
@@ -42,9 +43,10 @@ class Refusals:
         self._refusals.pop(member, None)
 
     def check(self) -> None:
-        """Raise `DataDirError` with the remedy if most other voters refuse this data directory for good.
+        """Raise `DataDirError`, with the remedy, if most other voters permanently refuse this data directory.
 
-        Without them, this member could never be part of a quorum. A single one may itself be wrong.
+        Without those voters, this member could never be part of a quorum. A refusal from a minority is not enough,
+        because the refusing member may itself be the one that is wrong.
         """
         if not self._refusals:
             return

@@ -1,15 +1,16 @@
 """Tracks members whose disks were rolled back, and lets them rejoin under a new incarnation (S1).
 
-A rolled-back disk has forgotten what its member acknowledged, and how it voted. The others record what they heard of
-each other (`PeerHistory`), and report it in each hello.
+A rolled-back disk has forgotten which entries its member acknowledged, and how it voted. To detect this, members record
+what they have heard from each other (`PeerHistory`), and report it in each hello.
 
-A member that is refused for a rollback takes a new incarnation. It does not vote, counts in no quorum and follows no
-leader, not even after a restart. The leader then publishes the new incarnation, in an entry that is committed without
-the member. So a majority without it holds everything that was committed before, and has no candidate that an older vote
-of it could still help. From then on it is a voter like the others.
+A member that is refused because of a rollback takes a new incarnation. It then does not vote, counts in no quorum and
+follows no leader, not even after a restart. The leader publishes the new incarnation in an entry that is committed
+without the member. This proves that a majority without the member holds everything committed earlier, and that no
+candidate remains whom one of its forgotten votes could still elect. From then on it is an ordinary voter again.
 
-If every voter answers and yet nobody leads, the others need such a member. Then all count again (S35). That is safe,
-because each has heard all the others: see `raft.vote_guard`. docs/internals/disk_rollback.md has the whole protocol.
+If every voter is reachable and there is still no leader, the others cannot elect one without the rolled-back member. In
+that case all members count again (S35). That is safe because each member has heard from all the others: see
+`raft.vote_guard`. docs/internals/disk_rollback.md has the whole protocol.
 """
 
 from __future__ import annotations
@@ -27,12 +28,16 @@ from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.store.peer_history import PeerHistory
 
 _LEADERLESS_TIMEOUTS: Final = 2
-"""After so many election timeouts, members that can elect a leader by themselves have done so."""
+"""How many election timeouts to wait without a leader before rolled-back members may vote again. If the intact members
+could elect a leader on their own, they would have done so by then."""
 
 
 @define(eq=False, repr=False)
 class Rejoin(Part):
-    """Knows who is rejoining. Called in the node's turns, like Raft. `incarnation` is this member's own."""
+    """Tracks which members, including this one, are rejoining after their disks were rolled back.
+
+    Like Raft, it is called from the node's turns. `incarnation` is this member's own incarnation.
+    """
 
     incarnation: int
     writer: DirectoryWriter
@@ -40,18 +45,19 @@ class Rejoin(Part):
     """Called when this member's disk was rolled back. It then counts in no quorum, and must reconnect."""
     on_blank_changed: Callable[[], None]
     broadcast_hello: Callable[[], None]
-    """Passes on to the others what this member has learned."""
+    """Sends the other members a new hello, which passes on what this member knows about acknowledged entries."""
     is_published: Callable[[], bool]
-    """Returns whether another member has applied this member's incarnation."""
+    """Returns whether another member has reported applying the log entry that publishes this member's incarnation."""
     counts_rolled_back: bool = False
-    """True while rolled-back members count all the same (S35)."""
+    """True while members with rolled-back disks count in quorums anyway, because no leader can be elected without them
+    (S35)."""
     why: str = ""
-    """Why the others refused this member. Empty once it has rejoined."""
+    """The reason why the other members refused this member as rolled back. It is empty once the member has rejoined."""
     _is_unwritten: bool = False
-    """This member was refused for a rollback, but its disk was too full to record that."""
+    """True if this member was refused because of a rollback, but its disk was too full to record a new incarnation."""
     _readmit: Callable[[int, int, int], None] = field(init=False)
     _stuck_since: float | None = None
-    """Since when nobody leads, although every voter answers."""
+    """The time since which there has been no leader although every voter is reachable, or None."""
     _members: Mapping[int, Member] = field(factory=dict)
     """The members at the last call of `on_members_changed`."""
 
@@ -71,16 +77,20 @@ class Rejoin(Part):
         return self._is_unwritten or (has_rolled_back and not self.is_published())
 
     def start(self, readmit: Callable[[int, int, int], None]) -> None:
-        """Begin. `readmit(member, former, incarnation)` has a new incarnation published when this member leads."""
+        """Start operating, with the callback that gets a rejoining member readmitted.
+
+        `readmit(member, former, incarnation)` proposes the member's new incarnation if this member is the leader.
+        """
         self._readmit = readmit
-        # S33, S34: after a restart, hear the others first. The first start of a data directory has nothing to forget.
+        # S33, S34: after a restart, wait to hear from the other members first, because they may reveal that this disk
+        # was rolled back. On its first start, a data directory has no past that it could have lost.
         if self.options.boot > 1:
             self.raft.await_peers(round(self.options.peer_timeouts.listen_s / self.options.tick_s))
 
-    # What hellos carry.
+    # The evidence of rollbacks that members exchange in their hellos.
 
     def evidence(self) -> RollbackEvidence:
-        """Return what this member reports in a hello."""
+        """Return the evidence that this member puts in its hellos, from which members detect rolled-back disks."""
         log = self.raft.log
         history = self._history()
         rows = tuple((member, *known) for member, known in sorted(history.acknowledged.items()))
@@ -102,7 +112,10 @@ class Rejoin(Part):
         return {member: entry for member, (incarnation, entry) in rows if incarnation == self._incarnation_of(member)}
 
     def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
-        """Record what another member reported in a hello. It is None if that member's release reports nothing."""
+        """Record the evidence about committed and acknowledged entries that another member sent in a hello.
+
+        `evidence` is None if that member's release sends none.
+        """
         evidence = evidence or RollbackEvidence()
         history = self.env.directory.history
         for about, incarnation, entry in evidence.acknowledged:
@@ -115,14 +128,20 @@ class Rejoin(Part):
         self._remember(history)
 
     def report_unreachable(self, member: int) -> None:
-        """Note that a member does not answer. It may be the only one that has what another has forgotten."""
+        """Note that a member is unreachable, and stop counting rolled-back members in quorums.
+
+        The unreachable member may be the only one that still has entries which a rolled-back member has lost.
+        """
         self.raft.report_unreachable(member)
         if not self.raft.are_all_voters_reachable:
             self._stuck_since = None
             self._count_all(False)
 
     def on_link_broken(self, member: int) -> None:
-        """Note that a link with a member broke. It may have died, and may return with a rolled-back disk."""
+        """Persist and broadcast what a member has acknowledged, because the link to that member just broke.
+
+        The member may have died, and may come back with a rolled-back disk.
+        """
         history = self._history()
         if history.acknowledged.get(member) != self.env.directory.history.acknowledged.get(member):
             self._remember(history)
@@ -133,7 +152,8 @@ class Rejoin(Part):
     def on_own_rollback(self, why: str, about: int) -> None:
         """Take a new incarnation, because this member's disk was rolled back. `about` is the refused incarnation."""
         if about != self.incarnation:
-            # Several members refuse it at once. If it reacted to each, the others would learn of two incarnations.
+            # Ignore refusals of an incarnation that was already replaced. Several members refuse at the same time, and
+            # taking a new incarnation for each refusal would announce more than one to the cluster.
             return
         former = self.incarnation
         self.why = why
@@ -141,7 +161,8 @@ class Rejoin(Part):
             incarnation = self.env.new_id()
             self.env.directory.set_new_incarnation(incarnation)
         except DiskFullError:
-            # Until the disk has space, this member counts in no quorum. It is refused again at its next hello.
+            # The new incarnation could not be saved. Until the disk has space, this member counts in no quorum. Its
+            # next hello is refused again, which retries this.
             self._is_unwritten = True
         else:
             self._is_unwritten = False
@@ -150,14 +171,14 @@ class Rejoin(Part):
         self.on_new_incarnation()
 
     def on_peer_rollback(self, member: int, incarnation: int) -> None:
-        """Note that the disk of another member was rolled back. The member was known by this incarnation."""
+        """Record that another member's disk was rolled back. `incarnation` is the one that the member had before."""
         history = self.env.directory.history.with_rolled_back(member, incarnation)
         if history is not self.env.directory.history:
             self._remember(history)
             self.on_blank_changed()
 
     def on_peer_rejoining(self, member: int, incarnation: int) -> None:
-        """Note that a member was rolled back, and waits until this new incarnation is published."""
+        """Note that a rolled-back member has taken this new incarnation, and is waiting for it to be published."""
         former = self._incarnation_of(member)
         if former not in (0, incarnation):
             if member != self.member_id:
@@ -169,16 +190,20 @@ class Rejoin(Part):
         return frozenset() if self.counts_rolled_back else self._rolled_back()
 
     def has_majority_without(self, member: int) -> bool:
-        """Return whether a majority of the voters is left without this member.
+        """Return whether the voters with intact disks, not counting `member`, still form a majority.
 
-        If not, it is not refused for a rollback: with two members, or after most disks were rolled back at once. It
-        would have to count all the same, and a member of 0.2 never does so again by itself.
+        If they do not, `member` is not refused for a rollback. This happens in a cluster of two, or after most disks
+        were rolled back at once. The member would have to count in quorums anyway, and a member that runs 0.2 never
+        starts counting again by itself.
         """
         voters = self.raft.configuration.all_voters
         return 2 * len((self._rolled_back() | {member}) & voters) < len(voters)
 
     def check(self, now: float) -> None:
-        """Let all members count if nobody leads for long, although every voter answers (S35). Call it each second."""
+        """Let rolled-back members count in quorums if every voter is reachable and yet no leader is elected (S35).
+
+        Call this every second.
+        """
         if self.raft.leader_id or not self.raft.are_all_voters_reachable or not self._rolled_back():
             self._stuck_since = None
         elif self._stuck_since is None:
@@ -186,18 +211,20 @@ class Rejoin(Part):
         elif now - self._stuck_since >= _LEADERLESS_TIMEOUTS * self.options.election_s:
             self._count_all(True)
         if self.counts_rolled_back and self.is_rejoining:
-            # This member may have the longest log, and then has to publish itself.
+            # This member may have the longest log and win the election, in which case it must publish its own new
+            # incarnation.
             self.on_peer_rejoining(self.member_id, self.incarnation)
 
     def on_members_changed(self) -> None:
-        """Forget what was known of data directories that no longer belong to the members."""
+        """Handle a membership change: forget what Raft knew about members whose incarnation has been replaced."""
         before, self._members = self._members, self.machine.members
         history = self.env.directory.history
         for member, row in self._members.items():
             if member in before and before[member].incarnation not in (0, row.incarnation):
                 self.raft.forget(member)
                 if member != self.member_id and row.incarnation:
-                    # The same copy may be restored again. It must not be taken for another member's directory.
+                    # Remember the old incarnation as rolled back. The same disk copy may be restored again, and must
+                    # then be recognized as a rollback rather than as a foreign data directory.
                     history = history.with_rolled_back(member, before[member].incarnation)
         self._remember(history)
         if not self._rolled_back():
@@ -223,7 +250,7 @@ class Rejoin(Part):
             self.on_blank_changed()
 
     def _history(self) -> PeerHistory:
-        """Return what the disk remembers, and what this member has learned since as a leader."""
+        """Return the stored peer history, plus the acknowledgements received since then as the leader."""
         history = self.env.directory.history
         for member, entry in self.raft.acknowledged().items():
             if incarnation := self._incarnation_of(member):

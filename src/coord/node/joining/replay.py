@@ -1,7 +1,8 @@
-"""Keeps clients from the states that a member passes through while it replays the cluster's log (S44).
+"""Hides from clients the outdated states that a member passes through while it replays the cluster's log (S44).
 
-These states have deleted keys, old passwords, and perhaps no authentication at all. So they decide nothing about a
-request: it waits, and is dispatched when a ReadIndex round of its own is applied.
+Those states contain keys that were since deleted, old passwords, and perhaps no authentication at all, so no request
+may be checked or answered against them. Instead, each request waits for a ReadIndex round, and is dispatched once this
+member has applied up to that index.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ _WITHOUT_DATA: Final = methods_with(Trait.WITHOUT_DATA)
 
 @define(eq=False, repr=False)
 class Replay(Part):
-    """Knows whether this member began empty or was rolled back, and has not been current since."""
+    """Holds client requests back while a member that started empty or was rolled back has not yet caught up."""
 
     readiness: Readiness
     dispatcher: Dispatcher
     sync_store: Callable[[Callable[[], None]], None]
     caught_up: trio.Event = field(factory=trio.Event)
-    """Set once a leader has confirmed that everything applied here was current (S29)."""
+    """Set once this member has applied everything up to a read index that a leader confirmed (S29)."""
     is_active: bool = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -45,12 +46,15 @@ class Replay(Part):
         self.schedule.tick.add(self._end_if_current)
 
     def await_catching_up(self) -> None:
-        """Count as not caught up until a new ReadIndex round is applied."""
+        """Mark this member as not caught up, until it has applied up to the index of a new ReadIndex round."""
         self.readiness.has_caught_up = False
         self.dispatcher.reader.after_read_index(self._on_caught_up, float("inf"))
 
     def hold(self, sink: Sink, request_id: int, method: int, timeout_ms: int, arguments: list[Any]) -> None:
-        """Take a client's request in place of the dispatcher."""
+        """Delay a client's request until this member has caught up, and then hand it to the dispatcher.
+
+        Requests that need no replicated data are dispatched immediately.
+        """
         dispatcher = self.dispatcher
         dispatch = partial(dispatcher.dispatch, sink, request_id, method, timeout_ms, arguments)
         if method in _WITHOUT_DATA:
@@ -59,7 +63,8 @@ class Replay(Part):
         now = self.clock()
         timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000
         read = Request(sink, request_id, now + (timeout_s or self.options.request_timeout_s), since=now)
-        # Anybody may wait for that method. The dispatcher checks the permissions for the real one.
+        # Wait under a method that needs no permissions. The dispatcher checks the permissions for the real method
+        # afterwards.
         read.method = Method.AUTH_STATUS
         read.size_bytes = size_of(arguments)
         dispatcher.reader.linearizable(read, dispatch)
@@ -70,12 +75,17 @@ class Replay(Part):
         self._end_if_current()
 
     def _end_if_current(self) -> None:
-        # After a long replay, the round that it began with is the past too.
+        # Also check that the member is not behind now: after a long replay, the read index that it obtained at the
+        # start is itself outdated.
         if self.is_active and self.readiness.has_caught_up and not self.readiness.is_behind:
             self._end()
 
     def _end(self) -> None:
-        """Serve clients. A restart may do so only when the store holds this state, or it would serve an older one."""
+        """End the replay and start serving clients.
+
+        The replay marker on disk is removed only after the store is synced. Otherwise a restart could serve an older
+        state.
+        """
 
         def remove_mark() -> None:
             if not self.is_active:
