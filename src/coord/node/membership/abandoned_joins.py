@@ -1,4 +1,4 @@
-"""Removes the learner of a `coord join` that nobody has finished."""
+"""Removes the learners that `coord join` added to the cluster, if the join was never completed."""
 
 from __future__ import annotations
 
@@ -15,20 +15,27 @@ from coord.protocol.invites import parse_record
 from coord.protocol.ops import Method
 
 SILENCE_S: Final = 60.0
-"""A learner may still copy data when its token expires. It gets this long for a restart."""
+"""How long a learner must be disconnected before it may be removed. A learner may still be copying data when its join
+token expires, so it gets this much time for a restart."""
 
 
 @define(eq=False, repr=False)
 class AbandonedJoins(Part):
-    """Belongs to a leader, for one term. `change` queues a change of the membership."""
+    """Removes abandoned learners while this member leads. An instance lasts for one term of leadership.
+
+    `change` queues a membership change.
+    """
 
     change: Callable[[int, list[Any], Done], None]
     is_linked: Callable[[int], bool]
     _due_at: dict[int, float] = field(factory=dict)
-    """By learner without a link: when to check its token next."""
+    """For each disconnected learner: the time at which to check next whether its join token has expired."""
 
     def check(self) -> None:
-        """Remove the silent learners whose tokens have expired. Call it about once a second."""
+        """Remove learners that have been disconnected for a while and whose join tokens have expired.
+
+        Call this about once a second.
+        """
         now = self.clock()
         silent = [one for one in self.machine.members.values() if one.is_learner and not self.is_linked(one.id)]
         self._due_at = {one.id: self._due_at.get(one.id, now + SILENCE_S) for one in silent}

@@ -23,7 +23,10 @@ _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still
 
 @define(eq=False, repr=False)
 class ChangeRequests(Part):
-    """Remembers who asked for which change. `change(method, arguments, done)` makes the change."""
+    """Tracks the pending membership change requests of clients, and answers them.
+
+    `change(method, arguments, done)` performs a change.
+    """
 
     change: Callable[[int, list[Any], Done], None]
     responder: Responder
@@ -61,5 +64,5 @@ class ChangeRequests(Part):
             self.responder.refuse(request, _TIMED_OUT)
 
     def forget(self, sink: Sink) -> None:
-        """Send no more answers to `sink`."""
+        """Drop the pending requests of a closed connection. The changes themselves may still happen."""
         self._waiting = [request for request in self._waiting if request.sink is not sink]

@@ -1,7 +1,7 @@
-"""Validates a membership change, and returns its result. The checks and texts are etcd's. Pure.
+"""Validates membership changes and computes their results, with etcd's checks and error texts. It does no I/O.
 
-Every function takes the membership that the leader has applied, with no change under way. It returns the next one, or
-raises an `ApiError`.
+Every function takes the membership that the leader has applied, with no change under way. It returns the next
+membership, or raises an `ApiError`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _IN_SYNC_PERCENT: Final = 90
 
 
 class Move(NamedTuple):
-    """The peer URLs of a member in the log, and those at which it was found."""
+    """A member's change of address: the peer URLs that the log has for it, and the new ones at which it answered."""
 
     old: tuple[str, ...]
     new: tuple[str, ...]
@@ -39,22 +39,22 @@ class NotLeader(FailedPrecondition):
 
 
 def unhealthy(why: str) -> ApiError:
-    """Too few voters are heard for the change to be safe."""
+    """Return the error for a membership change that is unsafe because too few voters are reachable."""
     return Unavailable(f"etcdserver: unhealthy cluster: {why}")
 
 
 def bad_transferee(why: str = "") -> ApiError:
-    """Only another voter that is heard can become the transferee."""
+    """Return the error for a leadership transfer whose target is not another reachable voter."""
     return FailedPrecondition("etcdserver: bad leader transferee" + (f": {why}" if why else ""))
 
 
 def describe_stuck(members: Sequence[Member]) -> str:
-    """Return why these members do not count, though they are heard."""
+    """Return the message for members that answer heartbeats but accept no entries, and so do not help a quorum."""
     return f"{_names(members)} cannot take entries now; see 'coord top'"
 
 
 def transfer_failed(leader_id: int) -> ApiError:
-    """The leadership did not go to the member that was chosen. `leader_id` leads now."""
+    """Return the error for a leadership transfer that failed. `leader_id` is the current leader, or 0."""
     text = "etcdserver: request timed out, leader transfer took too long"
     return Unavailable(f"{text}: member {leader_id:x} leads" if leader_id else text, code=Code.UNAVAILABLE)
 
@@ -71,8 +71,9 @@ def _not_enough_started() -> ApiError:
 class View:
     """The cluster as its leader sees it.
 
-    `active` are the members that were heard within an election timeout, and the leader. `match` says how far each log
-    is known to agree with the leader's, which ends at `last_index`. `stuck` are heard, but take no entries.
+    `active` holds the leader and the members heard from within an election timeout. `match` is each follower's Raft
+    match index, and `last_index` is the end of the leader's log. `stuck` members answer heartbeats but accept no
+    entries.
     """
 
     membership: Membership
@@ -87,14 +88,14 @@ class View:
         return voters_of(self.membership)
 
     def get(self, member_id: int) -> Member:
-        """Return a member that stays. Raises `NotFound`."""
+        """Return the member with this id. Raises `NotFound` if there is none, or if it is being removed."""
         for member in self.membership.members:
             if member.id == member_id and member_id not in self.membership.removed:
                 return member
         raise _not_found()
 
     def is_in_sync(self, member_id: int) -> bool:
-        """Return whether a learner is heard, and its log has nearly caught up with the leader's."""
+        """Return whether a learner is reachable and not stuck, and has at least 90 % of the leader's log."""
         match = self.match.get(member_id, 0)
         return member_id in self.active - self.stuck and match * 100 >= self.last_index * _IN_SYNC_PERCENT
 
@@ -105,16 +106,18 @@ def voters_of(membership: Membership) -> list[Member]:
 
 
 def add(view: View, peer_urls: Sequence[Any], is_learner: bool, new_id: Callable[[], int]) -> tuple[Membership, Member]:
-    """Return the membership with a new member, and that member. It always begins as a learner.
+    """Return the membership with a new member added, and that member. It always starts as a learner.
 
-    A voter without data could hold up every commit. So a member that is to vote is promoted once it has caught up.
+    A voter without any data could hold up every commit, so a member that is meant to vote is promoted automatically
+    once it has caught up.
     """
     membership = view.membership
     urls, given = _checked_urls(peer_urls)
     if not is_learner:
         _check_started(view.voters, more=1)
     missing = [voter for voter in view.voters if voter.id not in view.active]
-    # A learner changes no quorum. Its promotion adds a voter that is heard, which costs no quorum either.
+    # A learner may be added while a minority of voters is unreachable. A learner does not affect the quorum, and its
+    # later promotion adds a reachable voter, which cannot cost the quorum either.
     if missing and (not is_learner or 2 * len(missing) >= len(view.voters)):
         remedy = "remove a dead member before adding another, but wait for a member that will return"
         raise unhealthy(f"{_names(missing)} cannot be reached; {remedy}")
@@ -157,7 +160,7 @@ def leave_joint(membership: Membership) -> Membership:
 
 
 def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
-    """Return the membership with other peer URLs for a member."""
+    """Return the membership with a member's peer URLs replaced by `peer_urls`."""
     member = view.get(member_id)
     urls, given = _checked_urls(peer_urls)
     _check_unused(view.membership, urls, member_id)
@@ -165,10 +168,10 @@ def update(view: View, member_id: int, peer_urls: Sequence[Any]) -> Membership:
 
 
 def move(membership: Membership, moves: Mapping[int, Move]) -> Membership | None:
-    """Return the membership with the URLs at which members were found, or None if nothing can change.
+    """Return the membership with the new peer URLs of members that have moved, or None if none can be updated.
 
-    All change in one entry, because two hosts may have swapped their addresses. A member waits while another one
-    keeps its new URL in the log.
+    All moves go into one entry, because two hosts may have swapped addresses. A move is postponed while the log still
+    assigns its new URL to another member.
     """
     rows = membership.members
     moving = {row.id: moves[row.id].new for row in rows if row.id in moves and moves[row.id].old == row.peer_urls}
@@ -187,7 +190,8 @@ def promote(view: View, member_id: int) -> Membership:
     member = view.get(member_id)
     if not member.is_learner:
         raise FailedPrecondition("etcdserver: can only promote a learner member")
-    # S1: a member whose incarnation is not published counts in no quorum.
+    # S1: do not promote a learner until the log records the incarnation of its data directory, because until then it
+    # would count in no quorum.
     if not member.incarnation or not view.is_in_sync(member_id):
         raise FailedPrecondition("etcdserver: can only promote a learner member which is in sync with leader")
     _check_started([*view.voters, member])
@@ -195,7 +199,10 @@ def promote(view: View, member_id: int) -> Membership:
 
 
 def register_key(view: View, member_id: int, key: bytes) -> Membership:
-    """Return the membership with a member's key. S52: once the member has joined, its key is never replaced."""
+    """Return the membership with `key` registered as a member's host key.
+
+    S52: once the member has joined, its key is never replaced.
+    """
     check_fingerprint(key)
     member = view.get(member_id)
     if member.incarnation and member.key not in (b"", key):
@@ -206,14 +213,17 @@ def register_key(view: View, member_id: int, key: bytes) -> Membership:
 
 
 def require_keys(membership: Membership) -> Membership:
-    """Return the membership in which only registered keys count. It must lock no member out."""
+    """Return the membership with registered host keys made mandatory for peer links.
+
+    Raises `FailedPrecondition` if that would lock out a member that has joined but has no key yet.
+    """
     if missing := [one for one in membership.members if one.incarnation and not one.key]:
         raise FailedPrecondition(f"coord: no key is registered yet for {_names(missing)}")
     return evolve(membership, requires_keys=True)
 
 
 def next_voter(view: View) -> Membership | None:
-    """Promote the next learner that was added as a voter. Return None if none has caught up."""
+    """Return the membership after promoting one caught-up learner that was added as a voter, or None if none is."""
     for member in view.membership.members:
         is_close = view.last_index - view.match.get(member.id, 0) <= LEARNER_LAG_ENTRIES_MAX
         if member.becomes_voter and is_close:
@@ -225,9 +235,10 @@ def next_voter(view: View) -> Membership | None:
 
 
 def publish(membership: Membership, introduced: Mapping[int, Introduced]) -> Membership | None:
-    """Return the membership with what members said of themselves, or None if nothing is new (S1).
+    """Return the membership updated with the incarnations, names and client URLs from members' hellos (S1).
 
-    An incarnation is published once. Another one under the same id is refused at its hello.
+    Return None if nothing is new. An incarnation is published only once: a different one under the same member id is
+    refused at its hello.
     """
     changed = membership
     for member in membership.members:
@@ -241,10 +252,10 @@ def publish(membership: Membership, introduced: Mapping[int, Introduced]) -> Mem
 
 
 def readmit(membership: Membership, rejoining: Mapping[int, tuple[int, int]]) -> Membership | None:
-    """Return the membership with the new incarnation of a rolled-back member, or None (S1).
+    """Return the membership with the new incarnation of one rolled-back member, or None if none is waiting (S1).
 
-    `rejoining` has the published and the new incarnation of each such member. It counts from this entry on, which is
-    committed without it.
+    `rejoining` maps each such member to its published incarnation and its new one. The entry with this change is
+    committed without that member, which counts in quorums again from then on.
     """
     for member in membership.members:
         former, incarnation = rejoining.get(member.id, (0, 0))
@@ -254,25 +265,28 @@ def readmit(membership: Membership, rejoining: Mapping[int, tuple[int, int]]) ->
 
 
 def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int]) -> Membership | None:
-    """Return the membership with an empty node that has answered at a member's peer URL, or None (S1).
+    """Return the membership that admits an empty node found at a member's peer URL, or None if it cannot (S1).
 
-    `known` is the member as it was applied before the call, and `empty` is what the node says of itself.
+    `known` is the member's row as it was before the node was dialed, and `empty` is the node's description of itself.
 
-    A member that had a data directory is removed, and the node is added as a learner, in one entry. That changes one
-    voter. What the old id has promised then binds nobody, and its directory counts nowhere if it returns.
+    If the member previously had a data directory, one entry removes it and adds the node as a learner with a new id.
+    That changes only one voter. The votes and acknowledgements of the old id then bind nobody, and the old data
+    directory counts in no quorum if it comes back.
     """
     membership = view.membership
-    # S32: the answer may be older than a change of the member. And a name may still lead to another member's host.
+    # S32: ignore the answer if the member has changed since it was dialed, or if the node names none of the member's
+    # URLs. A host name may still resolve to another member's host.
     if known not in membership.members or set(known.peer_urls).isdisjoint(empty.peer_urls):
         return None
     if known.incarnation == empty.incarnation:
         return None
     published = evolve(known, name=empty.name, client_urls=empty.client_urls, incarnation=empty.incarnation)
     if not membership.requires_keys:
-        published = evolve(published, key=b"")  # it may be another host, which will register its own
+        published = evolve(published, key=b"")  # it may be a new host, which registers its own key
     if not known.incarnation:
         return _replaced(membership, published)
-    # An entry that cannot be committed now would remove the member if its own directory returned to commit it.
+    # Replace the member only if a quorum is reachable without it. An entry that cannot be committed now would stay in
+    # the log, and remove the member just when it returns with its original data and completes the quorum.
     heard = sum(voter.id in view.active for voter in view.voters)
     if known.id in view.active or 2 * heard <= len(view.voters):
         return None
@@ -283,7 +297,7 @@ def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int])
 
 
 def _unused_id(membership: Membership, new_id: Callable[[], int]) -> int:
-    # S1: an id is never used again, because messages under it may still be on their way.
+    # S1: a member id is never reused, because messages sent under the old id may still be in flight.
     taken = {member.id for member in membership.members} | membership.removed
     while (member_id := new_id()) in taken:
         pass
@@ -291,9 +305,9 @@ def _unused_id(membership: Membership, new_id: Callable[[], int]) -> int:
 
 
 def _check_started(voters: Sequence[Member], more: int = 0) -> None:
-    """Refuse a configuration in which members that never joined could prevent a quorum.
+    """Raise `FailedPrecondition` if too few of these voters have ever joined to form a quorum.
 
-    `more` voters are about to be added. As in etcd, a single voter may always get a second one.
+    `more` is the number of voters about to be added. As in etcd, a cluster with one voter may always add a second.
     """
     started = sum(bool(voter.incarnation) for voter in voters)
     size = len(voters) + more
@@ -308,7 +322,7 @@ def _check_unused(membership: Membership, urls: tuple[str, ...], member_id: int)
 
 
 def _checked_urls(peer_urls: Sequence[Any]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the URLs in their plain form, and as they were given."""
+    """Validate peer URLs, and return them both normalized and as they were given. Raises `InvalidArgument`."""
     try:
         parsed = [parse_url(url) for url in peer_urls[: PEER_URLS_MAX + 1]]
     except (ValueError, TypeError, AttributeError):

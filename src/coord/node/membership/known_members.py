@@ -1,4 +1,4 @@
-"""Chooses the members to dial: those of the log, of the flags, and of hellos."""
+"""Decides which members this node dials: those in the log, in the flags, and named in peers' hellos."""
 
 from __future__ import annotations
 
@@ -14,18 +14,21 @@ from coord.node.peers.links import Peers
 from coord.protocol.entries import Member
 
 REMOVED_LINK_GRACE_S = 1.0
-"""Links to a removed member stay at least this long, because an answer may be on its way to it."""
+"""Links to a removed member stay open at least this long, because the answer to its removal request may still be on its
+way."""
 
 
 @define(eq=False, repr=False)
 class KnownMembers(Part):
-    """Tells `peers` whom to keep links to."""
+    """Tells `peers` which members to keep links to, and at which URLs."""
 
     peers: Peers
     moved: dict[int, Move] = field(factory=dict)
-    """Members that are dialed at other URLs than the log has: see `Moves`."""
+    """The members that were found at a new address, and are dialed there instead of at the URLs in the log: see
+    `Moves`."""
     _discovered: dict[int, Member] = field(factory=dict)
-    """Members that hellos named and that no applied entry knows yet, oldest first."""
+    """The members that are known only from peers' hellos, and are not yet in the applied membership. The oldest comes
+    first."""
     _dialed: dict[int, Member] = field(factory=dict)
     _disconnect_at: float = 0.0
 
@@ -43,11 +46,14 @@ class KnownMembers(Part):
         return {**{member.id: member for member in self.options.members}, **self._discovered}
 
     def discover(self, member: Member) -> None:
-        """Dial a member that a hello named. A node that joins, or whose disk is older than it, has no other way."""
+        """Start dialing a member that is known only from a hello.
+
+        This is the only way for a joining node, or one whose data predates that member, to learn of it.
+        """
         if member.id not in self._dialed and member.id not in (self.member_id, *self.machine.removed):
             self._discovered[member.id] = member
             if len(self._discovered) > PEER_LINKS_MAX:
-                # Drop the oldest, because the newest may lead.
+                # Evict the oldest discovered member, because the newest one may be the current leader.
                 del self._discovered[next(iter(self._discovered))]
             self.dial()
 
@@ -61,7 +67,8 @@ class KnownMembers(Part):
         applied = self.machine.removed | self.machine.members.keys()
         self._discovered = {other: member for other, member in self._discovered.items() if other not in applied}
         known = {**(departing or {}), **self._discovered, **self.by_id()}
-        # A member that has replaced another one finds that in the log, with its own name and address.
+        # Skip any member with this node's own name and peer URLs. A node that has replaced a member still finds that
+        # member's old id in the log, and must not dial itself.
         own = self.options.name, set(self.options.peer_urls)
         self._dialed = others = {
             other: row
@@ -75,15 +82,16 @@ class KnownMembers(Part):
         )
 
     def why_unheard(self) -> str:
-        """Return why no other member dials this one, or an empty string."""
+        """Return a warning if this member can reach others but none of them dials it, or else an empty string."""
         own = self.machine.members.get(self.member_id)
         return unheard_warning(own) if own is not None and self.peers.is_unheard else ""
 
     def on_change(self) -> None:
-        """Follow the applied members."""
+        """Update the links after the applied membership or a member's address has changed."""
         logged = {row.id: row.peer_urls for row in self.machine.members.values()}
         self.moved = {other: one for other, one in self.moved.items() if logged.get(other) == one.old != one.new}
-        # A removed member may have asked for that itself, and must still get the answer. So its links stay for a while.
+        # Keep the links to a removed member for a short while. It may have requested its own removal, and must still
+        # get the answer.
         self._disconnect_at = self.env.clock() + REMOVED_LINK_GRACE_S + self.options.peer_timeouts.slack_s
         self.dial(self._dialed)
         self.peers.check_keys()

@@ -1,7 +1,7 @@
-"""The replicated membership: Raft's configuration follows from it, and the leader proposes changes to it.
+"""Derives Raft's configuration from the replicated membership, and lets the leader propose changes to it.
 
-Configurations change one at a time, and only after the leader has applied an entry of its own term (S12). So nothing of
-an earlier leader is still to come.
+Configurations change one at a time, and only after the leader has applied an entry of its own term (S12). That
+guarantees that no change from an earlier leader is still waiting to be applied.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from coord.raft.types import Configuration
 from coord.types import Role
 
 Done = Callable[[Any], None]
-"""Takes the result of a change, as coord.cddl defines it, or the `ApiError` that refused it."""
+"""A callback that receives the result of a membership change, as coord.cddl defines it, or the `ApiError` that refused
+it."""
 
 _POLLS_PER_ELECTION_TIMEOUT = 10
 
@@ -42,14 +43,14 @@ class StuckFollowers:
 
     timeout_s: float
     _since: dict[tuple[int, int], float] = field(factory=dict)
-    """When each `(member, match)` was first seen behind."""
+    """By `(member, match index)`: when that follower was first seen at that index while it lacked committed entries."""
 
     def sample(self, match: Mapping[int, int], committed: int, now: float) -> None:
-        """Note how far each follower is."""
+        """Record which followers are behind the commit index, and since when each has been at its match index."""
         self._since = {one: self._since.get(one, now) for one in match.items() if one[1] < committed}
 
     def find(self, match: Mapping[int, int], now: float) -> frozenset[int]:
-        """Return those that are stuck now."""
+        """Return the ids of the followers that are behind and have made no progress for `timeout_s`."""
         return frozenset(one[0] for one in match.items() if now - self._since.get(one, now) >= self.timeout_s)
 
 
@@ -62,10 +63,11 @@ def initial_members(token: str, initial_cluster: Sequence[tuple[str, Sequence[st
 
 
 def configuration_of(machine: StateMachine, initial: Configuration | None, member_id: int) -> Configuration:
-    """Return who votes, as applied.
+    """Return the Raft configuration that follows from the applied membership.
 
-    `initial` is the configuration from the flags, used until a cluster is applied. It is None for a member that joins
-    an existing cluster (S1). Such a member is blank and knows no voters.
+    `initial` is the configuration from the flags, which is used until the entry that creates the cluster is applied. It
+    is None for a member that joins an existing cluster (S1). Such a member knows no voters yet, and is blank, which
+    means that its vote does not count.
     """
     if not machine.cluster_id:
         return initial or Configuration(blank=frozenset((member_id,)))
@@ -76,7 +78,8 @@ def configuration_of(machine: StateMachine, initial: Configuration | None, membe
         voters=voters,
         learners=frozenset(member.id for member in membership.members if member.is_learner),
         outgoing=membership.outgoing,
-        # A single voter needs no other vote, so it is never blank. Rows older than incarnations rely on that.
+        # A sole voter is never treated as blank (unable to vote), because it needs no other member's vote. Member rows
+        # that were written before incarnations existed have none, and rely on this.
         blank=blank - voters if len(voters) == 1 and not membership.outgoing else blank,
     )
 
@@ -91,14 +94,17 @@ def is_member(machine: StateMachine, member_id: int, incarnation: int, *, has_ro
     row = machine.members.get(member_id)
     if row is None:
         return member_id not in machine.removed
-    # S1: a rolled-back member may have rejoined before, and forgotten its later incarnation. The others decide
-    # whether it is still the member.
+    # S1: a rolled-back member may have rejoined before, and have forgotten the incarnation that it took then. So a
+    # mismatch proves nothing, and the other members decide whether it is still the member.
     return has_rolled_back or row.incarnation in (0, incarnation)
 
 
 @define
 class _Pending:
-    """A change that was proposed. When it is applied, `done` gets `answer()`, if somebody asked."""
+    """A membership change that was proposed but not yet applied.
+
+    When it is applied, `done` is called with `answer()`. `done` is None for changes that no client requested.
+    """
 
     term: int
     index: int
@@ -109,7 +115,10 @@ class _Pending:
 
 @define(eq=False, repr=False)
 class MembershipManager(Part):
-    """Owned by the node's loop. `own` is what this member says of itself. `new_id` draws from 1 … 2⁶³−1."""
+    """Proposes membership changes, one at a time, while this member leads. It is used only from the node's loop.
+
+    `own` is this member's incarnation, name and client URLs. `new_id` returns a random id from 1 to 2⁶³−1.
+    """
 
     election: Election
     own: Introduced
@@ -121,19 +130,22 @@ class MembershipManager(Part):
     _known: dict[int, Member] = field(init=False)
     _stuck: StuckFollowers = field(init=False)
     _rejoining: dict[int, tuple[int, int]] = field(factory=dict)
-    """By rolled-back member: its published incarnation, and the new one."""
+    """For each member whose disk was rolled back: the incarnation that the log has for it, and the new one that it has
+    taken."""
     _empty: dict[int, tuple[Member, Member]] = field(factory=dict)
-    """By member: the arguments of `on_empty` that this leader has not judged yet."""
+    """By member: the empty node that was found at its peer URL, as reported to `on_empty`, until this leader has
+    handled it."""
     _keyless: dict[int, tuple[Member, bytes]] = field(factory=dict)
-    """The same for `on_keyless`."""
+    """By member without a registered key: the key that answered at its peer URL, as reported to `on_keyless`, until
+    this leader has handled it."""
     _moved: dict[int, Move] = field(factory=dict)
-    """The argument of `on_moved`, until this leader has judged it."""
+    """The members found at new addresses, as reported to `on_moved`, until this leader has handled them."""
     _queue: deque[tuple[int, list[Any], Done]] = field(factory=deque)
     _pending: _Pending | None = None
     _is_dirty: bool = True
-    """There may be work that nobody asked for."""
+    """True if the leader may have a change to propose by itself, such as publishing or promoting a member."""
     _next_poll_at: float | None = None
-    """When to check whether a learner that is to vote has caught up."""
+    """When to check again whether a learner that was added as a voter has caught up and can be promoted."""
 
     def __attrs_post_init__(self) -> None:
         self._introduced = {self.member_id: self.own}
@@ -147,7 +159,7 @@ class MembershipManager(Part):
         return not self._queue and self._pending is None and self._next_poll_at is None
 
     def introduced(self, member: int, incarnation: int, name: str, client_urls: tuple[str, ...]) -> None:
-        """Record what a member said in an accepted hello. A leader publishes it (S1)."""
+        """Record a member's incarnation, name and client URLs from its hello, for the leader to put in the log (S1)."""
         introduced = (incarnation, name, client_urls)
         if self._introduced.get(member) != introduced:
             self._introduced[member] = introduced
@@ -160,16 +172,16 @@ class MembershipManager(Part):
         self.own = self._introduced[self.member_id] = (incarnation, name, client_urls)
 
     def on_rejoining(self, member: int, former: int, incarnation: int) -> None:
-        """Note that a rolled-back member has a new incarnation. A leader publishes it (S1)."""
+        """Note that a rolled-back member has taken a new incarnation, for the leader to put in the log (S1)."""
         if self._rejoining.get(member) != (former, incarnation):
             self._rejoining[member] = former, incarnation
             self._is_dirty = True
             self.wake()
 
     def on_empty(self, known: Member, empty: Member) -> None:
-        """Note that an empty node with `--auto-rejoin` answers at a member's peer URL. Called at every dial.
+        """Note that an empty node with `--auto-rejoin` answers at a member's peer URL. This is called at every dial.
 
-        A member that has joined before is replaced only if the operator has allowed that here too.
+        A member that has joined before is replaced only if this leader also runs with `--auto-rejoin`.
         """
         if self.raft.role is Role.LEADER and (self.auto_rejoin or not known.incarnation):
             self._empty[known.id] = known, empty
@@ -177,20 +189,26 @@ class MembershipManager(Part):
             self.wake()
 
     def on_moved(self, moves: dict[int, Move]) -> None:
-        """Note where this leader reaches members that have left the URLs in the log."""
+        """Note the new addresses at which this leader reaches moved members, so that it puts them into the log."""
         self._moved = moves
         self._is_dirty = True
         self.wake()
 
     def on_keyless(self, known: Member, key: bytes) -> None:
-        """Note which key answers at the peer URL of a member from `member add` or a restore. A leader registers it."""
+        """Note the key that answered at the peer URL of a member with no registered key, for the leader to register.
+
+        Such members come from `member add` or from a restore.
+        """
         if self.raft.role is Role.LEADER:
             self._keyless[known.id] = known, key
             self._is_dirty = True
             self.wake()
 
     def founders(self, members: Sequence[Member]) -> list[Member]:
-        """Return the first members of a new cluster, as the flags name them. Those that said hello have joined (S1)."""
+        """Return the initial members of a new cluster, with incarnations for those that have already said hello (S1).
+
+        `members` are the members that the flags name.
+        """
         membership = Membership(tuple(members))
         return list((conf_change.publish(membership, self._introduced) or membership).members)
 
@@ -226,7 +244,7 @@ class MembershipManager(Part):
         self._is_dirty = True
 
     def turn(self) -> bool:
-        """Log what changed, then take the leader's next step."""
+        """Log applied membership changes, and if this member leads, propose the next change."""
         if self.machine.members is not self._known:
             self._log_changes()
         self._expire()
@@ -248,11 +266,16 @@ class MembershipManager(Part):
         return bool(self._queue) or self._is_dirty or (poll_at is not None and self.clock() >= poll_at)
 
     def _is_ready(self) -> bool:
-        # S12: an entry of this leader's term is applied, so nothing of an earlier leader is left to apply.
+        # S12: wait until an entry of this leader's own term is applied, which proves that no change from an earlier
+        # leader is still unapplied.
         return bool(self.machine.cluster_id) and self.machine.applied_term == self.raft.term
 
     def _step(self) -> None:
-        """Propose one change. Requests wait until the last change is complete and members are published."""
+        """Propose the next membership change, if there is one.
+
+        Client requests wait until any joint configuration has been left, and members' incarnations and new addresses
+        are published.
+        """
         membership, moves, self._moved = self.machine.membership, self._moved, {}
         if membership.outgoing:
             self._propose(conf_change.leave_joint(membership))
@@ -276,7 +299,8 @@ class MembershipManager(Part):
             self._next_poll_at = self.clock() + self.election_s / _POLLS_PER_ELECTION_TIMEOUT if is_waiting else None
 
     def _register(self, membership: Membership, known: Member, key: bytes) -> None:
-        # S32: the answer may be older than the key of a join token, or than another peer URL.
+        # S32: register the key only if the member's row is unchanged since it was dialed. In the meantime it may have
+        # got a key from a join token, or another peer URL.
         if known in membership.members:
             try:
                 self._propose(conf_change.register_key(self._view(membership), known.id, key))
@@ -308,7 +332,10 @@ class MembershipManager(Part):
             self._queue.popleft()
 
     def _changed(self, view: View, method: int, arguments: list[Any]) -> tuple[Membership, Callable[[], Any]]:
-        """Return the next membership, and what makes the answer once it is applied."""
+        """Return the membership after a requested change, and a function that builds the client's response.
+
+        That function is called once the change is applied.
+        """
         if method == Method.MEMBER_ADD:
             is_learner = len(arguments) > 1 and arguments[1]
             changed, member = conf_change.add(view, arguments[0], is_learner, self.new_id)
@@ -333,7 +360,8 @@ class MembershipManager(Part):
         if to and all(voter.id != to for voter in view.voters):
             raise conf_change.bad_transferee()
         if to in view.stuck:
-            # Each try would pause all writes for an election timeout.
+            # Refuse to transfer to a member that accepts no entries, because each attempt would pause all writes for an
+            # election timeout.
             raise conf_change.bad_transferee(conf_change.describe_stuck([view.get(to)]))
 
         def ended(leader_id: int) -> None:
@@ -344,9 +372,10 @@ class MembershipManager(Part):
             raise conf_change.bad_transferee()
 
     def _transfer_before_removal(self, changed: Membership, done: Done) -> None:
-        """Transfer leadership to a voter that stays. That one then makes the change.
+        """Handle a request to remove this leader by first transferring leadership to a voter that remains.
 
-        A leader that removed itself would leave the others without a leader until they notice.
+        The new leader then performs the removal. A leader that removed itself would leave the others without a leader
+        until they notice.
         """
         heard = self._view(changed)
         staying = [voter.id for voter in heard.voters if voter.id in heard.active]
@@ -360,11 +389,11 @@ class MembershipManager(Part):
             self._refuse(Method.MEMBER_REMOVE, failed, done)
 
     def _expire(self) -> None:
-        """End a change that no entry will end any more."""
+        """Fail the pending change with `OutcomeUnknown` if its log entry can no longer be applied here."""
         pending = self._pending
         machine = self.machine
         if pending is not None and (machine.applied_index >= pending.index or machine.applied_term > pending.term):
-            # S13: another leader's entry took its place, or a snapshot replaced it.
+            # S13: the change's entry was overwritten by another leader, or skipped by a snapshot.
             self._pending = None
             self._is_dirty = True
             if pending.done is not None:
@@ -385,7 +414,7 @@ class MembershipManager(Part):
         done(error)
 
     def _match(self) -> dict[int, int]:
-        """Return how far the log of each follower that is heard agrees with this leader's."""
+        """Return the Raft match index of each follower that this leader has heard from recently."""
         return {member: match for member, (match, is_active, _) in self.raft.progress().items() if is_active}
 
     def _view(self, membership: Membership) -> View:

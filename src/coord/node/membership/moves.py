@@ -1,7 +1,8 @@
-"""Finds members at new addresses without a quorum, and has the leader put these addresses into the log.
+"""Finds members at new addresses, even without a quorum, and has the leader put these addresses into the log.
 
-Hellos, welcomes and `coord renumber --member` only say where to ask. A member counts as moved once its registered key
-has answered this node's own dial at the new address (S52), and the member has not answered at the known one (S1).
+Hellos, welcomes and `coord renumber --member` provide only hints about where to probe. A member counts as moved once
+its registered key has answered this node's own dial at the new address (S52), and the member does not answer at its
+known address (S1).
 """
 
 from __future__ import annotations
@@ -20,22 +21,23 @@ from coord.protocol.peer.hello import Hello, Purpose, Welcome
 from coord.types import Role
 
 _PAUSE_S: Final = 0.5
-"""Between two rounds of questions."""
+"""The pause between two rounds of probing for members that may have moved."""
 
 
 @define(eq=False, repr=False)
 class Moves(Part):
-    """Asks where members are said to be, while it has no link to them. Only a node with a host's key runs it."""
+    """Probes the addresses to which unreachable members may have moved. It runs only on nodes with a host key."""
 
     members: KnownMembers
     membership: MembershipManager
     _seed_urls: tuple[str, ...] = field(init=False)
     _announced: dict[int, tuple[str, ...]] = field(factory=dict)
-    """By member: the URLs in its last hello."""
+    """By member: the peer URLs that it announced in its most recent hello."""
     _listed: dict[int, tuple[str, ...]] = field(factory=dict)
-    """By member: where the answers of the last round have it."""
+    """By member: the peer URLs that other members listed for it in the last round of probes."""
     _is_settled: bool = False
-    """The log has had the URLs of the settings. If it gets others now, an operator is about to move this member."""
+    """True once the log has had this member's configured peer URLs. If the log gets different URLs after that, an
+    operator is about to move this member, so it must not announce its configured URLs as a move."""
 
     def __attrs_post_init__(self) -> None:
         self._seed_urls = self.options.seed_urls
@@ -50,12 +52,15 @@ class Moves(Part):
         return tuple(dict.fromkeys((*urls, *row.peer_urls))) if is_announcing else row.peer_urls
 
     def on_hello(self, hello: Hello, key: bytes) -> None:
-        """Note where a dialer says it is, even if its hello is refused: a rolled-back member may have moved too."""
+        """Record the peer URLs that a member announces in a hello, if it has its registered key.
+
+        This is done even if the hello is refused, because a rolled-back member may have moved too.
+        """
         if self._is_key_of(hello.member, hello.cluster_id, key):
             self._announced[hello.member] = hello.peer_urls[:PEER_URLS_MAX]
 
     async def run(self) -> None:
-        """Ask as often as needed, until cancelled."""
+        """Keep probing for unreachable members at their possible new addresses, until cancelled."""
         while True:
             urls = self._urls_to_ask()
             self._listed = {}
@@ -70,7 +75,8 @@ class Moves(Part):
         if (own := self.machine.members.get(self.member_id)) is None:
             return []
         is_moving = set(self.own_urls()) != set(own.peer_urls)
-        # Without a leader's entry, the row may be of an earlier time at this address.
+        # Trust this member's row only once an entry of the current leader's term is applied. Before that, the row may
+        # date from an earlier time when the member had this same address.
         self._is_settled |= not is_moving and self.machine.applied_term == self.raft.term and self.raft.leader_id != 0
         if self._is_settled and not missing:
             self._seed_urls = ()
@@ -96,7 +102,8 @@ class Moves(Part):
                 self._listed[row.id] = tuple(listed)[:PEER_URLS_MAX]
         if not self._is_new(member, url):
             return
-        # S1: while the member answers where it is known, the process at the new address is a copy of it.
+        # S1: if the member still answers at its known address, it has not moved, and the process at the new address is
+        # a clone.
         if await peers.find_responder(member) is None and self._is_new(member, url):
             self.log("peer.member.moved", member=member, name=self.machine.members[member].name, url=url)
             self.members.move(member, (url,))
@@ -106,14 +113,18 @@ class Moves(Part):
         return row is not None and url not in row.peer_urls and not self.members.peers.is_linked(member)
 
     def _on_own_row(self, member: int, urls: tuple[str, ...]) -> None:
-        """Learn from another member that this one has moved. Behind NAT, a node may not reach its own address."""
+        """Record this member's own move if another member lists it at its configured `urls` and dials it there.
+
+        A node cannot verify its new address by probing itself, because behind NAT it may not reach its own address.
+        """
         own = self.options.peer_urls
-        # Without its link, the other member may only be behind, and have an address that this one has left.
+        # Require that the other member has actually dialed this one. Otherwise it may just be lagging, and list an
+        # address that this member has already left.
         if not self._is_settled and not set(urls).isdisjoint(own) and self.members.peers.is_dialed_by(member):
             self.members.move(self.member_id, own)
 
     async def _ask(self, url: str) -> Welcome | None:
-        """Return the welcome at a URL, if another member has sent it with its registered key."""
+        """Probe a URL, and return the welcome if it comes from another member with its registered key, else None."""
         peers = self.members.peers
         reply = await probe(self.env.network.dial, url, peers.handler.hello(0, Purpose.PROBE), peers.timeouts.dial_s)
         answer = reply.answer

@@ -1,7 +1,8 @@
 """Raises the cluster version when every member knows the next one, and lowers it on request.
 
-The version says which formats may be written (`protocol.features`). Until it rises, any member can be downgraded to
-the previous release. Each records in its data directory which releases may start there.
+The version determines which formats may be written (`protocol.features`). Until it rises, any member can be downgraded
+to the previous release. Each member records in its data directory which cluster version its data needs, so that older
+releases refuse to start there.
 """
 
 from __future__ import annotations
@@ -24,14 +25,19 @@ from coord.protocol.requests import check_request
 
 NOT_BY_ITSELF: Final = -1
 _HOLD_S_MAX: Final = 3.0
-"""With a founder of an older release, the version may not rise at all."""
+"""The longest time for which a new cluster holds back writes while waiting for its version to rise. A limit is needed
+because the version may never rise if an initial member runs an older release."""
 _WRITES_PER_ENTRY_MAX: Final = 1 << 20
-"""No entry holds more changes of users. So its index times this is above every auth revision until then."""
+"""An upper bound on the number of auth changes in one log entry. A log index multiplied by this is therefore higher
+than any auth revision reached by that index."""
 
 
 @define(eq=False, repr=False)
 class Upgrade(Part):
-    """Owned by the node's loop, which calls `check` each second. `release` is this member's own."""
+    """Manages the cluster version. It is used only from the node's loop, which calls `check` every second.
+
+    `release` is the release that this member runs.
+    """
 
     release: Release
     propose: Callable[[bytes], bool]
@@ -44,23 +50,25 @@ class Upgrade(Part):
     truncate_log: Callable[[int], bool]
     """Truncates the log up to an index, and returns whether that is done."""
     needs: int
-    """The cluster version that the data directory needs."""
+    """The cluster version recorded in the data directory. A release must know this version to open the directory."""
     is_new: bool = False
-    """True while a new cluster has its first version. It rises as soon as there is a leader."""
+    """True while a newly created cluster still has its initial version, which is raised as soon as there is a
+    leader."""
     lowered_index: int = 0
-    """The log up to here may hold entries that the release of the cluster version does not know."""
+    """After the cluster version was lowered: the index up to which the log may hold entries that the older release
+    cannot read."""
     _started_at: float = 0.0
     _version: int = field(init=False)
     _changed_at: float = 0.0
     _others: dict[int, tuple[Release, float]] = field(factory=dict)
-    """What each other member runs, and since when by this member's clock."""
+    """By member: the release that it runs, and when its process started, by this member's clock."""
     _waiting: list[tuple[int, Done]] = field(factory=list)
-    """The requests that wait, each with the version that it asked for."""
+    """The pending version changes, each as the requested version and the callback for its result."""
     _holds_until: float | None = None
     _is_raising: bool = False
-    """True while this leader raises the version by itself."""
+    """True while an automatic raise of the cluster version by this leader is in progress."""
     _recording: list[int] = field(factory=list)
-    """The versions that are being written to the data directory, in order."""
+    """The values for `needs` that are currently being written to the data directory, oldest first."""
     _failure: BaseException | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -71,15 +79,15 @@ class Upgrade(Part):
         self.schedule.second.add(self.check, self._hold_first_writes)
 
     def start(self) -> None:
-        """Start to count the time."""
+        """Record the start time, from which this member's uptime and the delay before an automatic raise count."""
         self._started_at = self._changed_at = self.clock()
 
     def introduced(self, member: int, release: Release) -> None:
-        """Record which release a member runs that said hello."""
+        """Record the release and the uptime that a member reported in its hello."""
         self._others[member] = release, self.clock() - release.up_s
 
     def own_release(self) -> Release:
-        """Return what a hello says of this member's release."""
+        """Return this member's release and uptime, as announced in its hellos."""
         return Release(self.release.name, self.release.knows, int(self.clock() - self._started_at))
 
     # Raising and lowering.
@@ -94,9 +102,10 @@ class Upgrade(Part):
             self.change(arguments[0], done)
 
     def change(self, version: int, done: Done) -> None:
-        """Change the cluster version; 0 is the newest that this release knows.
+        """Change the cluster version to `version`, where 0 means the newest that this release knows.
 
-        It rises only if all members hold the same state. There would be no way back from a bug of either release.
+        The version is raised only if a hash check shows that all members have the same state. If either release had a
+        bug that made them diverge, there would be no way back after the raise.
         """
         version = version or self.release.knows
 
@@ -143,7 +152,7 @@ class Upgrade(Part):
             done(_refused(version, "the leader takes no entries now; try again"))
 
     def rises_in_s(self) -> int:
-        """Return in how many seconds this leader raises the version by itself, or `NOT_BY_ITSELF`."""
+        """Return the seconds until this leader raises the version automatically, or `NOT_BY_ITSELF` if it will not."""
         if not self.is_leading() or not self.options.finish_upgrade_after_s or self._next() == self.machine.version:
             return NOT_BY_ITSELF
         members = self.machine.members.keys() - {self.member_id}
@@ -157,21 +166,24 @@ class Upgrade(Part):
 
     @property
     def is_beginning(self) -> bool:
-        """True while a new cluster still waits for its first version."""
+        """True while a newly created cluster has not yet risen to the newest version that this release knows."""
         return self.is_new and self.machine.version < self.release.knows
 
     def why_not(self, feature: Feature, what: str) -> ApiError | None:
-        """Return the refusal for a write that needs a feature, or None if it is on. `what` is a plural."""
+        """Return the error for a write that needs a feature which the cluster version lacks, or None if it has it.
+
+        `what` names the feature for the error message, as a plural noun phrase.
+        """
         if feature.is_on(self.machine.version):
             return None
         text = f"coord: {what} need all members to run coord {RELEASES[feature.since]}"
         if self.is_beginning:
-            # The client tries again by itself.
+            # A new cluster is about to raise its version, so answer `Unavailable`, which clients retry automatically.
             return Unavailable(f"{text}, and some have not come yet")
         return FailedPrecondition(f"{text}: then run 'coord upgrade finish'")
 
     def _behind(self, version: int) -> list[str]:
-        """Return the members that do not know a version or cannot be asked, each with the reason."""
+        """Return a message for each member that is unreachable or whose release does not know `version`."""
         found = []
         for member in sorted(self.machine.members):
             release, _ = (self.release, 0.0) if member == self.member_id else self._others.get(member, (None, 0.0))
@@ -185,10 +197,10 @@ class Upgrade(Part):
         row = self.machine.members.get(member)
         return f"{row.name if row is not None and row.name else 'a member'} ({member:x})"
 
-    # On every member.
+    # What every member does, whether or not it leads.
 
     def turn(self) -> bool:
-        """Log a change of the version, and answer those who asked for it."""
+        """React to a change of the applied cluster version, and answer the requests that were waiting for it."""
         if self._failure is not None:
             raise self._failure
         version = self.machine.version
@@ -197,9 +209,10 @@ class Upgrade(Part):
                 "cluster.version.changed", version=version, before=self._version, release=RELEASES.get(version, "")
             )
             if version < self._version:
-                self.lowered_index = self.machine.applied_index  # it may have come in a snapshot
+                self.lowered_index = self.machine.applied_index  # the lowering may have arrived in a snapshot
             elif self.is_new:
-                # S36: a founder that is too old may have linked to this member after the leader had decided.
+                # S36: disconnect members whose release is too old for the new version. Such an initial member may have
+                # connected here after the leader had chosen the version.
                 for member, (release, _) in self._others.items():
                     if release.knows < version:
                         self.disconnect(member)
@@ -215,20 +228,22 @@ class Upgrade(Part):
         if self._waiting and (version in {wanted for wanted, _ in self._waiting} or not self.is_leading()):
             asked, self._waiting = self._waiting, []
             for wanted, done in asked:
-                # `NotLeader` passes the request on to the leader. To ask for a version twice does no harm.
+                # If the version is not the requested one, answer `NotLeader`, which forwards the request to the leader.
+                # Requesting the same version twice is harmless.
                 done(wanted if wanted == version else NotLeader())
         return False
 
     def check(self) -> None:
-        """Record which version the data need. Call it about once a second."""
-        # S36: before this, the older release would find entries or a store that it cannot read.
+        """Update the data directory's record of which cluster version its data needs. Call this about once a second."""
+        # S36: after the version was lowered, record the lower version only once the log is truncated. Before that, the
+        # older release would find entries or a store that it cannot read.
         is_truncated = self.truncate_log(max(self.lowered_index, self.machine.lowered_index))
         needs = self._recording[-1] if self._recording else self.needs
         if self._version > needs or (self._version < needs and is_truncated):
             self._record_needed(self._version)
 
     def raise_if_due(self) -> None:
-        """Raise the version in time. A leader calls it about once a second."""
+        """Raise the cluster version automatically when that is due. The leader calls this about once a second."""
         self.begin()
         if self.rises_in_s() == 0 and not self._is_raising:
             self._is_raising = True
@@ -239,32 +254,41 @@ class Upgrade(Part):
         if not self.is_new or not self.is_leading() or self._is_raising:
             return
         version = self._first_version()
-        # Nothing older has written here, so there is nothing to compare or to go back to.
+        # Skip the hash check and the usual delay: no older release has written to a new cluster, so there is nothing to
+        # compare, and nothing to downgrade to.
         if version > self.machine.version and self.propose(encode_version(version, 0)):
             self._is_raising = True
             self._waiting.append((version, self._on_raised))
 
     def _first_version(self) -> int:
-        """Return the newest version that all founders know who have come. A late one is refused if it is too old."""
+        """Return the newest cluster version known to all initial members that have connected so far.
+
+        An initial member that connects later is refused if its release is too old.
+        """
         known = [self.release.knows]
         for member, row in self.machine.members.items():
             if member in self._others:
                 known.append(self._others[member][0].knows)
             elif member != self.member_id and (row.incarnation or self.is_linked(member)):
-                return self.machine.version  # its hello will name its release
+                return self.machine.version  # wait for its hello, which will name its release
         return min(known)
 
     @property
     def required_version(self) -> int:
-        """The version that another member must know to get a link.
+        """The cluster version that another member's release must know in order to be accepted on a link.
 
-        S36: the log may still hold entries of a higher version than the applied one, or hold them already.
+        S36: this can be above the applied version, because the log may still hold entries from before the version was
+        lowered, or may already hold the entry that raises it.
         """
         proposed = [version for version, _ in self._waiting] if self.is_new else []
         return max(self.machine.version, self.needs, *proposed)
 
     def _hold_first_writes(self) -> None:
-        """A new cluster is ready a few entries before its version rises, and etcd's clients repeat no refused write."""
+        """Hold back writes briefly in a new cluster, until its version has risen.
+
+        A new cluster becomes ready a few entries before its version rises. A write that needs the new version would be
+        refused in between, and etcd's clients do not retry refused writes.
+        """
         if self._holds_until is None and self.is_beginning and self.raft.leader_id:
             self._holds_until = self.clock() + _HOLD_S_MAX
         if self._holds_until is not None:
@@ -274,7 +298,7 @@ class Upgrade(Part):
         self._is_raising = False
         if isinstance(result, ApiError) and not isinstance(result, NotLeader):
             self.log("cluster.version.refused", reason=result.text)
-            self._changed_at = self.clock()  # try again after the same delay
+            self._changed_at = self.clock()  # retry after another full `finish_upgrade_after_s`
 
     def _record_needed(self, version: int) -> None:
         def done(error: BaseException | None) -> None:
@@ -289,7 +313,8 @@ class Upgrade(Part):
                 self.log("node.directory.needs", version=version, release=RELEASES.get(version, ""))
 
         self._recording.append(version)
-        # S36: on the store's thread, this comes before the flush of what the version has brought.
+        # S36: write this on the store's thread, so that it is on disk before any data in the new version's format is
+        # flushed.
         self.env.store_worker.submit(lambda: self.env.directory.need(version), done)
 
 
