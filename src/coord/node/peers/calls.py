@@ -1,4 +1,4 @@
-"""What the leader proxy and the fan-out share: a member's call is served like a client's request."""
+"""Serves a request from another member as if it came from a client. The leader proxy and the fan-out use this."""
 
 from __future__ import annotations
 
@@ -13,17 +13,18 @@ from coord.node.core.request import CallbackSink
 from coord.protocol.peer.messages import Call
 
 Dispatch = Callable[[Sink, int, int, int, list[Any]], None]
-"""Takes a request here: sink, request id, method, timeout in ms, arguments."""
+"""A function that handles a request on this node. Its arguments are the sink, the request id, the method, the timeout
+in ms, and the request's arguments."""
 
 
 @define(eq=False)
 class PeerCaller(CallbackSink):
-    """A member that sent a call for a user, whose login it has checked."""
+    """The sink for a request that another member sent on behalf of a user. That member has checked the login."""
 
     call: Call
 
 
 def serve_call(call: Call, dispatch: Dispatch, answer: Callable[[Call, bytes], None]) -> None:
-    """Dispatch a call. `answer` gets its reply."""
+    """Dispatch another member's call like a client request, and pass the call and its encoded reply to `answer`."""
     caller = PeerCaller(Login(call.user), lambda reply: answer(call, reply), call)
     dispatch(caller, call.id, call.method, call.timeout_ms, call.arguments)

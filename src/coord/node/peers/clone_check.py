@@ -1,8 +1,8 @@
 """Distinguishes a member from a clone: a process that runs elsewhere on a copy of its data directory (S1).
 
-A clone has the member's id and incarnation, and a boot number that is as new or newer. But it does not answer at the
-address that the cluster knows. So the process there is the member. The others probe that address before they accept
-another boot of it.
+A clone has the member's id and incarnation, and a boot number that is at least as high. But it does not answer at the
+address that the cluster has registered, so the process at that address is taken to be the real member. The other
+members probe that address before they accept a new boot of the member.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coord.reasons import Reason, ReasonCode
 
 
 def unheard_warning(member: Member) -> str:
-    """Return the warning for a member that nobody dials. It may not be where the cluster expects it."""
+    """Return the warning for a member that no peer dials, perhaps because it is not at its registered address."""
     return (
         f"the others do not reach {member.name or 'this member'} at {', '.join(member.peer_urls)}, where the cluster "
         f"knows it: if it has moved, use 'coord member update {member.id:x} --peer-urls=…' with its new URL, or "
@@ -42,9 +42,10 @@ async def probe_member(dial: Dial, urls: Sequence[str], hello: Hello, timeout_s:
 
 
 async def check_not_a_clone(peers: Prober, local: LocalView, *, is_single_voter: bool) -> None:
-    """Raise `DataDirError` if this is a clone of the single voter of a cluster, and that member runs.
+    """Raise `DataDirError` if this process is a clone of a cluster's only voter, and the original is running.
 
-    In a larger cluster, the others refuse a clone. That of a single voter would serve, and clients would write to both.
+    In a larger cluster, the other members refuse a clone. The clone of a single voter needs nobody else and would
+    serve, so clients would write to both.
     """
     if not is_single_voter:
         return

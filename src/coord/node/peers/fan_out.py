@@ -1,7 +1,7 @@
-"""Sends a request to every member, and collects what each answers for itself.
+"""Sends a request to every member, and collects each member's own answer.
 
-This needs no leader and no quorum. The request travels as a `Call`, which all releases can read. One that does not know
-the method says so, and does nothing else.
+This needs no leader and no quorum. The request is sent as a `Call` message, which all releases can decode. A release
+that does not know the method answers with an error, and does nothing else.
 """
 
 from __future__ import annotations
@@ -26,20 +26,22 @@ from coord.protocol.peer.messages import Call, CallReply
 from coord.protocol.requests import Trait, methods_with
 
 TIMEOUT_S: Final = 0.5
-"""A view that is drawn each second must not wait longer for a paused member."""
+"""The default time to wait for the members' answers. It is short so that a paused member cannot hold up a display that
+refreshes every second."""
 NO_LINK: Final = "it cannot be reached"
 NO_ANSWER: Final = "it has not answered in time"
 OLDER_RELEASE: Final = "it runs an older release"
 
 _SMALL_BYTES: Final = 4096
-"""Such an answer is sent on a busy link too. It delays nothing, and an overload is when people ask."""
+"""An answer of up to this size is sent even on a congested link. It is too small to delay anything, and operators need
+these answers most during an overload."""
 _BUSY: Final = errors.Unavailable("its link is busy")
 _TOO_LARGE: Final = errors.Unavailable("its answer is too large")
 
 
 @frozen
 class Answer:
-    """What one member has answered. If `problem` says why there is no `result`, that is None."""
+    """One member's answer. If there is none, `result` is None and `problem` gives the reason."""
 
     member: int
     name: str
@@ -49,12 +51,12 @@ class Answer:
 
 @define(eq=False)
 class _Round:
-    """One request to several members. `done` is called when `awaited` is empty."""
+    """One request that was sent to several members. `done` is called once all have answered or timed out."""
 
     deadline: float
     done: Callable[[list[Answer]], None]
     awaited: dict[int, str]
-    """The names of the members that have not answered."""
+    """The members that have not answered yet, as a map from id to name."""
     answers: list[Answer] = field(factory=list)
 
     def note(self, member: int, result: Any = None, problem: str = "") -> None:
@@ -64,9 +66,9 @@ class _Round:
 
 @define(eq=False, repr=False)
 class FanOut(Part):
-    """Owns the requests that this member has sent to all, and those that it got.
+    """Tracks the requests that this member has sent to all members, and serves those that others send to it.
 
-    `turn` checks the deadlines. It runs at each heartbeat, so a deadline needs no timer.
+    `turn` checks the deadlines. It runs at every heartbeat, so the deadlines need no timers.
     """
 
     members: Callable[[], Mapping[int, Member]]
@@ -75,10 +77,12 @@ class FanOut(Part):
     methods: frozenset[int] = methods_with(Trait.FAN_OUT)
     _rounds: dict[int, _Round] = field(factory=dict)
     _calls: deque[Call] = field(factory=lambda: deque(maxlen=4 * FAN_OUTS_OPEN_MAX))
-    """After a pause, the oldest calls are dropped. Nobody waits for them any more."""
+    """The incoming calls that are waiting to be served. If too many pile up, as after this process was paused, the
+    oldest are dropped, because their senders have stopped waiting."""
     _replies: deque[CallReply] = field(factory=deque)
     _posted_bytes: Counter[int] = field(factory=Counter)
-    """The answers since the last turn, which may not be on their links yet."""
+    """By member: the bytes of large answers queued since the last turn, which may not have reached the link's send
+    buffer yet."""
 
     def ask(
         self,
@@ -90,10 +94,10 @@ class FanOut(Part):
         timeout_s: float = TIMEOUT_S,
         members: Collection[int] | None = None,
     ) -> None:
-        """Send a request of this user to all members, this one too, or only to `members`.
+        """Send a request on behalf of `login` to all members including this one, or only to `members`.
 
-        A later turn calls `done` with one answer for each, in the order of their names. Raises `ApiError` if too many
-        requests are open. An error in `done` would end the node: see `Responder.answer_with`.
+        A later turn calls `done` with one answer per member, sorted by name. Raises `ApiError` if too many requests are
+        in flight. An exception in `done` would stop the node: see `Responder.answer_with`.
         """
         assert method in self.methods, method
         check_call(arguments)
@@ -116,11 +120,11 @@ class FanOut(Part):
         self.wake()
 
     def receive(self, message: Call | CallReply) -> bool:
-        """Queue a message. Return False if it does not belong here."""
+        """Queue a call or a reply from another member. Return False if the message is not part of a fan-out."""
         if isinstance(message, Call):
             if message.method not in self.methods:
                 return False
-            if message.sender not in self.machine.removed:  # S52: its link stays for a moment
+            if message.sender not in self.machine.removed:  # S52: a removed member's link lingers briefly
                 self._calls.append(message)
         elif message.id in self._rounds:
             self._replies.append(message)
@@ -130,7 +134,11 @@ class FanOut(Part):
         return True
 
     def _answer(self, call: Call, reply: bytes) -> None:
-        """Send a handler's reply to the member that asked. A large one never queues up before Raft's messages."""
+        """Send a handler's reply to the member that made the call.
+
+        A large reply is replaced with an error if it is too large or the link is congested, so that it never delays
+        Raft's messages.
+        """
         to = call.sender
         size_bytes = len(reply)
         error = None
@@ -150,13 +158,16 @@ class FanOut(Part):
             self.wake()
 
     def link_broken(self, member: int) -> None:
-        """Stop waiting for `member`."""
+        """Stop waiting for `member` in all pending requests, because the link to it broke."""
         for asked in self._rounds.values():
             asked.note(member, problem=NO_LINK)
             self.wake()
 
     def turn(self) -> bool:
-        """Serve one call and read one answer, so that Raft has a turn between any two. Then end the rounds that can."""
+        """Serve one call and process one reply, then finish the requests that are complete or timed out.
+
+        Handling only one of each lets Raft have a turn in between. Return True if more are queued.
+        """
         self._posted_bytes.clear()
         if self._calls:
             serve_call(self._calls.popleft(), self.serve, self._answer)
@@ -181,7 +192,10 @@ class FanOut(Part):
 
 
 def _read(reply: CallReply) -> tuple[Any, str]:
-    """Return the result and the problem. A follower of an older release says that it does not lead."""
+    """Return the result in a reply and an empty string, or None and the reason why there is no result.
+
+    A follower of an older release takes the call to be meant for the leader, and marks its reply as unhandled.
+    """
     if reply.is_unhandled:
         return None, OLDER_RELEASE
     try:

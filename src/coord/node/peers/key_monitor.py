@@ -16,25 +16,33 @@ from coord.protocol.peer.member_keys import MemberKeys
 
 _WARNING: Final = "member keys"
 _WARN_S: Final = 5.0
-"""A refused process dials again each second."""
+"""How long the warning stays after a caller was refused for its key. That bridges the gaps, because a refused process
+redials every second."""
 
 
 def applied_keys(machine: StateMachine, options: Options) -> MemberKeys:
-    """Return the keys of the applied state. A backup may be restored for nodes that have no keys, as in a drill."""
+    """Return the members' registered keys according to the applied state.
+
+    Keys are not required if this node neither has a key nor is registered with one, because a backup may be restored
+    onto nodes without keys, as in a restore drill.
+    """
     keys = {member: row.key for member, row in machine.members.items() if row.key}
     is_required = machine.requires_keys and (options.key or options.member_id in keys)
     return MemberKeys(machine.cluster_id, machine.applied_index, keys if is_required else None)
 
 
 def is_registered(machine: StateMachine, member: int, key: bytes) -> bool:
-    """Return whether this is the applied key of a member that stays."""
+    """Return whether the applied state has `key` registered for `member`, and that member is not being removed."""
     row = machine.members.get(member)
     return row is not None and row.key == key != b"" and member not in machine.removed
 
 
 @define(eq=False, repr=False)
 class KeyMonitor(Part):
-    """Asks the known members about unknown keys, once a second at most."""
+    """Warns about links that are refused for an unknown key, and asks the other members for newer keys.
+
+    It asks at most once a second.
+    """
 
     peers: Peers
     warnings: dict[str, str]
@@ -46,7 +54,10 @@ class KeyMonitor(Part):
         self.schedule.second.add(self._check)
 
     def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
-        """Note that a link was refused for its key. `hello` is None if this node has dialed."""
+        """Handle a link that was refused because of an unknown key.
+
+        `hello` is the peer's hello, or None if this node was the one that dialed.
+        """
         now = self.clock()
         if now - self._asked_at >= 1 and not self.peers.keyring.is_current():
             self._asked_at = now
@@ -59,8 +70,9 @@ class KeyMonitor(Part):
         log = self.raft.log
         is_ahead = known is not None and known.committed > (log.last_term, log.last_index)
         if is_ahead and hello.purpose is Purpose.MESSAGES and hello.cluster_id == self.machine.cluster_id:
-            # S34: a single voter may have been rolled back to before the others joined, and then knows none of them.
-            # Nothing of this is saved, because the caller may as well be a removed host.
+            # S34: the caller claims to have committed entries that this node lacks, so postpone elections. This node
+            # may be a single voter that was rolled back to before the others joined, and would then know none of their
+            # keys. The claim is not saved, because the caller could equally be a removed host.
             self.raft.listen_longer(round(self.options.peer_timeouts.listen_s / self.options.tick_s))
 
     def _check(self) -> None:

@@ -1,7 +1,7 @@
-"""Forwards the requests that only the leader can answer: those about the TTLs of leases, and membership changes.
+"""Forwards the requests that only the leader can answer: those about lease TTLs, and membership changes.
 
-A call waits for a leader until its deadline. A lease request is sent again when the link breaks or the leader changes.
-A membership change is sent again only after an answer that nothing was done (S14).
+A request waits for a leader until its deadline. A lease request is resent when the link breaks or the leader changes. A
+membership change is resent only if the receiver has answered that it did nothing (S14).
 """
 
 from __future__ import annotations
@@ -37,23 +37,24 @@ _TIMED_OUT = OutcomeUnknown("etcdserver: request timed out: the change may still
 
 @define(eq=False)
 class _Pending:
-    """A client's request for the leader. `sent_to` is 0 while it waits for one."""
+    """A client's request that must go to the leader. `sent_to` is the member it was sent to, or 0 if still unsent."""
 
     request: Request
     received_at: float
     sent_to: int = 0
     rejected_by: int = 0
-    """The member that said that it does not lead. It is not asked again before the next tick."""
+    """The member that rejected this request because it is not the leader. It is not asked again before the next
+    tick."""
 
     @property
     def is_in_doubt(self) -> bool:
-        """True for a change that was sent. Only the leader knows its outcome."""
+        """True for a membership change that has been sent, so that it may have taken effect and must not be resent."""
         return self.sent_to != 0 and self.request.method not in IDEMPOTENT
 
 
 @define(eq=False, repr=False)
 class LeaderProxy(Part):
-    """Owns the calls of this member's clients."""
+    """Forwards leader-only requests from this member's clients, and serves those that other members forward here."""
 
     peers: Peers
     serve: Dispatch
@@ -89,13 +90,14 @@ class LeaderProxy(Part):
 
     @property
     def is_idle(self) -> bool:
-        """True if no change has been sent whose outcome only the leader knows."""
+        """True if no membership change has been forwarded to the leader and is still waiting for its answer."""
         return not any(pending.is_in_doubt for pending in self._open.values())
 
     def forward(self, request: Request) -> None:
-        """Let the leader answer a request. Raises `ApiError` if there are too many.
+        """Forward a request to the leader. Raises `ApiError` if too many requests are pending.
 
-        A request that another member sent here by mistake, as to the leader, goes back to it.
+        A request that another member forwarded here, wrongly taking this member for the leader, is rejected instead of
+        being forwarded again.
         """
         if isinstance(request.sink, PeerCaller):
             self._reject(request.sink.call)
@@ -106,7 +108,8 @@ class LeaderProxy(Part):
             size_bytes > READ_SMALL_BYTES and not self._budget.admit(size_bytes)
         ):
             raise errors.too_many_requests()
-        # If this member is the leader, it has only just begun or is about to stop. So wait for the next tick.
+        # If this member is the leader and still has to forward the request, it has only just been elected or is about
+        # to step down. Wait until the next tick before trying it again.
         rejected_by = self.member_id if self.is_leader else 0
         self._waiting.append(_Pending(request, self.clock(), rejected_by=rejected_by))
         self.wake()
@@ -117,7 +120,7 @@ class LeaderProxy(Part):
         self.wake()
 
     def link_broken(self, member: int) -> None:
-        """Handle the calls that were sent to `member`. They, or their answers, may be lost."""
+        """Retry or fail the calls that were sent to `member`, because the link broke and they may be lost."""
         for call_id, pending in list(self._open.items()):
             if pending.sent_to == member:
                 del self._open[call_id]
@@ -127,7 +130,7 @@ class LeaderProxy(Part):
                     self._fail(pending, _LOST)
 
     def turn(self) -> bool:
-        """Serve calls of other members, take answers, and send what waits for a leader."""
+        """Serve calls from other members, process replies, and send waiting requests if a leader is known."""
         inbox, self._inbox = self._inbox, []
         for message in inbox:
             if isinstance(message, Call):
@@ -159,7 +162,10 @@ class LeaderProxy(Part):
                 self._fail(pending, errors.request_timed_out() if self.raft.leader_id else self.no_leader())
 
     def cancel(self, sink: Sink, request_id: int) -> None:
-        """Answer a call that still waits with Canceled. A change that was sent goes on, and may still happen."""
+        """Answer a pending request with `CANCELED`, unless it is a membership change that has already been sent.
+
+        Such a change cannot be cancelled, and may still happen.
+        """
 
         def matches(pending: _Pending) -> bool:
             return pending.request.sink is sink and pending.request.request_id == request_id and not pending.is_in_doubt
@@ -172,7 +178,10 @@ class LeaderProxy(Part):
         self._drop(lambda pending: pending.request.sink is sink)
 
     def fail_all(self, error: ApiError) -> None:
-        """Answer everything that waits with `error`. Changes that were sent may still happen."""
+        """Fail all pending requests with `error`.
+
+        Membership changes that were already sent get `OutcomeUnknown` instead, because they may still happen.
+        """
         for pending in self._drop(lambda pending: True):
             self._fail(pending, _LOST if pending.is_in_doubt else error)
 
@@ -199,7 +208,8 @@ class LeaderProxy(Part):
             pending.rejected_by = reply.sender
             self._wait_again(pending)
         elif reply.result is not None:
-            # Pass on the leader's reply as it is, under the id that the client gave.
+            # Relay the leader's encoded reply unchanged, except that the call id is replaced with the client's request
+            # id.
             error = None
             if reply.result[0] == _IS_ERROR:
                 error = ApiError.from_wire(decode(reply.result)[3])

@@ -1,7 +1,7 @@
-"""Links between members (S2). Each member dials every other member, and a link carries only its dialer's messages.
+"""The links between members (S2). Each member dials every other, and a link carries only its dialer's messages.
 
-Nothing here waits for another member. A message that cannot be sent is dropped, and Raft sends it again. For messages
-that need an answer, `link_broken` says that the answer may never come.
+Sending never waits for another member. A message that cannot be sent is dropped, and Raft resends it. For messages that
+expect an answer, the `link_broken` callback signals that the answer may never come.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ _TOO_MANY: Final = "too many members have said hello that the log here does not 
 
 @define(eq=False)
 class _Inbound:
-    """A link that another member dialed, and which boot of which data directory did."""
+    """A link that another member dialed, with the boot id that identifies the dialing process."""
 
     link: Link
     boot_id: BootId
@@ -96,13 +96,15 @@ class Peers:
     _nursery: trio.Nursery | None = None
     _received_bytes: Counter[int] = field(factory=Counter)
     _unknown: set[int] = field(factory=set)
-    """Members that were admitted although no applied entry knows them."""
+    """The ids of members that were admitted although they are not in the applied membership. Their number is
+    limited."""
     _leaving: set[int] = field(factory=set)
-    """Removed members whose links are still open. They get only their last answers, and are not heard (S52)."""
+    """Removed members whose links are still open. They are sent only heartbeats and replies to their calls, and their
+    messages are ignored (S52)."""
     _snapshot_links: dict[Link, int] = field(factory=dict)
-    """With the member at the other end."""
+    """The open links that carry snapshots, each with the id of the member at the other end."""
 
-    # Called by the node.
+    # The methods below are called by the other parts of the node.
 
     def set_members(
         self,
@@ -110,9 +112,10 @@ class Peers:
         names: Mapping[int, str] | None = None,
         incarnations: Mapping[int, int] | None = None,
     ) -> None:
-        """Keep a link to each of these members: id -> peer URLs of all others. `names` are for the log.
+        """Keep a link to each of `members`, which maps the ids of all other members to their peer URLs.
 
-        `incarnations` are the published ones. A link with another data directory of such a member ends.
+        `names` are used in log events. `incarnations` are those published in the Raft log: an existing link is closed
+        if the member at the other end has a different incarnation.
         """
         names = names or {}
         for member, incarnation in (incarnations or {}).items():
@@ -134,8 +137,9 @@ class Peers:
             replicator.name = names.get(member) or replicator.name
 
     def _drop_other_incarnations(self, member: int, incarnation: int) -> None:
-        # S1: a link was checked only when it began. Two data directories of a member that never joined may each have
-        # been accepted. Once one is published, only that one counts, and acknowledgements of the other are void.
+        # S1: a link is checked only when it is opened, and two different data directories may each have been accepted
+        # for a member that had not joined yet. Once one of them is published, close any link to the other, whose
+        # acknowledgements must not count.
         replicator = self._replicators.get(member)
         inbound = self._inbound.get(member)
         if replicator is not None and replicator.link is not None and replicator.incarnation != incarnation:
@@ -150,11 +154,12 @@ class Peers:
             inbound.link.close(CLOSE_POLICY, reason)
 
     def check_keys(self) -> None:
-        """End the links whose keys no longer count (S52). Call it when the keys may have changed."""
+        """Close the links whose keys are no longer registered (S52). Call this whenever the keys may have changed."""
         allows = self.keyring.allows
         if not self.keyring.is_required:
             return
-        # A member that asked for its own removal would take the end of its link for an unknown outcome.
+        # Keep the links of members that were just removed. A member that requested its own removal still needs the
+        # answer, and would report an unknown outcome if the link closed first.
         local = self.handler.local_view()
         self._leaving = self._replicators.keys() & local.removed - local.members.keys()
         for member, inbound in tuple(self._inbound.items()):
@@ -186,13 +191,16 @@ class Peers:
             replicator.redial()
 
     def broadcast_hello(self) -> None:
-        """Say hello to all others, to pass on what it contains."""
+        """Send a probe hello to all other members, to exchange what hellos and their answers carry, such as keys."""
         if self._nursery is not None:
             urls = [url for replicator in self._replicators.values() for url in replicator.urls]
             self._nursery.start_soon(self.probe, urls, self.timeouts.dial_s, name="probe")
 
     def send(self, messages: Sequence[PeerMessage]) -> None:
-        """Send each message to its `to` in the next `turn`. Without a link it is dropped."""
+        """Queue each message for the member in its `to` field, to be sent in the next `turn`.
+
+        A message is dropped if there is no link to that member.
+        """
         for message in messages:
             replicator = self._replicators.get(message.to)
             if replicator is not None and (message.to not in self._leaving or type(message) in (CallReply, Heartbeat)):
@@ -200,7 +208,7 @@ class Peers:
                 self.touched[replicator] = None
 
     def turn(self) -> bool:
-        """Send what was given since the last turn, as one frame for each member."""
+        """Send the messages queued since the last turn, batched into as few frames as possible for each member."""
         if self.touched:
             touched = [*self.touched]
             self.touched.clear()
@@ -223,7 +231,7 @@ class Peers:
         return 0 if replicator is None or replicator.link is None else replicator.link.buffered_bytes
 
     def is_linked_to(self, request: HashRequest) -> bool:
-        """Return whether this node's link goes to exactly the process that a hash request names."""
+        """Return whether this node has a link to the very process (incarnation and boot) that made a hash request."""
         replicator = self._replicators.get(request.member)
         if replicator is None or replicator.link is None:
             return False
@@ -245,11 +253,11 @@ class Peers:
 
     @property
     def replicators(self) -> Mapping[int, Replicator]:
-        """By member. They count what happens on their links."""
+        """The replicator of each other member, by id. Each one holds the statistics of its outgoing link."""
         return self._replicators
 
     def round_trips_s(self) -> dict[int, float]:
-        """Return the least recent round trip to each member to which there is a link."""
+        """Return the shortest of the recent round-trip times, in seconds, to each connected member."""
         return {
             member: least_s
             for member, replicator in self._replicators.items()
@@ -274,7 +282,10 @@ class Peers:
     # Outbound links.
 
     async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
-        """Say hello at every URL. Return the answers, which are checked and remembered like those for a link (S1)."""
+        """Send a probe hello to every URL, and return the answers that arrive.
+
+        The answers are checked and remembered in the same way as when a link is opened (S1).
+        """
 
         async def ask(url: str) -> Welcome | Refusal | None:
             with trio.move_on_after(timeout_s), suppress(LinkFailed):
@@ -290,7 +301,7 @@ class Peers:
         return [answer for answer in (await ask_each(urls, ask)).values() if answer is not None]
 
     async def dial_known(self, url: str) -> Link:
-        """Return a link to `url` if a member's key answers there. Raises `LinkFailed`."""
+        """Dial `url`, and return the link only if the peer has a known member's key. Raises `LinkFailed`."""
         return await dial_known(self.network.dial, self.keyring, url)
 
     async def find_responder(self, member: int, claimants: tuple[Claimant, ...] = ()) -> Responder | None:
@@ -314,7 +325,10 @@ class Peers:
         return link
 
     async def open(self, member: int, urls: Sequence[str], purpose: Purpose) -> tuple[Link, Welcome, str]:
-        """Return a new link to `member`, its welcome, and the URL that served. Raises `LinkFailed`."""
+        """Try the `urls` of `member` in order, and return the new link, its welcome, and the URL that worked.
+
+        Raises `LinkFailed`.
+        """
         failures: list[LinkFailed] = []
         for url in urls:
             try:
@@ -356,12 +370,14 @@ class Peers:
         self._check_answerer(link, url, known, answer)
         if not self._admit(answer.member if isinstance(answer, Welcome) else member):
             raise LinkFailed(f"{url}: {_TOO_MANY}")
-        # S33: what a member knows counts even if no link comes of it.
+        # S33: record the rollback evidence in the member's answer even if the link is refused.
         if isinstance(answer, Refusal):
             if member and answer.evidence is not None:
                 self.handler.on_evidence(member, answer.evidence)
             if answer.code is RefusalCode.EARLIER_START:
-                # This process still runs, so its hello was not late. The member learns of this copy only from it.
+                # The peer took our hello for a delayed one from an earlier start. But this process is still running, so
+                # it must be a clone. Probe the real member, which has no other way to learn of this clone, and treat
+                # the refusal as `COPIED`.
                 await self.find_responder(hello.member)
                 answer = evolve(answer, code=RefusalCode.COPIED)
             raise HelloRefused(url, answer, is_theirs=True)
@@ -376,7 +392,7 @@ class Peers:
                 self.handler.on_evidence(answer.member, answer.evidence)
             raise HelloRefused(url, refusal, is_theirs=False)
         self._accept_welcome(answer)
-        # S1: the identity of who answered is durable here before any message goes to it.
+        # S1: the boot id of the process that answered must be saved to disk before any message is sent to it.
         if why := await self._wait_remembered(answer.member):
             raise LinkFailed(why)
         if not self.keyring.allows(answer.member, link.key):
@@ -384,14 +400,18 @@ class Peers:
         return answer
 
     def _check_answerer(self, link: Link, url: str, known: Member | None, answer: Welcome | Refusal) -> None:
-        """S52: raise `LinkFailed` unless a member's key answers. Even a refusal can stop this node."""
+        """Raise `LinkFailed` unless the answer to a hello comes from a registered member key (S52).
+
+        Refusals are checked too, because a refusal can make this node stop.
+        """
         keyring = self.keyring
         key = link.key
         if isinstance(answer, Refusal):
             if keyring.knows(key):
                 return
             if known is not None and answer.code in (RefusalCode.OTHER_CLUSTER, RefusalCode.STOPPED):
-                # These only make this node ask for the other's status.
+                # These two refusals are safe to accept from an unknown key, because they only make this node probe the
+                # other cluster's status.
                 raise HelloRefused(url, Refusal(answer.code, answer.text), is_theirs=True)
         else:
             if answer.keys is not None and keyring.learn(answer.keys, key):
@@ -406,7 +426,10 @@ class Peers:
         raise HelloRefused(url, unknown_key(known.name if known is not None else "", key), is_theirs=False)
 
     async def _wait_remembered(self, member: int) -> str:
-        """Wait until the identity of `member` is durable. Return why no link may open, or an empty string."""
+        """Wait until the boot id of `member` is saved to disk.
+
+        Return the reason why the link must not be opened, or an empty string if it may.
+        """
 
         def identities() -> object:
             view = self.handler.local_view()
@@ -419,7 +442,7 @@ class Peers:
         except trio.TooSlowError:
             return "this member's disk is slow, and has not saved who the other member is yet"
         except DiskFullError as error:
-            # S16: a full disk does not end the node, and the links that exist continue.
+            # S16: a full disk only prevents this new link. The node keeps running, and so do its existing links.
             return f"{_FULL}: {error}"
         return "" if identities() == before else "one of the two members has restarted or rejoined since the hello"
 
@@ -427,7 +450,8 @@ class Peers:
         self.handler.remember_peer(welcome.member, welcome.incarnation, welcome.boot, welcome.nonce)
         inbound = self._inbound.get(welcome.member)
         if inbound is not None and inbound.boot_id != (welcome.incarnation, welcome.boot, welcome.nonce):
-            # S31: what another process has still on its way must not count for this one.
+            # S31: the inbound link is from a different process than the one that just answered. Abort it, so that
+            # messages still in flight from that process are not attributed to the new one.
             inbound.link.abort()
         self.handler.on_evidence(welcome.member, welcome.evidence)
         if welcome.cluster_id:
@@ -456,7 +480,8 @@ class Peers:
             with trio.move_on_after(self.timeouts.hello_s):
                 hello = decode_hello(await link.recv_short(PEER_HELLO_BYTES_MAX))
         except LinkClosed as error:
-            # A port check, a scan, or a dialer that was cut off. These are frequent, and nobody was refused.
+            # The connection closed before a hello came, as with a port check, a scan, or a dialer that was cut off.
+            # This is common and nobody was refused, so it is logged as a different event.
             self.log("peer.hello.missing", peer=link.peer, reason=str(error))
             return None
         except DecodeError as error:
@@ -471,7 +496,10 @@ class Peers:
         return await self._answer(link, hello)
 
     async def _answer_stranger(self, link: Link, hello: Hello) -> None:
-        """S52: answer a hello that names no member, or lacks its member's key. Nothing that it says is noted."""
+        """Answer a hello that names no member, or that does not come with its member's registered key.
+
+        S52: nothing that such a hello claims is recorded.
+        """
         local = self.handler.local_view()
         answer = self.keyring.check_hello(hello, link.key, check_hello(hello, local), local)
         if asks_for_status(hello):
@@ -481,7 +509,9 @@ class Peers:
             if answer.code is RefusalCode.UNKNOWN_KEY:
                 self.handler.on_unknown_key(hello, link.peer)
                 if hello.member and hello.purpose is Purpose.MESSAGES and self.keyring.knows(link.key):
-                    # A restore or a lost disk has given it a new id. This node may know no other address.
+                    # The key is known, but under a different member id: the host got a new id after a restore or a lost
+                    # disk. Probe it at the URLs in its hello, because this node may know no other address from which to
+                    # learn the newer keys.
                     await self.probe(hello.peer_urls[:PEER_URLS_MAX], self.timeouts.dial_s)
             return
         self._welcome(link, hello, answer)
@@ -491,7 +521,8 @@ class Peers:
     def _welcome(self, link: Link, hello: Hello, welcome: Welcome) -> None:
         keyring = self.keyring
         keys = self.keyring.newest
-        # That no keys are required is news to a member that has missed the lowering of the cluster version.
+        # A host with a key sends its key list even if keys are not required, because a member that missed the lowering
+        # of the cluster version needs to learn that they no longer are.
         has_keys = keys.cluster_id and (keyring.is_required or keyring.own_key)
         is_told = has_keys and MEMBER_KEYS.is_on(hello.release.knows)
         link.send(encode_answer(evolve(welcome, keys=keys) if is_told else welcome))
@@ -505,15 +536,17 @@ class Peers:
             responder = await self._dial_back(link, hello)
             hello = refreshed(hello, responder)
             answer = recheck_hello(hello, view, self.handler.local_view(), responder)
-        # A registered key says more than a name, which any holder of the CA's key can choose.
+        # Check the certificate's names only if the key is not registered for the member. A registered key is the
+        # stronger proof, because anybody who has the CA's key can issue a certificate with any name.
         if isinstance(answer, Welcome) and not self.keyring.is_member(hello.member, link.key):
             answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
         if isinstance(answer, Welcome) and not self._admit(hello.member):
             answer = Refusal(RefusalCode.NOT_READY, _TOO_MANY)
         if isinstance(answer, Welcome) and responder is not None and responder.boot_id == boot_id_of(hello):
-            # S1: the identity of a responder is durable here before the answer. If nobody answers at the registered
-            # address, which may be outdated here, the sender is accepted but not remembered. It gets no messages, and
-            # whoever answers there later is the member.
+            # S1: if the dialer is the process that answers at the member's registered address, save its boot id to disk
+            # before welcoming it. If nobody answers at that address, which may be outdated here, the dialer is accepted
+            # but not remembered. It is then sent no messages, and whichever process later answers at the address counts
+            # as the member.
             self.handler.remember_peer(hello.member, hello.incarnation, hello.boot, hello.nonce)
         if isinstance(answer, Welcome) and (why := await self._wait_remembered(hello.member)):
             answer = Refusal(RefusalCode.NOT_READY, why)
@@ -529,14 +562,19 @@ class Peers:
                     replicator.redial()
             return None
         self._welcome(link, hello, answer)
-        # A restored node asks without naming its cluster. Its entries would count as committed, and bar all elections.
+        # Ignore the evidence in an address probe, which a restored node sends without naming its cluster. That node's
+        # entries would be taken as committed in this cluster, and would block all elections.
         is_foreign = is_address_probe(hello) and view.cluster_id
         if hello.member and not is_foreign:
             self.handler.on_evidence(hello.member, hello.evidence)
         return hello
 
     async def _dial_back(self, link: Link, hello: Hello) -> Responder | None:
-        """S45: nothing reads the dialer's pings meanwhile. Without pongs, it would give up before a long probe ends."""
+        """Probe the dialer's registered address, and return the process that answers there, or None.
+
+        S45: nothing reads the dialer's pings during the probe, so pongs are sent unprompted. Otherwise the dialer would
+        give up before a long probe ends.
+        """
 
         async def send_pongs() -> None:
             while True:
@@ -550,7 +588,11 @@ class Peers:
         return responder
 
     def _admit(self, member: int) -> bool:
-        """Return whether the node may hear of this member. Many parts keep a row for each, so this bounds all."""
+        """Return whether this member may be passed on to the rest of the node.
+
+        Many parts of the node keep state for each member, so this is the one place that limits the number of members
+        that are not in the applied membership.
+        """
         local = self.handler.local_view()
         applied = {0, *local.members, *local.removed} if local.cluster_id else {0}
         self._unknown -= applied
@@ -561,14 +603,16 @@ class Peers:
     def _log_clones(self, link: Link, hello: Hello) -> None:
         """Log it if another process runs on a copy of this member's data directory."""
         local = self.handler.local_view()
-        # Another member may only have got the hello of an earlier start late.
+        # Ignore reported claimants with an older boot number. The reporting member may merely have received a delayed
+        # hello from an earlier start of this member.
         reported = [one for one in hello.claimants if one.boot >= local.boot]
         for one in (claimant_of(hello, link.peer),) if hello.member == local.member_id else reported:
             if one.incarnation == local.incarnation and (one.boot, one.nonce) != (local.boot, local.nonce):
                 self.log("peer.member.copied", address=one.address, boot=one.boot)
 
     def _refuse(self, link: Link, hello: Hello, refusal: Refusal) -> None:
-        # A question for the status has got its answer. If it caused one in return, two nodes would never end.
+        # A refusal that carries the cluster status is just the answer to a status probe, so do not log it or probe
+        # back. If each status probe triggered another, two nodes would probe each other forever.
         if not hello.cluster_id or refusal.status is None:
             who = {"peer": link.peer, "member": hello.member, "name": hello.name}
             self.log("peer.hello.refused", **who, code=str(refusal.code), reason=refusal.text)
@@ -584,7 +628,8 @@ class Peers:
         elif hello.purpose is Purpose.MESSAGES and hello.member:
             await self._serve_messages(link, hello)
         else:
-            # A probe, or a new member that asked for its id. The welcome was enough.
+            # This is a probe, or a new member that asked for its id. The welcome has answered it, so just wait for the
+            # dialer to hang up.
             with trio.move_on_after(self.timeouts.dial_s):
                 await _wait_end(link)
 
@@ -614,7 +659,10 @@ class Peers:
             replicator.redial(has_broken=True)
 
     def _replace(self, member: int, inbound: _Inbound) -> None:
-        """S2: replace the member's older link. A link of a newer boot also ends this node's link to the older boot."""
+        """Make `inbound` the link on which `member` sends to this node, and close its previous one (S2).
+
+        If the member has restarted since this node dialed it, the outgoing link to the old process is dropped too.
+        """
         older = self._inbound.get(member)
         self._inbound[member] = inbound
         if older is not None:
@@ -639,7 +687,7 @@ class Peers:
         def receive(messages: list[bytes]) -> None:
             for data in messages:
                 self._received_bytes[member] += len(data)
-                # S2: once a newer link has replaced this one, what is left on it would come out of order.
+                # S2: ignore messages once a newer link has replaced this one, because they would arrive out of order.
                 if self._inbound.get(member) is inbound and member not in self._leaving:
                     self.handler.received(member, _decode_checked(data, member, inbound.own_id))
 
@@ -656,7 +704,7 @@ def _decode_checked(data: bytes, member: int, own_id: int) -> list[PeerMessage]:
     """Decode a frame, and check its sender and receiver. Raises `ProtocolViolation`."""
     messages = decode_frame(data)
     for message in messages:
-        # S2: a link carries only messages of its dialer, and only to this member.
+        # S2: a link may carry only messages from the member that dialed it, and only messages addressed to this member.
         if message.sender != member:
             raise ProtocolViolation(f"a message from member {message.sender:x} on the link of member {member:x}")
         if message.to != own_id:

@@ -1,7 +1,7 @@
-"""The one way to ask another member without a link to it: dial, say one hello, read the answer, and hang up.
+"""Probes, which ask another member something without a link: dial, send one hello, read the answer, hang up.
 
-All probes are hellos with `Purpose.PROBE`. Their meaning depends on which fields are 0. Earlier releases read them so,
-and therefore this cannot change:
+All probes are hellos with `Purpose.PROBE`. What a probe asks depends on which of its fields are 0. Earlier releases
+interpret the fields in this way, so it cannot change:
 
     probe     asks                             member    to         cluster id
     member    what do you know? I know this    own       0          own, if any
@@ -10,8 +10,9 @@ and therefore this cannot change:
     status    was your cluster replaced?       0         0          own
     join      which id do I get?               0         0          0
 
-Nothing here checks or remembers an answer. Each caller decides by `Reply.key` what it believes (S52), or dials with
-`dial_known`. `Peers.probe` adds the checks of a new link, because the node acts on what it hears there.
+Nothing in this module checks or remembers an answer. Each caller either decides from `Reply.key` what to believe (S52),
+or dials with `dial_known`. `Peers.probe` adds the checks that a new link gets, because the node acts on the answers to
+those probes.
 """
 
 from __future__ import annotations
@@ -30,12 +31,15 @@ from coord.transport.link import Link, LinkClosed, LinkFailed
 T = TypeVar("T")
 Dial = Callable[[str], Awaitable[Link]]
 Answer = Welcome | Refusal | str
-"""The answer to a hello, or why none came."""
+"""The answer to a hello, or a string that says why there was no answer."""
 
 
 @frozen
 class Reply:
-    """What came of one probe. `key` is the public key that has answered. `cause` is why the dial has failed."""
+    """The outcome of one probe.
+
+    `key` is the public key of the peer that answered. `cause` is the reason why the dial failed, if it did.
+    """
 
     answer: Answer
     key: bytes = b""
@@ -43,7 +47,10 @@ class Reply:
 
 
 def status_probe(hello: Hello) -> Hello:
-    """Return a question for the status of the receiver's cluster. It names no member, so that none is noted."""
+    """Turn a hello into a probe that asks for the status of the receiver's cluster.
+
+    The probe names no member, so that the receiver records nothing about the sender.
+    """
     return evolve(hello, member=0, to=0, bootstrap_id=0, evidence=None, purpose=Purpose.PROBE)
 
 
@@ -53,20 +60,21 @@ def asks_for_status(hello: Hello) -> bool:
 
 
 def address_probe(hello: Hello) -> Hello:
-    """Return a question that a member of any cluster welcomes, because it names no cluster.
+    """Turn a hello into a probe that asks which cluster has an address. It names no cluster, so any will answer.
 
-    That member must learn nothing of the sender's log, or it would wait for these entries before each election.
+    The probe carries no evidence about the sender's log. Otherwise the receiver would wait for those entries before
+    every election.
     """
     return evolve(hello, cluster_id=0, bootstrap_id=0, evidence=None, purpose=Purpose.PROBE)
 
 
 def is_address_probe(hello: Hello) -> bool:
-    """Return whether this hello may come from another cluster, although it names a member."""
+    """Return whether a hello is an address probe, which names a member but may come from another cluster."""
     return hello.purpose is Purpose.PROBE and bool(hello.to) and not hello.cluster_id
 
 
 async def dial_known(dial: Dial, keyring: Keyring, url: str) -> Link:
-    """Dial, but fail unless a member's key answers (S52). Raises `LinkFailed`."""
+    """Dial `url`, and return the link only if the peer has a known member's key (S52). Raises `LinkFailed`."""
     link = await dial(url)
     if not keyring.knows(link.key):
         link.close()
@@ -82,7 +90,7 @@ async def say_hello(link: Link, hello: Hello) -> Welcome | Refusal:
 
 
 async def probe(dial: Dial, url: str, hello: Hello, timeout_s: float) -> Reply:
-    """Say `hello` at a URL, and return what came of it."""
+    """Dial `url`, send `hello`, and return the answer or the reason why there was none."""
     with trio.move_on_after(timeout_s):
         try:
             link = await dial(url)
@@ -109,9 +117,10 @@ async def probe_all(dial: Dial, urls: Iterable[str], hello: Hello, timeout_s: fl
 async def ask_each(
     urls: Iterable[str], ask: Callable[[str], Awaitable[T]], until: Callable[[T], bool] = lambda _: False
 ) -> dict[str, T]:
-    """Run `ask` for all `urls` at once, so that a silent one holds up no other. Return the results as they came.
+    """Run `ask` for all `urls` concurrently, so that a silent URL does not hold up the others.
 
-    The rest is given up once `until` accepts a result.
+    Return the results by URL, in the order of their arrival. The remaining calls are cancelled as soon as `until`
+    returns True for a result.
     """
     results: dict[str, T] = {}
 

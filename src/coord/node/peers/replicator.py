@@ -1,9 +1,10 @@
-"""A replicator carries entries and all other messages to one member. It dials again whenever its link ends.
+"""A replicator sends entries and all other messages to one member, and redials whenever its link ends.
 
 `raft/replication.py` decides which entries the member gets.
 
-A member sends on the link that it dialed, and receives on the other's (S2). So this link is read only to notice its
-end. That is how a dead process is found (S10): its link breaks, and its port refuses the next one.
+A member sends on the link that it dialed, and receives on the link that the other member dialed (S2). The replicator
+therefore reads from its link only to notice when it closes. That is how a dead process is detected (S10): its link
+breaks, and its port refuses the next connection.
 """
 
 from __future__ import annotations
@@ -33,21 +34,25 @@ from coord.protocol.peer.messages import Append, Call, PeerMessage, Propose
 from coord.transport.link import CLOSE_GOING_AWAY, CLOSE_PROTOCOL_ERROR, Link, LinkClosed, LinkEnd, LinkFailed
 
 BREAK_CHECK_S: Final = 0.3
-"""If the port refuses a dial that began within this time and two round trips of a break, its process died (S10)."""
+"""If a dial starts within this time (plus two round trips) after a link broke, and the port refuses the connection, the
+peer's process is considered dead (S10)."""
 CHECK_S_MIN: Final = 0.005
-"""The first wait between dials in that time. It is short, since a dying process may take a link and reset it."""
+"""The initial backoff between dials just after a link broke. It is short because a dying process may still accept a
+connection and then reset it, so that another dial is needed to see the refusal."""
 STABLE_LINK_S: Final = 0.25
-"""After a link that lasted so long, the next dial is at once. A shorter one may end again and again."""
+"""If a link stayed up for at least this long, it is redialed immediately when it drops. Links that drop sooner are
+redialed with a backoff, because they may keep failing."""
 _MESSAGE_BYTES: Final = 64
 _ITEM_BYTES: Final = PEER_FRAME_BYTES // CBOR_ITEMS_MAX
-"""Each byte of a call can be an item, and a frame with too many items would end the link."""
+"""The frame size charged for each byte of a call's arguments. Every byte can be a separate CBOR item, and the receiver
+closes the link if a frame has too many items."""
 
 
 class HelloRefused(LinkFailed):
-    """A hello was refused. `refusal` says why, and what to do.
+    """Raised when a link was refused during the hello. `refusal` gives the reason and the remedy.
 
-    `is_theirs` is true if the other member refused, and false if this one did. `is_answer` is true if the member is
-    there, and only a disk rollback of one of the two is in the way.
+    `is_theirs` is True if the other member refused, and False if this one did. `is_answer` is True if the member counts
+    as reachable, because the refusal is only about the data directory of one of the two, such as a disk rollback.
     """
 
     def __init__(self, url: str, refusal: Refusal, *, is_theirs: bool) -> None:
@@ -59,13 +64,13 @@ class HelloRefused(LinkFailed):
 
 @define
 class Failures:
-    """The failed dials in a row."""
+    """The number of consecutive failed dials, and the time of the first one."""
 
     count: int = 0
     since: float = 0.0
 
     def record(self, now: float) -> None:
-        """Count one more."""
+        """Count one more failed dial."""
         if not self.count:
             self.since = now
         self.count += 1
@@ -82,11 +87,11 @@ class Replicator:
     link: Link | None = None
     incarnation: int = 0
     boot: int = 0
-    """Which data directory, and which boot of it, is at the other end."""
+    """The boot number of the process at the other end of the link. `incarnation` identifies its data directory."""
     refused_with: RefusalCode | None = None
     """Why the last dial was refused, if it was."""
     sent_bytes: int = 0
-    """Frames of messages, over all links to this member."""
+    """The total bytes of message frames sent to this member, summed over all links so far."""
     dropped_messages: int = 0
     round_trips: Histogram = field(factory=lambda: Histogram(ROUND_TRIP_BUCKETS_S))
     distance: Distance = field(factory=Distance)
@@ -97,7 +102,7 @@ class Replicator:
     _dialed_at: float = float("-inf")
     _broke_at: float = float("-inf")
     _is_gone: bool = False
-    """The process was reported dead, and there is no new link yet."""
+    """True from when the member's process was reported as dead until a new link to it is opened."""
     _failures: Failures = field(factory=Failures)
 
     def post(self, message: PeerMessage) -> None:
@@ -108,13 +113,14 @@ class Replicator:
             self.dropped_messages += 1
 
     def flush(self) -> None:
-        """Send what was posted. Nothing waits for capacity in the link."""
+        """Send the messages that were queued with `post`. This never waits for room in the link's send buffer."""
         messages, self._outbox = self._outbox, []
         link = self.link
         if link is None or not messages:
             return
         if link.buffered_bytes > PEER_SEND_BUFFER_HIGH_BYTES:
-            # Law 4: Raft sends dropped entries again. Signs that this member lives must not wait behind them.
+            # Law 4: the link is congested, so drop appends, which Raft will resend. Heartbeats and other signs that
+            # this member is alive must not queue up behind them.
             kept: list[PeerMessage] = [message for message in messages if not isinstance(message, Append)]
             dropped = len(messages) - len(kept)
             if dropped:
@@ -133,14 +139,18 @@ class Replicator:
             link.send(data)
 
     def redial(self, *, has_broken: bool = False) -> None:
-        """Dial now if there is no link. `has_broken` is true if the link that the member dialed broke (S10)."""
+        """Cut the backoff short and dial now, if there is no link.
+
+        `has_broken` is True if the member's own link to this node just broke, which suggests that it may have died
+        (S10).
+        """
         if not self._is_checking(self._owner.clock()):
             if has_broken:
                 self._broke_at = self._owner.clock()
             self._wake.set()
 
     def drop(self) -> None:
-        """Give up the link and dial again, because another process answers there now."""
+        """Abort the current link, so that it is dialed and checked again, for example after the member restarted."""
         if self.link is not None:
             self.link.abort()
 
@@ -162,8 +172,8 @@ class Replicator:
             self._owner.handler.link_broken(self.member, False)
 
     def _is_checking(self, at: float) -> bool:
-        """Return whether a dial at this time shows if the process has died (S10)."""
-        # A refusal takes a round trip, and a dying process may still take the first dial.
+        """Return whether a dial at the time `at` is so soon after a break that a refusal shows a dead process (S10)."""
+        # Allow two extra round trips: a refusal takes one, and a dying process may still accept the first dial.
         check_s = BREAK_CHECK_S + 2 * (self.distance.least_s or 0.0)
         return not self._is_gone and at - self._broke_at <= check_s
 
@@ -173,15 +183,16 @@ class Replicator:
             self._owner.log("peer.distance.measured", member=self.member, name=self.name, ms=round(1000 * changed_s, 1))
 
     async def _pause(self) -> None:
-        """S10: dial at once after a link that lasted. Each further dial waits longer, with jitter.
+        """Wait before the next dial: not at all after a stable link, and otherwise with a jittered backoff (S10).
 
-        A sign that the process lives, or has died, ends the wait. But two dials are never closer than half the shortest
-        wait, so flapping links cost little.
+        A sign that the peer's process is alive, or has died, cuts the wait short. But two dials are always at least
+        half the minimum backoff apart, so that flapping links cost little.
         """
         if self._attempts:
             least_s = CHECK_S_MIN if self._is_checking(self._owner.clock()) else PEER_REDIAL_S_MIN
             pause_s = min(least_s * 2.0 ** min(self._attempts - 1, 16), PEER_REDIAL_S_MAX)
-            # S34: a dial that hung has waited already. A member that starts listens only so long.
+            # S34: time spent in a hanging dial counts towards the backoff. Dials must stay frequent, because a starting
+            # member listens for its peers only for a limited time.
             left_s = self._dialed_at + PEER_REDIAL_S_MAX - self._owner.clock()
             with trio.move_on_after(max(0.0, min(pause_s * self._owner.randomness.uniform(0.5, 1.0), left_s))):
                 await self._wake.wait()
@@ -207,14 +218,16 @@ class Replicator:
         finally:
             self.link = None
             self._outbox = []
-            # Do not wait until the rest is sent: the next dial tells whether the process lives (S10).
+            # Abort the link without waiting for buffered data to be sent, because the next dial has to find out quickly
+            # whether the process is alive (S10).
             link.close(CLOSE_GOING_AWAY, self._why_closed())
             link.abort()
         now = self._owner.clock()
         if now - opened_at >= STABLE_LINK_S:
             self._attempts = 0
         if end.end is not LinkEnd.SILENT:
-            # Silence is not a break: a process that is paused or cut off may still lead (S10).
+            # Only a link that was closed or reset counts as broken, and not one that timed out in silence. A process
+            # that is paused or cut off may still be the leader (S10).
             self._broke_at = now
         self._owner.log(
             "peer.link.lost",
@@ -228,7 +241,10 @@ class Replicator:
         self._owner.handler.link_broken(self.member, False)
 
     def _why_closed(self) -> str:
-        """Return why an open link is cancelled. The other member logs it, and that log outlives this process."""
+        """Return the close reason for a link that this node ends.
+
+        The other member logs it, so the reason is recorded even if this process's own log is lost.
+        """
         if self.scope.cancel_called:
             return "no longer a member"
         return "the node stops" if self._owner.is_stopping else "the node has failed"
@@ -237,7 +253,8 @@ class Replicator:
         now = self._owner.clock()
         if not isinstance(error, HelloRefused) or not error.is_answer:
             self._owner.handler.report_unreachable(self.member)
-        # The start of the dial counts. Its refusal comes late on a busy host, or over a route that has just changed.
+        # Judge by when the dial started, because the refusal can arrive late on a busy host or over a route that has
+        # just changed.
         if error.is_refused and self._is_checking(self._dialed_at):
             self._is_gone = True
             self._owner.log("peer.process.gone", member=self.member, name=self.name, error=str(error))

@@ -1,4 +1,4 @@
-"""How far members are from each other, and from a quorum. Pure."""
+"""Computes the network round-trip times between members, and from a member to a quorum. It does no I/O."""
 
 from __future__ import annotations
 
@@ -13,31 +13,35 @@ from coord.raft.quorum import complete_quorum
 from coord.raft.types import Configuration
 
 FAR_S: Final = 0.02
-"""Round trips that differ by less count as the same distance in the log."""
+"""A link's round-trip time is logged again only if it has changed by at least this much."""
 _SAMPLES: Final = 4
 
 RoundTrips = Mapping[int, Mapping[int, float]]
-"""By member: the seconds that it has measured to each member with which it has a link."""
+"""The round-trip times in seconds, by the member that measured them and then by the connected member."""
 
 
 @define
 class Distance:
-    """The least of the latest round trips of one link. Load and queues only add to a round trip."""
+    """Estimates a link's network latency as the minimum of its last few round trips.
+
+    The minimum is used because load and queueing can only make a round trip longer.
+    """
 
     _samples_s: deque[float] = field(factory=lambda: deque(maxlen=_SAMPLES))
     _logged_s: float = 0.0
 
     @property
     def least_s(self) -> float | None:
-        """It is None before the first sample."""
+        """The shortest of the recent round trips in seconds, or None before the first sample."""
         return min(self._samples_s, default=None)
 
     def add(self, sample_s: float) -> float | None:
-        """Note a round trip. Return the distance if it has changed enough for a line in the log."""
+        """Record a round trip. Return the new minimum if it has changed enough to be worth logging, or else None."""
         self._samples_s.append(sample_s)
         least_s = min(self._samples_s)
         low_s, high_s = sorted((least_s, self._logged_s))
-        # The first answer on a link often waits for a process that starts.
+        # Wait for a second sample, because the first answer on a link is often delayed by a process that is still
+        # starting.
         if len(self._samples_s) < 2 or high_s < max(low_s + FAR_S, 1.25 * low_s):
             return None
         self._logged_s = least_s
@@ -45,9 +49,10 @@ class Distance:
 
 
 def to_quorum_s(member: int, measured: RoundTrips, configuration: Configuration) -> float:
-    """Return the round trip of `member` to its nearest quorum, or infinity if it has links to none.
+    """Return the round-trip time from `member` to its nearest quorum, or infinity if it cannot reach a quorum.
 
-    Each pair counts with the shorter of its two measurements. A ping of the leader may wait behind its entries.
+    For each pair of members, the shorter of their two measurements is used, because the leader's pings may queue behind
+    the entries that it sends.
     """
     own = measured.get(member, {})
     seconds = {other: min(own[other], measured.get(other, {}).get(member, inf)) for other in own} | {member: 0.0}
