@@ -1,6 +1,6 @@
 """Makes this member's scheduled backups, and warns when the last good one is too old.
 
-No failure here does harm to clients: the files are written on a thread of their own, and each error is a warning.
+A failure here never affects clients: the files are written on a separate thread, and every error only causes a warning.
 """
 
 from __future__ import annotations
@@ -23,37 +23,38 @@ from coord.store.snapshot.backup_files import Backup, BackupJob, Series, find_la
 RETRY_S_MAX: Final = 600.0
 """The longest time between a failure and the next try."""
 GRACE_S_MAX: Final = 3_600.0
-"""The longest time by which a backup can be late without a warning."""
+"""The upper limit on how long a backup may be overdue before the node warns about it."""
 _SILENT_S_MAX: Final = 600.0
-"""Without progress for this long, the others no longer wait for this member's backup. To copy a large store takes some
-minutes."""
+"""If this member's backup makes no progress for this long (at most), it stops claiming its turn, so that the other
+members no longer wait for it. Copying a large store takes several minutes."""
 
 
 CLAIM_TTL_S: Final = 5.0
-"""A claim counts for this long, and each member waits for as long before it begins."""
+"""How long another member's claim to make a backup stays valid. A member also waits this long after its own first claim
+before it starts, so that it hears competing claims."""
 
 
 @define
 class BackupTurns:
-    """Lets members make their backups one after the other, without a leader.
+    """Lets members make their backups one at a time, without involving a leader.
 
-    A member that wants to make one sends a claim to all others once a second, and still does while it makes it. It
-    begins when it has waited for a moment, nobody else is making one, and no member with a lower id is waiting. Lost
-    messages can let two members make one at once, which only costs time.
+    A member that wants to make a backup sends a claim to all others once a second, and keeps doing so during the
+    backup. It starts once it has waited for `CLAIM_TTL_S`, no other member is making a backup, and no member with a
+    lower id is waiting. Lost messages can let two members make backups at the same time, which only costs time.
     """
 
     member: int
     _since: float | None = None
-    """Since when this member waits."""
+    """The time at which this member started waiting for its turn, or None if it is not waiting."""
     _claims: dict[int, tuple[float, bool]] = field(factory=dict)
-    """When a member was last heard, and whether it was making a backup."""
+    """By member: when its last claim arrived, and whether it was making a backup or only waiting for its turn."""
 
     def on_claim(self, member: int, now: float, *, is_under_way: bool) -> None:
-        """Learn what another member claims."""
+        """Record that another member is waiting to make a backup, or is making one (`is_under_way`)."""
         self._claims[member] = now, is_under_way
 
     def may_begin(self, now: float, *, is_alone: bool) -> bool:
-        """Wait for the turn of this member, and return whether it has come."""
+        """Return whether it is this member's turn to make a backup. The first call starts the wait."""
         if self._since is None:
             self._since = now
         self._claims = {member: claim for member, claim in self._claims.items() if now - claim[0] < CLAIM_TTL_S}
@@ -62,15 +63,15 @@ class BackupTurns:
         return is_alone or now - self._since >= CLAIM_TTL_S
 
     def end(self) -> None:
-        """Give the turn back."""
+        """End this member's turn, so that its next backup has to wait for a turn again."""
         self._since = None
 
 
 @define(eq=False, repr=False)
 class BackupSchedule(Part):
-    """Runs on the node's loop. Without a directory, it does nothing.
+    """Makes periodic backups from the node's event loop. It does nothing if no backup directory is configured.
 
-    `flush` calls back when everything that is applied by now is in the store.
+    `flush(callback)` calls the callback once everything applied so far is in the store.
     """
 
     interval_s: float
@@ -87,15 +88,15 @@ class BackupSchedule(Part):
     failures: int = 0
     _turns: BackupTurns = field(init=False)
     _last_at: float | None = None
-    """When the last good backup was begun, by `clock`."""
+    """The time, by `clock`, at which the last successful backup was started."""
     _due_at: float = 0.0
-    """When to try next."""
+    """The time of the next attempt to make a backup."""
     _due_since: float | None = None
     _warn_at: float = 0.0
-    """When to log that the backup is late. The log counts one repeat for each interval."""
+    """The earliest time at which to log again that the backup is overdue. This is logged once per backup interval."""
     _is_busy: bool = False
     _is_known: bool = False
-    """True if the directory was searched for the last backup."""
+    """True once the backup directory has been searched for the most recent existing backup."""
     _progress_at: float = 0.0
     _is_stopped: bool = False
     _failure: str = ""
@@ -112,7 +113,7 @@ class BackupSchedule(Part):
 
     @property
     def is_missed(self) -> bool:
-        """True if the last try failed, or if the next backup is late."""
+        """True if the last backup attempt failed, or if the next backup is overdue."""
         return bool(self._failure) or self._is_late
 
     @property
@@ -121,11 +122,11 @@ class BackupSchedule(Part):
         return self._due_since is not None and self.clock() - self._due_since >= grace_s
 
     def on_claim(self, claim: BackupClaim) -> None:
-        """Learn that another member makes a backup, or wants to."""
+        """Record another member's claim that it is making a backup, or is waiting for its turn to make one."""
         self._turns.on_claim(claim.sender, self.clock(), is_under_way=claim.is_under_way)
 
     def stop(self) -> None:
-        """Begin no more backups, and do not warn of the one that fails, because the node ends."""
+        """Start no more backups because the node is shutting down, and do not warn if the current one fails."""
         self._is_stopped = True
 
     def check(self) -> None:
@@ -160,7 +161,7 @@ class BackupSchedule(Part):
         return Series(self.options.backup_directory, self.member_id, self.options.name, self.machine.cluster_id)
 
     def _find_last(self, now: float) -> None:
-        """Find out when the last backup was made, by an earlier process of this member."""
+        """Search the backup directory for the last backup that this member made before it restarted."""
         found: list[Backup | None] = []
 
         def done(error: BaseException | None) -> None:
@@ -171,7 +172,7 @@ class BackupSchedule(Part):
             self._is_known = True
             self._failure = ""
             if (last := found[0]) is not None:
-                # A time in the future comes from a clock that was wrong. The backup then counts as new.
+                # If the backup's time is in the future, a clock was wrong. Treat the backup as having just been made.
                 self._last_at = now - max(0.0, self.env.wall_clock() - last.made_at)
                 self._schedule(self._last_at + self.interval_s)
 
@@ -240,7 +241,7 @@ class BackupSchedule(Part):
         self._due_since = None
 
     def _warn(self, now: float) -> None:
-        """Keep the warning in `endpoint status`, and log that a backup is late."""
+        """Update the backup warning that `endpoint status` shows, and log it if a backup is overdue."""
         why = self._failure
         if self._is_late:
             why = why or "it waits for another member or a leader, or for a disk that does not answer"
@@ -260,7 +261,7 @@ def _age_text(seconds: int) -> str:
 
 
 def _with_remedy(error: BaseException, directory: Path | None) -> str:
-    """Return what went wrong with a file in `directory`, and what to do."""
+    """Return the text of an error with a file in the backup `directory`, followed by advice on how to fix it."""
     text = str(error)
     cause = error.__cause__
     if isinstance(error, DiskFullError) and str(directory) in text:

@@ -1,11 +1,11 @@
 """Serves `snapshot save`: the whole state at one moment, as a snapshot file that a client fetches in fragments.
 
-The client asks for each fragment, so a slow one blocks nobody. A fragment is made when it is asked for. Only a file for
-etcd is written first, because its first pages depend on its last. That file has no name on the disk. So it is gone when
-nobody asks any more, or when the process ends.
+The client requests each fragment, so a slow client blocks nobody. Fragments are produced on demand. Only a backup in
+etcd's format is written to a file first, because its first pages depend on its last. That file is unlinked once it is
+written, so it disappears when the client stops fetching or the process ends.
 
-A backup belongs to the connection that has asked for it last. When that ends, the backup gives up its place at once,
-and stays for a moment only in case its client connects again.
+A backup belongs to the connection that last requested a fragment. When that connection closes, the backup's slot is
+immediately available to other clients. The backup itself is kept briefly, in case its client reconnects.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from coord.store.snapshot.file import Pause
 from coord.store.snapshot.jobs import Translate, clean_snapshots
 
 WAIT_S: Final = 1.0
-"""After this time, a waiting client gets an empty fragment, and asks again. The worker may be busy for minutes."""
+"""A client that has waited this long for a fragment gets an empty one, and asks again. The worker thread may be busy
+for minutes, and the request must not time out."""
 
 Requester = tuple[Sink, int]
 """A connection and the id of its request."""
@@ -40,7 +41,10 @@ Requester = tuple[Sink, int]
 
 @define(eq=False)
 class _Backup:
-    """A backup that a client fetches: a `stream`, or for etcd a `file`. Both are None at first."""
+    """A backup that a client is fetching.
+
+    The data comes from `stream`, or from `file` if the backup is in etcd's format. Both are None until it is ready.
+    """
 
     id: int
     begun_at: float
@@ -48,12 +52,13 @@ class _Backup:
     sink: Sink | None
     requested_at: float = field(default=Factory(lambda self: self.begun_at, takes_self=True))
     disconnected_at: float | None = None
-    """When `sink` has closed."""
+    """The time at which the client's connection closed, or None while the client is connected."""
     is_flushed: bool = False
-    """True when the store has all that the backup needs."""
+    """True once everything that was applied when the backup was requested has been flushed to the store."""
     stream: BackupStream | None = None
     is_advancing: bool = False
-    """True while the worker has the stream."""
+    """True while the worker thread is producing the stream's next fragment. The event loop must not touch the stream
+    then."""
     waiting: Requester | None = None
     file: File | None = None
     size_bytes: int = 0
@@ -61,17 +66,20 @@ class _Backup:
 
 
 class BackupReport(NamedTuple):
-    """A client's word that it has saved a backup, which only that client can know."""
+    """A client's report that it has saved a backup. The node cannot know that by itself."""
 
     received_at_s: int
-    """In Unix time."""
+    """The Unix time at which the node received the report."""
     interval_s: int
     """How soon the client will save the next backup, or 0 if this one was the last."""
 
 
 @define(eq=False, repr=False)
 class Backups(Part):
-    """Owns the backups of this node. `copier` reads the store, which takes long, and `reader` reads from files."""
+    """Manages the backups that clients are fetching from this node.
+
+    The `copier` worker reads the store, which takes a long time, and the `reader` worker reads from finished files.
+    """
 
     disk: Disk
     directory: Path
@@ -82,7 +90,8 @@ class Backups(Part):
     flush: Callable[[Callable[[], None]], None]
     """Calls back when everything that is applied by now is in the store."""
     on_end: Callable[[int, str], None]
-    """Gets the id of a backup, and why it has failed, which is empty if its client has all of it."""
+    """Called when a backup ends, with its id and the reason why it failed. The reason is empty if the client fetched
+    all of it."""
     write_for_etcd: Translate | None = None
     last_report: BackupReport | None = None
     _backups: dict[int, _Backup] = field(factory=dict)
@@ -107,9 +116,10 @@ class Backups(Part):
         return encode([backup.id, 0, b""])
 
     def fetch(self, sink: Sink, request_id: int, backup_id: int, offset: int) -> None:
-        """Answer with the fragment at `offset`. It is empty if not made yet, and at the end, which drops the backup.
+        """Answer with the backup's fragment at `offset`, or with an empty fragment if that is not ready yet.
 
-        An offset beyond the size that was announced also drops it: nobody waits for it any more.
+        A request at the end of the backup also gets an empty fragment, and discards the backup. So does an offset
+        beyond the announced size, which means that the client no longer wants it.
         """
         backup = self._backups.get(backup_id)
         if backup is None:
@@ -140,14 +150,14 @@ class Backups(Part):
             self._answer(requester, backup)
 
     def forget(self, sink: Sink) -> None:
-        """Learn that a connection has closed."""
+        """Mark the backups of a closed connection as disconnected, so that they are discarded unless it returns."""
         for backup in self._backups.values():
             if backup.sink is sink:
                 backup.sink = None
                 backup.disconnected_at = self.clock()
 
     def check(self) -> None:
-        """Answer those who wait, and drop the backups that nobody has asked for in a while. Call it every second."""
+        """Send long-waiting clients an empty fragment, and discard abandoned backups. Call this every second."""
         now = self.clock()
         for backup in list(self._backups.values()):
             is_disconnected = (
@@ -160,7 +170,7 @@ class Backups(Part):
 
     def _flushed(self, backup: _Backup) -> None:
         if backup.id not in self._backups:
-            return  # nobody has asked for it in the meantime
+            return  # the backup was abandoned while the store was being flushed
         backup.is_flushed = True
         self.log("snapshot.file.started")
         if backup.is_for_etcd:
@@ -187,7 +197,7 @@ class Backups(Part):
             self.copier.submit(backup.stream.close, ignore)
         if backup.file is not None:
             free = partial(self._free, backup.file)
-            # Behind the fragments that are being read.
+            # Free the file only after the fragment reads that are already queued on the reader thread have finished.
             self.reader.submit(lambda: None, lambda _: free())
 
     def _has_failed(self, backup: _Backup, error: BaseException | None) -> bool:
@@ -195,7 +205,8 @@ class Backups(Part):
             return False
         if not isinstance(error, NodeError):
             raise error
-        # Only the backup is concerned. If the store is damaged, its own reads find that too.
+        # The error fails only this backup, not the node. If the store is damaged, the node's ordinary reads will detect
+        # that too.
         self.log("snapshot.file.failed", error=error)
         backup.failure = str(error)
         return True
@@ -204,11 +215,12 @@ class Backups(Part):
         took_ms = round((self.clock() - backup.begun_at) * 1000, 1)
         self.log("snapshot.file.finished", index=index, log_term=term, bytes=backup.size_bytes, ms=took_ms)
 
-    # Streams.
+    # Backups in coord's format, which are streamed from the store.
 
     def _fetch_from_stream(self, requester: Requester, backup: _Backup, stream: BackupStream, offset: int) -> None:
         if backup.is_advancing:
-            # Which fragment this asks for can be checked only when the worker is done.
+            # Answer with an empty fragment, so that the client asks again. The offset can be checked against the stream
+            # only once the worker has finished with it.
             self._answer(requester, backup)
         elif stream.offset <= offset < stream.end:
             # A client asks for the last fragment again if its answer was lost.
@@ -235,7 +247,7 @@ class Backups(Part):
         backup.is_advancing = True
         self.copier.submit(stream.advance, done)
 
-    # Files for etcd.
+    # Backups in etcd's format, which are written to a file first.
 
     def _fetch_from_file(self, requester: Requester, backup: _Backup, file: File, offset: int) -> None:
         fragments: list[bytes] = []
@@ -273,7 +285,10 @@ class Backups(Part):
         self.copier.submit(run, done)
 
     def _translate(self, backup: _Backup, view: View, file: File, pause: Pause) -> None:
-        """Write the file on the worker. End when its client has gone, because others may wait for the worker."""
+        """Write the backup in etcd's format. This runs on the worker thread.
+
+        It aborts if the client has gone, because other jobs may be waiting for the worker.
+        """
 
         def pause_or_abort() -> None:
             if backup.id not in self._backups:

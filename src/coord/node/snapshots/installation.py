@@ -1,9 +1,16 @@
-"""Replaces the state with a snapshot, while the node goes on running (S6).
+"""Replaces the state with a received snapshot while the node keeps running (S6).
 
-received and staged ─► Raft takes it in place of its log ─► apply and flushes pause ─► the log's marker is durable
-─► the store is switched ─► the state is loaded again, in slices ─► Raft acknowledges, and everything goes on
+Once the snapshot is received and staged next to the store, the steps are:
 
-A crash before the marker leaves the old state. After a later crash, the restart switches the store again.
+1. Raft accepts the snapshot in place of its log.
+2. Applying and flushing pause.
+3. A snapshot marker is written to the log and synced.
+4. The store is switched to the staged one.
+5. The in-memory state is reloaded, in slices.
+6. Raft acknowledges the snapshot, and everything resumes.
+
+A crash before the marker is durable leaves the old state. After a later crash, the restart repeats the switch of the
+store.
 """
 
 from __future__ import annotations
@@ -27,7 +34,10 @@ from coord.wal.batch import SnapshotMark
 
 @define(eq=False, repr=False)
 class Installation(Part):
-    """Owns the switch to another state. `hold` and `resume` pause and resume everything that reads the state."""
+    """Switches the node over to a received snapshot.
+
+    The `hold` and `resume` callbacks pause and resume everything that reads the state.
+    """
 
     log_writer: LogWriter
     flusher: Flusher
@@ -37,7 +47,7 @@ class Installation(Part):
     configuration: Callable[[], Configuration]
     hold: Callable[[], None]
     resume: Callable[[int], None]
-    """Called with the revision before the switch."""
+    """Called once the snapshot is installed, with the revision that the store had before."""
     installed: int = 0
     _message: SnapshotReceived | None = None
     _done: Callable[[bool], None] = lambda is_installed: None
@@ -69,7 +79,7 @@ class Installation(Part):
         self._is_marked = False
         self._started = self.clock()
         self._revision_before = self.machine.revision
-        # The snapshot holds everything that waits to be applied.
+        # Discard the entries that are waiting to be applied, because the snapshot already includes them.
         self.applier.drop()
         self.applier.is_held = self.flusher.is_held = True
         self.hold()
@@ -81,7 +91,7 @@ class Installation(Part):
         self.wake()
 
     def turn(self) -> bool:
-        """Do the next steps. Return True if more can be done at once."""
+        """Advance the installation of the snapshot. Return True if more work can be done immediately."""
         if self._message is None or not self._is_marked or self.clock() < self._resumes_at:
             return False
         if self._loading is None:
@@ -90,7 +100,8 @@ class Installation(Part):
             self._loading = self.machine.reload()
         self.due_pause_s()
         ends = self.clock() + TURN_BUDGET_S
-        # The first step belongs to the turn of the switch: it loads the cluster's identity, which links ask for.
+        # Always run the first step of the reload in the same turn as the switch. It loads the cluster's identity, which
+        # peer links may ask for at any time.
         while next(self._loading, self) is not self:
             if self.clock() >= ends:
                 return self._may_continue()
@@ -98,11 +109,15 @@ class Installation(Part):
         return False
 
     def _switch(self) -> bool:
-        """Return True once the store is switched. S54: its worker does all that can wait for the disk."""
+        """Advance the switch to the staged store, and return True once it is complete.
+
+        S54: everything that could block on the disk runs on the store's worker thread.
+        """
         if self._failure is not None:
             raise self._failure
         if self._job is None and self.flusher.is_idle:
-            # S6: not earlier, because from here on a restart would find the marker and switch too.
+            # S6: switch only now that the marker is durable, because only from this point would a restart find the
+            # marker and make the same switch.
             self._job = self.store.switch_job()
             self._is_prepared = False
             self.flusher.worker.submit(self._job.run, self._prepared)
@@ -119,7 +134,7 @@ class Installation(Part):
         self.wake()
 
     def _may_continue(self) -> bool:
-        """Return True if the next slice may follow at once. Otherwise schedule it."""
+        """Return True if the next slice of the reload may run immediately. Otherwise schedule it after a pause."""
         if not (due_pause_s := self.due_pause_s()):
             return True
         self._resumes_at = self.clock() + due_pause_s
@@ -132,7 +147,8 @@ class Installation(Part):
         self.flusher.switched()
         self.applier.is_held = False
         self.applier.waiters.skipped_to(message.index)
-        # S6: acknowledge only after the switch, because the leader then counts on it.
+        # S6: acknowledge the snapshot only after the switch, because from then on the leader relies on this member
+        # having that state.
         self.raft.installed(self.configuration())
         self.resume(self._revision_before)
         self.log(

@@ -1,7 +1,7 @@
 """Receives a snapshot from another member: fetches, verifies and stages it, and has it installed (S6).
 
-It receives one at a time. A newer transfer replaces one that is still being fetched, because a sender that dials again
-has given up the first. A snapshot that is being installed is not disturbed.
+Only one snapshot is received at a time. A new transfer replaces one that is still being fetched, because a sender that
+dials again has given up on the earlier transfer. A snapshot that is already being installed is never interrupted.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ from coord.store.snapshot.file import PART_SUFFIX
 from coord.transport.link import CLOSE_INVALID_DATA, Link, LinkClosed
 
 APPLIED_ALREADY: Final = "are applied here already"
-"""How the refusal of a snapshot that is too old ends, in all releases."""
+"""The ending of the text with which a member refuses an outdated snapshot. Senders match on it, so it must be the same
+in all releases."""
 
 
 class SnapshotRejectedError(CoordError):
@@ -48,18 +49,21 @@ class SnapshotRejectedError(CoordError):
 
 
 class SnapshotOutdatedError(SnapshotRejectedError):
-    """The member has all that the snapshot has."""
+    """The snapshot is of no use, because the receiving member has already applied everything in it."""
 
 
 def rejection_of(refusal: str) -> SnapshotRejectedError:
-    """Return the error for the refusal of another member, which sends only a text."""
+    """Return the exception that corresponds to the text with which another member refused a snapshot."""
     kind = SnapshotOutdatedError if refusal.endswith(APPLIED_ALREADY) else SnapshotRejectedError
     return kind(f"the member did not take it: {refusal}")
 
 
 @define(eq=False)
 class _PartFile:
-    """The file while it is received. All methods run on the worker, which keeps their order."""
+    """The partial file of a snapshot that is being received.
+
+    All methods run on one worker thread, so they execute in the order of submission.
+    """
 
     disk: Disk
     path: Path
@@ -72,7 +76,8 @@ class _PartFile:
 
     def write(self, offset: int, data: bytes) -> None:
         assert self._file is not None
-        # Sync at once. A single sync at the end would delay those of the log for as long as it takes.
+        # Sync each chunk as it is written. One large sync at the end would block the log's syncs for as long as it
+        # takes.
         self._file.write_synced(offset, [data])
 
     def finish(self) -> None:
@@ -81,7 +86,7 @@ class _PartFile:
         self._close()
 
     def discard(self) -> None:
-        """Remove the file, also after a job that a cancelled task no longer waits for."""
+        """Close and remove the file. This is safe even if the transfer was cancelled with a job still queued."""
         self._close()
         remove_if_there(self.disk, self.path)
 
@@ -93,7 +98,10 @@ class _PartFile:
 
 @define(eq=False, repr=False)
 class SnapshotReceiver(Part):
-    """Serves links that bring a snapshot. `worker` writes the file. `store_worker`, the store's own, stages it."""
+    """Serves incoming links that carry a snapshot.
+
+    `worker` writes the received file. `store_worker`, the thread that also flushes the store, stages it as a new store.
+    """
 
     node: ReceivingNode
     disk: Disk
@@ -101,7 +109,7 @@ class SnapshotReceiver(Part):
     worker: Worker
     store_worker: Worker
     is_installing: bool = False
-    """True from when the file is complete until it has become the state, or is found to be of no use."""
+    """True from the moment the file is fully received until it is installed or turns out to be unnecessary."""
     _fetching: trio.CancelScope | None = None
     _count: int = 0
     _refused: tuple[int, str] = (0, "")
@@ -109,7 +117,7 @@ class SnapshotReceiver(Part):
     async def receive(self, link: Link, sender: int) -> None:
         """Receive a snapshot from a link whose hello is done, and answer with the result."""
         try:
-            # The link's pings notice a sender that has gone.
+            # No timeout is needed here, because the link's pings detect a sender that has died.
             head = _read_head(decode_snapshot_frame(await link.recv()), sender, self.node.member_id)
         except (LinkClosed, ProtocolViolation) as error:
             self.log("snapshot.receipt.failed", member=sender, index=None, error=error)
@@ -120,7 +128,7 @@ class SnapshotReceiver(Part):
             self._check_head(head)
             async with _kept_alive(link):
                 await run_on_worker(self.worker, partial(self._check_space, head))
-            self._check_head(head)  # another snapshot may have come meanwhile
+            self._check_head(head)  # check again: another snapshot may have arrived meanwhile
         except SnapshotRejectedError as error:
             refusal = str(error)
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)
@@ -130,7 +138,7 @@ class SnapshotReceiver(Part):
         link.send(encode_snapshot_frame(SnapshotResult(refusal)))
 
     def problem(self) -> str:
-        """Return why the last snapshot was not taken, if this member still lacks its entries."""
+        """Return why the last snapshot was refused or failed, or an empty string if this member no longer needs it."""
         index, why = self._refused
         return why if index > self.node.applied_index else ""
 
@@ -143,7 +151,11 @@ class SnapshotReceiver(Part):
             raise SnapshotRejectedError("another snapshot is being installed here")
 
     def _check_space(self, head: SnapshotHead) -> None:
-        """The file needs space, and so do the store that is built from it, and deletes meanwhile (S16). This blocks."""
+        """Raise `SnapshotRejectedError` if the disk lacks the space for this snapshot. This call blocks.
+
+        Space is needed for the file, for the store that is built from it, and as a reserve for deletes in the meantime
+        (S16).
+        """
         needed = 2 * head.size_bytes + SPACE_RESERVE_BYTES
         self.disk.make_directory(self.directory)
         free = self.disk.free_bytes(self.directory)
@@ -159,7 +171,8 @@ class SnapshotReceiver(Part):
         scope = self._fetching = trio.CancelScope()
         self._count += 1
         self._refused = 0, ""
-        # The name is unique, because the file of an earlier transfer may be removed at any time.
+        # Give each transfer its own file name, because the cleanup of an earlier transfer may still delete that
+        # transfer's file at any time.
         part = _PartFile(self.disk, self.directory / f"received-{self._count}{PART_SUFFIX}")
         began = self.clock()
         self.log(
@@ -178,7 +191,8 @@ class SnapshotReceiver(Part):
             DamageError,
             DataDirError,
         ) as error:
-            # Only the file is damaged, too large or of a newer release. This node's own data are untouched.
+            # These errors concern only the transfer or the received file, which may be damaged, too large or from a
+            # newer release. This node's own data is untouched, so refuse the snapshot instead of stopping.
             refusal = str(error)
         finally:
             self.worker.submit(part.discard, ignore)
@@ -239,7 +253,7 @@ class SnapshotReceiver(Part):
 def _read_head(frame: object, sender: int, own_id: int) -> SnapshotHead:
     if not isinstance(frame, SnapshotHead):
         raise DecodeError("a snapshot begins with its head")
-    # S2: a link carries only messages of its dialer, and only to this member.
+    # S2: a link may carry only messages from the member that dialed it, and only messages addressed to this member.
     if (frame.sender, frame.to) != (sender, own_id):
         raise ProtocolViolation(f"a snapshot from {frame.sender:x} to {frame.to:x} on the link of {sender:x}")
     return frame
@@ -247,7 +261,10 @@ def _read_head(frame: object, sender: int, own_id: int) -> SnapshotHead:
 
 @asynccontextmanager
 async def _kept_alive(link: Link) -> AsyncIterator[trio.Nursery]:
-    """The disk may take longer than the sender would wait in silence (S45)."""
+    """Send pongs on the link periodically for the duration of the block.
+
+    Disk operations can take longer than the sender would wait on a silent link (S45).
+    """
     failure: CoordError | None = None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_keep_alive, link)
@@ -267,7 +284,10 @@ async def _keep_alive(link: Link) -> None:
 
 
 async def _listen(link: Link) -> None:
-    """Read until the link ends. Nothing more is expected, and it does not matter if the sender has gone."""
+    """Read and discard messages until the link closes.
+
+    No more data is expected, and the installation continues even if the sender has gone.
+    """
     try:
         while True:
             await link.recv_many()

@@ -1,4 +1,7 @@
-"""Sends the whole state to members whose next entry has left the log, as a file on a separate connection (S6)."""
+"""Sends a snapshot to members that need entries which the leader's log no longer has (S6).
+
+The snapshot is sent as a file, on a separate connection.
+"""
 
 from __future__ import annotations
 
@@ -30,21 +33,24 @@ from coord.store.snapshot.jobs import clean_snapshots
 from coord.transport.link import Link, LinkClosed, LinkFailed
 
 RETRY_S: Final = 1.0
-"""Raft learns of the first failure after this time, and asks again when it hears the member. The pause doubles."""
+"""How long to wait before reporting a failed transfer to Raft, which requests a new one when it next hears from the
+member. The wait doubles with each failure."""
 _RETRY_S_MAX: Final = 30.0
 FILE_LIFE_S: Final = 60.0
-"""A file waits so long for a member that restarts. One that still fails after this time is made again, because it may
-be the cause itself: damaged, or larger than the store is by now. Each next file lives twice as long."""
+"""How long a snapshot file is kept for retries, for example while the receiving member restarts.
+
+If transfers still fail after this time, a new file is made, because the file itself may be the cause: it may be
+damaged, or larger than the store is by now. Each replacement is kept twice as long."""
 _FILE_LIFE_S_MAX: Final = 900.0
 _FAILURES: Final = (LinkFailed, LinkClosed, ProtocolViolation, SnapshotRejectedError, DiskFullError, DamageError)
 
 
 @define(eq=False)
 class _SnapshotFile:
-    """A snapshot of this member's store. Transfers at the same time share it."""
+    """A snapshot file of this member's store. Concurrent transfers to different members share the same file."""
 
     min_index: int
-    """What the store held when the file was asked for. `index` will not be below it."""
+    """The store's applied index when the file was requested. The finished snapshot's `index` will be at least this."""
     is_made: trio.Event = field(factory=trio.Event)
     failure: CoordError | None = None
     path: Path = Path()
@@ -57,16 +63,16 @@ class _SnapshotFile:
 
 @define(eq=False)
 class _Transfer:
-    """All tries to send one member a snapshot."""
+    """The state of sending a snapshot to one member, across all attempts."""
 
     is_wanted: trio.Event = field(factory=trio.Event)
-    """Set while Raft waits for the outcome of a try."""
+    """Set while Raft wants this member to get a snapshot, and is waiting for the outcome of an attempt."""
     file: _SnapshotFile | None = None
 
 
 @define(eq=False)
 class _FileReader:
-    """Reads a file. All methods run on the worker, which keeps their order."""
+    """Reads a snapshot file in chunks. All methods run on one worker thread, in the order of submission."""
 
     disk: Disk
     path: Path
@@ -85,10 +91,10 @@ class _FileReader:
 
 @define(eq=False, repr=False)
 class Snapshotter(Part):
-    """Makes, sends and receives snapshots. `run` is its task.
+    """Creates, sends and receives snapshots. `run` must be running as a task.
 
-    `worker` serves nothing else, because writing a large store takes seconds. `store_worker` is the store's, so that
-    staging never meets a flush.
+    `worker` is a thread used only for snapshots, because writing out a large store takes seconds. `store_worker` is the
+    thread that flushes the store, so that staging a received snapshot never overlaps with a flush.
     """
 
     node: SnapshotNode
@@ -101,9 +107,10 @@ class Snapshotter(Part):
     _transfers: dict[int, _Transfer] = field(factory=dict)
     _file: _SnapshotFile | None = None
     _free_at: float = 0.0
-    """When the next chunk may leave, by the rate."""
+    """The earliest time at which the rate limit allows the next chunk to be sent."""
     _nursery: trio.Nursery | None = None
-    """For making files. That cannot be cancelled, so it may outlast the term."""
+    """The nursery in which snapshot files are created. Creating one cannot be cancelled, so it may outlast this
+    member's term as leader."""
     _leader: trio.Nursery | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -112,7 +119,10 @@ class Snapshotter(Part):
         )
 
     def send_to(self, member: int) -> None:
-        """Send `member` a snapshot, unless that is under way. It ends with `snapshot_sent` or `snapshot_failed`."""
+        """Start sending `member` a snapshot, unless a transfer to it is already under way.
+
+        The outcome is reported through the node's `snapshot_sent` or `snapshot_failed`.
+        """
         if member not in self._transfers:
             self._transfers[member] = _Transfer()
             if self._leader is not None:
@@ -121,7 +131,7 @@ class Snapshotter(Part):
 
     @contextmanager
     def sending_in(self, nursery: trio.Nursery) -> Iterator[None]:
-        """Run transfers in the nursery of a term."""
+        """Run snapshot transfers in `nursery` during the block, which lasts for one term of leadership."""
         self._leader = nursery
         for member in self._transfers:
             nursery.start_soon(self._transfer, member, name="snapshot sender")
@@ -137,11 +147,11 @@ class Snapshotter(Part):
         return min(held, default=None)
 
     async def receive(self, link: Link, sender: int) -> None:
-        """See `SnapshotLinkHandler`."""
+        """Receive a snapshot from the member `sender`, on a link whose hello is complete."""
         await self._receiver.receive(link, sender)
 
     def why_not_received(self) -> str:
-        """See `SnapshotReceiver.problem`."""
+        """Return why the last incoming snapshot was refused or failed, or an empty string if it is not needed."""
         return self._receiver.problem()
 
     async def run(self) -> None:
@@ -163,10 +173,13 @@ class Snapshotter(Part):
             self.node.snapshot_sent(member, index)
 
     async def _try_while_wanted(self, member: int, transfer: _Transfer) -> int | None:
-        """Return the index of the snapshot that `member` has installed, or None if Raft asks no more.
+        """Keep trying to send `member` a snapshot, and return its index once the member has installed it.
 
-        S45: all tries offer the same file, even after the log has lost the entries behind it. A member that takes such
-        a file needs one more snapshot, but one that refuses it has cost no copy of the store.
+        Return None if Raft stops asking for a snapshot.
+
+        S45: retries offer the same file, even if the log has since dropped the entries that follow it. A member that
+        accepts such a file needs one more snapshot, but a member that keeps refusing does not cost a new copy of the
+        store each time.
         """
         pause_s = RETRY_S
         life_s = FILE_LIFE_S
@@ -180,7 +193,9 @@ class Snapshotter(Part):
                 if file.failure or self.clock() >= file.expires_at or isinstance(error, SnapshotOutdatedError):
                     self._release(transfer)
                     life_s = min(2 * life_s, _FILE_LIFE_S_MAX)
-            # A quick refusal is repeated soon. Tries that fail after much work get a fifth of the time.
+            # Back off exponentially, but wait at most four times as long as the attempt took (or four times `RETRY_S`).
+            # A quick refusal is thus retried soon, and attempts that fail after much work take about a fifth of the
+            # time.
             await trio.sleep(min(pause_s, 4 * max(RETRY_S, self.clock() - began)))
             pause_s = min(2 * pause_s, _RETRY_S_MAX)
             transfer.is_wanted = trio.Event()
@@ -195,7 +210,8 @@ class Snapshotter(Part):
         if file.failure is not None:
             raise SnapshotRejectedError(str(file.failure))
         if member in self.machine.removed - self.machine.members.keys():
-            # S52: the file may be from after the removal, and have the new key for tokens.
+            # S52: never send a snapshot to a removed member. The file may have been made after the removal, and contain
+            # the new key for signing auth tokens.
             raise SnapshotRejectedError("the member was removed")
         link = await self.links.open_snapshot_link(member)
         source = _FileReader(self.disk, file.path)
@@ -208,7 +224,7 @@ class Snapshotter(Part):
         return file.index
 
     async def _send(self, link: Link, member: int, file: _SnapshotFile, source: _FileReader) -> None:
-        """Send the head and the chunks, and wait for the result, which may come before the end."""
+        """Send the snapshot's header and chunks, and wait for the receiver's result, which may arrive early."""
         began = self.clock()
         term = self.node.raft_term
         self.log("snapshot.transfer.started", member=member, index=file.index, bytes=file.size_bytes)
@@ -243,7 +259,10 @@ class Snapshotter(Part):
         self.log("snapshot.transfer.finished", member=member, index=file.index, bytes=file.size_bytes, ms=took_ms)
 
     async def _throttle(self, size_bytes: int) -> None:
-        """S6: all transfers share one rate, so that heartbeats do not wait behind them."""
+        """Sleep until the rate limit allows sending a chunk of `size_bytes`.
+
+        S6: all transfers share one rate limit, so that snapshots do not delay heartbeats on the network.
+        """
         now = self.clock()
         starts = max(now, self._free_at)
         self._free_at = starts + size_bytes / SNAPSHOT_BYTES_PER_S
@@ -252,7 +271,10 @@ class Snapshotter(Part):
     # ---- the file
 
     def _use_file(self, life_s: float) -> _SnapshotFile:
-        """Return the current file, or a new one if that is outdated. `_release` gives it back."""
+        """Return the current snapshot file, or start creating a new one if there is none or it is outdated.
+
+        The caller counts as a user of the file until it calls `_release`.
+        """
         file = self._file
         if file is None or (file.is_made.is_set() and self._is_outdated(file)):
             file = self._file = _SnapshotFile(self.store.applied_index)
@@ -262,7 +284,8 @@ class Snapshotter(Part):
         return file
 
     def _is_outdated(self, file: _SnapshotFile) -> bool:
-        # A new file of the same index would have the same name.
+        # An expired file is replaced only if the store has advanced, because a new file for the same index would have
+        # the same name.
         has_expired = self.clock() >= file.expires_at and self.store.applied_index > file.index
         return has_expired or file.index + 1 < self.node.first_index
 
@@ -279,7 +302,8 @@ class Snapshotter(Part):
         self.log("snapshot.file.started")
         try:
             await run_on_worker(self.worker, job.run)
-            # S6: index and term come from the file, and were read inside the transaction that it was copied from.
+            # S6: take the index and term from the job, which read them in the same transaction from which it copied the
+            # store. The store may have moved on since.
             file.index = job.index
             file.log_term = job.term
             file.path = job.path
@@ -305,7 +329,7 @@ class Snapshotter(Part):
 
 
 async def _wait_drained(link: Link) -> None:
-    """Wait until the link can take more. If it ends, the task that receives from it finds out."""
+    """Wait until the link's send buffer has room. A closed link is ignored here, since the receiving task sees it."""
     try:
         await link.wait_drained(SNAPSHOT_CHUNK_BYTES)
     except LinkClosed:
