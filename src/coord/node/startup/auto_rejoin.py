@@ -1,13 +1,15 @@
-"""How a node with `--auto-rejoin` and an empty data directory enters its cluster (S1).
+"""Decides how a node with `--auto-rejoin` and an empty data directory enters its cluster (S1).
 
-It cannot tell its first start from one after a lost disk. So it takes no id and promises nothing until it knows:
+Such a node cannot tell its very first start from a start after its disk was lost. It therefore takes no member id and
+casts no vote until it knows which it is:
 
-- If there is a cluster, its leader dials this node's peer URL and finds it empty. The leader publishes this data
-  directory, under a new id if the member had another one (`conf_change.replace`). Then the node takes that id.
-- If every initial member answers as empty, and no other member of a cluster has called, the node founds the cluster.
-  A member with backups of its own prevents that (`founding.py`).
+- If there is a cluster, its leader dials this node's peer URL and finds the node empty. The leader publishes this data
+  directory in the log, under a new member id if the member had a different directory before (`conf_change.replace`).
+  The node then takes that id.
+- If every initial member answers as empty, and no other member of a cluster has dialed this node, the node creates the
+  cluster. A member that has backups of its own prevents this (`founding.py`).
 
-docs/internals/auto_rejoin.md says why this is safe.
+docs/internals/auto_rejoin.md explains why this is safe.
 """
 
 from __future__ import annotations
@@ -34,7 +36,8 @@ from coord.store.data_directory import DataDirectory, JoinMode
 from coord.transport.link import Link, LinkClosed
 
 _FIRST_VERSION: Final = 3
-"""Releases that do not know this cluster version do not understand the answer of an empty node."""
+"""The first cluster version with auto-rejoin. Releases that do not know it cannot understand an empty node's
+welcome."""
 _OF_A_CLUSTER: Final = (RefusalCode.ALREADY_JOINED, RefusalCode.NOT_ADDED)
 _NO_LEADER: Final = (
     "Without a leader, start the members that are down; if most have lost their data, run 'coord recover' on one that "
@@ -43,7 +46,11 @@ _NO_LEADER: Final = (
 
 
 def answer_as_empty(hello: Hello, own: Hello, flags: Flags, later_urls: Collection[str]) -> Welcome | Refusal:
-    """Return an empty node's answer to a hello. `own` is its own hello. `later_urls`: see `EmptyMember`."""
+    """Return the answer that a node with an empty data directory gives to a peer's hello.
+
+    `own` is this node's own hello. `later_urls` are the peer URLs of cluster members that have dialed this node but are
+    not in its `--initial-cluster`.
+    """
     if hello.release.knows < _FIRST_VERSION:
         why = f"{flags.name} has an empty data directory, and waits for a leader with coord 0.3 or later"
         return Refusal(RefusalCode.NOT_READY, why)
@@ -58,32 +65,38 @@ def answer_as_empty(hello: Hello, own: Hello, flags: Flags, later_urls: Collecti
 
 
 def is_published(answer: Welcome, incarnation: int) -> bool:
-    """Return whether the id in a welcome belongs to this data directory for good.
+    """Return whether the cluster has permanently assigned the member id in a welcome to this data directory.
 
-    Until the cluster has committed that, it may publish an earlier directory under the id. This one would be refused.
+    Until that is committed, the cluster may still publish an earlier data directory under the same id, and would then
+    refuse this one.
     """
     if not answer.cluster_id:
         return False
     if answer.member == answer.leader and answer.release.knows < _FIRST_VERSION:
-        # Such a leader publishes only a member that has taken its id.
+        # A leader of a release before auto-rejoin publishes a member only after the member has taken its id, so waiting
+        # would never end.
         return True
     return any(row.id == answer.your_member and row.incarnation == incarnation for row in answer.members)
 
 
 def is_empty(answer: Answer, member: int) -> bool:
-    """Return whether this is the answer of an initial member that knows of no cluster."""
+    """Return whether the answer shows that the initial member `member` is empty and knows of no cluster."""
     if not isinstance(answer, Welcome) or answer.cluster_id:
         return False
     if answer.empty is not None:
         return answer.empty.id == member
-    # It has begun to found the cluster. After a restart, its log can hold a cluster that it has not applied yet.
+    # The member has already decided to create the cluster. It counts as empty only if its log is empty, because after a
+    # restart its log can hold a cluster that it has not applied yet.
     known = answer.evidence
     return answer.member == member and known is not None and known.last == known.committed == (0, 0)
 
 
 @define(eq=False)
 class EmptyMember:
-    """Decides how an empty data directory enters the cluster. The caller passes links at the peer port to `accept`."""
+    """Decides whether a node with an empty data directory joins a cluster or creates one.
+
+    The caller passes incoming connections on the peer port to `accept`.
+    """
 
     directory: DataDirectory
     flags: Flags
@@ -93,20 +106,24 @@ class EmptyMember:
     release: Release = OWN
     guard: FoundingGuard = field(factory=FoundingGuard)
     why: str = "it asks the other members whether there is a cluster"
-    """What it waits for, and what the operator can do."""
+    """A message for the operator that says what this node is waiting for, and what can be done about it."""
     _later_urls: dict[str, None] = field(factory=dict)
-    """The peer URLs of members of a cluster that have called, and that the flags do not name."""
+    """The peer URLs of cluster members that have dialed this node but are not in `--initial-cluster`. They prove that a
+    cluster exists."""
     _logged_at: float = float("-inf")
 
     async def run(self, on_wait: Callable[[str], None] = lambda _: None) -> None:
-        """Ask until it is durable how this member enters the cluster. `on_wait` is called before each new try.
+        """Probe the peers until the decision to join or create a cluster is saved in the data directory.
 
-        No refusal ends this. Nothing is promised yet, and a name may lead to another process for a while.
+        `on_wait` is called with the reason before each retry. A refusal never ends the loop, because this node has
+        promised nothing yet, and a host name may temporarily resolve to another process.
         """
         if self.directory.peers:
-            # This directory began to found a cluster, and got nowhere. Its peers may have lost theirs since.
+            # This data directory once began to create a cluster, but never finished. Forget the peers it saw then,
+            # because they may have lost their data directories since.
             self.directory.forget_others()
-        # S34: members that were added later cannot be asked, but they dial.
+        # S34: listen for a while before creating a cluster. Members that were added later are not in the flags and
+        # cannot be probed, but they will dial this node.
         listens_until = trio.current_time() + self.timeouts.listen_s
         while not await self._try(may_found=trio.current_time() >= listens_until):
             on_wait(self.why)
@@ -131,7 +148,8 @@ class EmptyMember:
         initial = {*self.flags.other_urls, *self.flags.peer_urls}
         if hello.cluster_id and initial.isdisjoint(hello.peer_urls):
             self._later_urls |= dict.fromkeys(hello.peer_urls[: PEER_LINKS_MAX - len(self._later_urls)])
-        # Only a node that wants to found sends the hash of its flags without a cluster. It needs every answer.
+        # A hello with a bootstrap id but no cluster id comes from a node that wants to create the cluster. It needs a
+        # welcome from every initial member, so this refusal prevents that.
         if hello.bootstrap_id and not hello.cluster_id and (why := self.guard.why_not()):
             return Refusal(RefusalCode.NOT_READY, f"{self.flags.name} is empty, but {why}")
         return answer_as_empty(hello, self._hello(self.flags), self.flags, self._later_urls)
@@ -140,10 +158,11 @@ class EmptyMember:
         return hello_of(flags, self.directory.identity, self.release)
 
     async def _try(self, *, may_found: bool) -> bool:
-        """Ask once. Return whether it is decided."""
+        """Probe the peers once. Return True if this node has now decided to join or to create the cluster."""
         flags = self.flags
         incarnation = self.directory.identity.incarnation
-        # The flags may be older than the cluster's members, so only the peer URL says which member this is.
+        # Probe without a member id, so that the cluster identifies this node by its peer URL. The id that follows from
+        # the flags may be outdated.
         joining = self._hello(evolve(flags, is_existing=True))
         answers = await probe_all(self.dial, [*flags.other_urls, *self._later_urls], joining, self.timeouts.dial_s)
         for answer in answers.values():
@@ -171,7 +190,8 @@ class EmptyMember:
         return False
 
     async def _wait_beside_backups(self, why: str, answers: Mapping[str, Answer]) -> None:
-        # Somebody who restores while a member with data is only down would lose all writes since the backup.
+        # Suggest a restore only if all initial members have answered as empty. Restoring while a member with data is
+        # merely down would lose all writes since the backup.
         empty = {one.empty.id for one in answers.values() if isinstance(one, Welcome) and one.empty is not None}
         silent = [member.name for member in self.flags.members if member.id not in (*empty, self.flags.member_id)]
         if silent:

@@ -1,8 +1,9 @@
-"""Bootstrap: a new member founds a cluster by its flags, or joins an existing one (S1).
+"""Bootstraps a new member, which either creates a cluster from its flags or joins an existing one (S1).
 
-This concerns only empty data directories. The node asks all peers that it can reach. If one of them has a cluster, it
-joins that as a blank member, whatever its flags say. Otherwise a wiped member would found the cluster again, and vote
-against what it had helped to decide. With `--auto-rejoin`, `auto_rejoin.py` takes the place of `found_or_join`.
+This concerns only empty data directories. The node probes all peers that it can reach. If any of them has a cluster,
+the node joins it whatever its flags say, and its vote does not count until the cluster has published its data
+directory. Otherwise a member with a wiped disk would create the cluster again, and could vote against decisions that it
+had helped to make. With `--auto-rejoin`, `auto_rejoin.py` takes the place of `found_or_join`.
 """
 
 from __future__ import annotations
@@ -39,14 +40,16 @@ from coord.wal.recovery import Recovery
 RETRY_S = 1.0
 """How long a joining member waits before it asks again."""
 REMIND_S = 30.0
-"""A node that waits says so this often. Otherwise the log would report that the wait has ended."""
+"""How often a waiting node repeats its log message. Without the repeats, the log would report that the wait has
+ended."""
 _OTHER_ID_CODES = (RefusalCode.REMOVED, RefusalCode.UNKNOWN_MEMBER, RefusalCode.OTHER_FLAGS)
-"""The refusals of a cluster that may know this node by another id than its flags give it."""
+"""Refusals which suggest that the cluster may know this node under a different member id than the one derived from its
+flags."""
 
 
 @frozen
 class Flags:
-    """What the flags say about the cluster. URLs are texts."""
+    """The command-line flags that describe this member and its initial cluster. URLs are plain strings."""
 
     name: str
     peer_urls: tuple[str, ...]
@@ -58,7 +61,7 @@ class Flags:
 
     @property
     def bootstrap_id(self) -> int:
-        """Equal if two members were given the same flags."""
+        """A hash of the initial cluster and its token, which is equal for members that got the same flags."""
         return bootstrap_id(self.token, self.initial_cluster)
 
     @property
@@ -68,11 +71,17 @@ class Flags:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members that the flags name. For an existing cluster, the flags only say where to ask."""
+        """The initial members named by the flags. Empty when joining an existing cluster.
+
+        In that case the flags only list the peers to contact.
+        """
         return () if self.is_existing else initial_members(self.token, self.initial_cluster)
 
     def is_of(self, identity: Identity) -> bool:
-        """Return whether these flags fit the id in the data directory. Flags that give no id fit any."""
+        """Return whether these flags are consistent with the member id stored in the data directory.
+
+        They always are if the flags determine no id, or if the stored id was assigned by the cluster.
+        """
         return self.member_id in (0, identity.member) or identity.is_id_assigned
 
     @property
@@ -82,15 +91,16 @@ class Flags:
 
 
 def founders(path: Path, flags: Flags, identity: Identity, machine: StateMachine, log: Recovery) -> tuple[Member, ...]:
-    """Return the members that this member's cluster began with.
+    """Return the initial members of this member's cluster.
 
-    The flags name them, until a founding member moves: its id follows from its first URLs. After that, the data
-    directory says who it is, and its name must be the same. Raises `DataDirError` if the data are another member's.
+    Normally the flags name them. But an initial member's id is derived from its original peer URLs, so once it has
+    moved, the flags no longer match its id. The members are then read from the data directory, and this member's name
+    there must match `--name`. Raises `DataDirError` if the data directory belongs to another member.
     """
     if identity.is_restored_founder:
         return tuple(machine.members.values())
     if flags.is_of(identity):
-        # A replaced member would dial its own former id.
+        # Ignore the flags' members if this member was replaced under a new id, or it would dial its own former id.
         return flags.members if flags.member_id == identity.member else ()
     known = tuple(machine.members.values()) or _first_members(log)
     if any(member.id == identity.member and member.name == flags.name for member in known):
@@ -102,9 +112,9 @@ def founders(path: Path, flags: Flags, identity: Identity, machine: StateMachine
 
 
 def forget_old_cluster(directory: DataDirectory, machine: StateMachine, log: Recovery) -> None:
-    """Forget the members of the cluster from which `coord recover` has saved this member, at its first start after it.
+    """Forget the old cluster's peers, if this is the member's first start after `coord recover`.
 
-    S1: they would keep out the new ones, which have the same ids and empty data directories.
+    S1: the remembered incarnations would lock out the new members, which have the same ids but empty data directories.
     """
     members = machine.members.values()
     voters = [member.id for member in members if not member.is_learner]
@@ -114,7 +124,10 @@ def forget_old_cluster(directory: DataDirectory, machine: StateMachine, log: Rec
 
 
 def _first_members(log: Recovery) -> tuple[Member, ...]:
-    """Return the members in the entry that founded the cluster, if the store does not have it yet."""
+    """Return the initial members from the log entry that created the cluster, or () if the log lacks it.
+
+    This is needed while the store has not yet applied that entry.
+    """
     for _, _, data in log.entries:
         kind, _, body = decode_entry(data)
         if kind == EntryKind.CLUSTER:
@@ -123,7 +136,7 @@ def _first_members(log: Recovery) -> tuple[Member, ...]:
 
 
 def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **settings: Any) -> Options:
-    """Return the options of a bootstrapped member. `settings` are those that `flags` do not have."""
+    """Return the node options of a bootstrapped member. `settings` are the options that `flags` do not cover."""
     is_joining = identity.join_mode is JoinMode.JOINED
     of_flags = flags.bootstrap_id if flags.is_of(identity) and not is_joining else 0
     return Options(
@@ -144,7 +157,7 @@ def options_of(flags: Flags, identity: Identity, members: tuple[Member, ...], **
 
 
 def hello_of(flags: Flags, identity: Identity, release: Release) -> Hello:
-    """Return the probe of a node without a cluster."""
+    """Return the hello with which a node that has no cluster yet probes its peers."""
     return Hello(
         bootstrap_id=0 if flags.is_existing else flags.bootstrap_id,
         cluster_id=0,
@@ -164,7 +177,10 @@ def hello_of(flags: Flags, identity: Identity, release: Release) -> Hello:
 
 @frozen
 class _ProbeHandler:
-    """The `PeerHandler` of a node without a cluster. It only probes, so no link is kept or accepted."""
+    """The `PeerHandler` of a node that has no cluster yet.
+
+    Such a node only sends probes. It neither keeps nor accepts links, so most callbacks are never called.
+    """
 
     flags: Flags
     directory: DataDirectory
@@ -202,59 +218,63 @@ class _ProbeHandler:
         self.directory.note_peer(member, incarnation, boot, nonce)
 
     async def wait_remembered(self, member: int) -> None:
-        self.directory.save()  # nobody is served yet, so the loop may wait
+        self.directory.save()  # no clients are served yet, so blocking the loop is fine
 
     def received(self, sender: int, messages: list[PeerMessage]) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes receives no Raft messages, so this is never called."""
 
     def introduced(self, peer: Introduction) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes accepts no hellos, so this is never called."""
 
     def receiving(self, member: int) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes has no links to receive on, so this is never called."""
 
     def link_up(self, member: int) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes keeps no links, so this is never called."""
 
     def link_broken(self, member: int, is_refused: bool) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes keeps no links, so this is never called."""
 
     def on_welcome(self, welcome: Welcome) -> None:
-        """Not needed: `found_or_join` checks the answers."""
+        """Do nothing, because `found_or_join` examines the answers to its probes itself."""
 
     def refused(self, member: int, refusal: Refusal) -> None:
-        """Not needed: `found_or_join` checks the answers."""
+        """Do nothing, because `found_or_join` examines the answers to its probes itself."""
 
     def on_evidence(self, member: int, evidence: RollbackEvidence | None) -> None:
-        """Not needed: there is no history yet."""
+        """Do nothing, because an empty node has no history against which to check for rollbacks."""
 
     def on_hello_refused(self, hello: Hello, refusal: Refusal) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes receives no hellos, so this is never called."""
 
     def cluster_status(self, hello: Hello) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes answers no hellos, so this is never called."""
 
     def on_hello(self, hello: Hello, key: bytes) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes receives no hellos, so this is never called."""
 
     def on_other_cluster(self, urls: Sequence[str]) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes keeps and accepts no links, so this is never called."""
 
     def on_keyless(self, known: Member, key: bytes) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes keeps and accepts no links, so this is never called."""
 
     def on_unknown_key(self, hello: Hello | None, peer: str) -> None:
-        """Not needed: `found_or_join` reports the refusal."""
+        """Do nothing, because `found_or_join` reports a refusal for an unknown key itself."""
 
     def on_empty(self, known: Member, empty: Member) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes keeps and accepts no links, so this is never called."""
 
     def report_unreachable(self, member: int) -> None:
-        """Not called."""
+        """Do nothing. A node that only sends probes keeps no links, so this is never called."""
 
 
 def try_decide_alone(directory: DataDirectory, flags: Flags, why_not_found: Callable[[], str] = str) -> bool:
-    """Found the cluster at once if the flags name no other member. Return False if the member must ask or wait."""
+    """Decide to create a single-member cluster right away, if the flags name no other member.
+
+    Return True if it is now decided how this member enters its cluster, and False if it must first ask its peers or
+    wait.
+    """
     is_alone = not (flags.is_existing or flags.auto_rejoin or flags.other_urls)
     if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone and not why_not_found():
         directory.decide(JoinMode.BOOTSTRAPPED)
@@ -274,11 +294,11 @@ async def found_or_join(
     keys: MemberKeys | None = None,
     why_not_found: Callable[[], str] = str,
 ) -> None:
-    """Ask the peers, and make durable how this member enters the cluster and who it is.
+    """Probe the peers, then save whether this member joins a cluster or creates one, and under which id.
 
-    The others have the time of a probe to answer. A member that joins an existing cluster asks until one does, and
-    calls `on_wait` before each new try. So does one that must not found a cluster (`founding.py`). Raises
-    `DataDirError` with the remedy if this data directory is refused.
+    The peers have one probe timeout to answer. A member that is configured to join an existing cluster retries until
+    one answers, and calls `on_wait` before each retry. The same goes for a member that must not create a cluster
+    (`founding.py`). Raises `DataDirError` with the remedy if this data directory is refused.
     """
     if try_decide_alone(directory, flags, why_not_found):
         return
@@ -315,9 +335,9 @@ async def found_or_join(
 
 
 async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers, release: Release) -> None:
-    """Raise `DataDirError` if the cluster waits for this node under another id than the flags give it.
+    """Raise `DataDirError` if this node was added to the cluster under a different id than its flags imply.
 
-    The refusal of that id would tell the operator to add the member, which is done already.
+    The plain refusal of the flags' id would tell the operator to add the member, which has already been done.
     """
     hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
     for answer in (await probe_all(peers.dial_known, flags.other_urls, hello, peers.timeouts.dial_s)).values():
@@ -329,8 +349,9 @@ async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers,
 
 
 def join(directory: DataDirectory, welcome: Welcome, log: Log) -> None:
-    """Make durable that this member joins the cluster of a welcome, with the id that it was given there."""
-    # The order matters: a directory with an id but without a decision asks again.
+    """Save in the data directory that this member joins the cluster that sent `welcome`, under the id it assigned."""
+    # Save the id before the decision. After a crash between the two, a directory with an id but no decision simply asks
+    # the peers again.
     directory.adopt(welcome.your_member)
     directory.decide(JoinMode.JOINED)
     log("node.arrival.joined", member=welcome.your_member, cluster_id=welcome.cluster_id, answered=welcome.member)

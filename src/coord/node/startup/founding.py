@@ -1,7 +1,7 @@
-"""Keeps an empty member from founding a cluster beside its own backups (S1).
+"""Keeps a member with an empty data directory from creating a new cluster if it has backups of its own (S1).
 
 Backups show that this is not the member's first start. A new cluster would have no users, so it would let everybody in,
-and its fencing tokens would begin at 1 again.
+and its fencing tokens would start again at 1.
 """
 
 from __future__ import annotations
@@ -18,16 +18,20 @@ async def _wait_for_operator() -> None:
 
 @frozen
 class FoundingGuard:
-    """An empty member asks this at each try. Whatever the answer is, it joins a cluster that exists."""
+    """Tells an empty member, at each attempt, whether it may create a new cluster.
+
+    It never prevents the member from joining an existing cluster.
+    """
 
     why_not: Callable[[], str] = str
-    """Returns why the member must not found a cluster, and how to go on. It returns nothing if the member may."""
+    """Returns why the member must not create a cluster and what the operator can do, or an empty string if it may."""
     on_all_empty: Callable[[], Awaitable[None]] = _wait_for_operator
-    """With `--auto-rejoin`, this is called instead of founding, once each initial member has answered as empty."""
+    """Called with `--auto-rejoin` when all initial members have answered as empty, but `why_not` forbids creating a
+    cluster."""
 
 
 def why_not_beside(backup: Path) -> str:
-    """Return what a member on a host says instead of founding."""
+    """Return the message with which an empty member refuses to create a cluster because `backup` exists."""
     return (
         f"it founds no cluster beside its own backup {backup}. If other members have their data, start them. If "
         "this member's data is elsewhere, mount its disk or correct --data-dir. To restore instead, stop one node, "

@@ -1,9 +1,9 @@
-"""Keeps a restored cluster from starting beside another one at the addresses of its members (S1).
+"""Keeps a restored cluster from starting while another cluster runs at the addresses of its members (S1).
 
-Empty nodes that start before the restored one find nobody, and so found a cluster of their own. Then clients would
-write to both. Therefore the restored node waits until the operator has decided, and serves nobody meanwhile. It answers
-other members, so that emptied nodes join it, in whatever order they start. Members of the cluster that it was made from
-settle the matter by themselves (`successors/succession.py`).
+Empty nodes that start before the restored node find no cluster, and create one of their own. Clients would then write
+to both. The restored node therefore serves no clients until the operator has resolved this. It still answers other
+members, so that emptied nodes can join it in whatever order they start. If the other cluster is the one that the backup
+came from, the two resolve the conflict by themselves (`successors/succession.py`).
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from coord.protocol.entries import Member
 from coord.protocol.peer.hello import Purpose, Welcome
 
 RETRY_S = 1.0
-"""The pause between tries. The node waits for an operator."""
+"""The pause between two probes of the members' addresses, while the node waits for an operator to act."""
 
 
 async def wait_for_free_addresses(node: Node, on_wait: Callable[[str], None]) -> None:
-    """Wait until no other cluster has the addresses of this one's members. This concerns its first start only.
+    """Wait until no other cluster answers at the addresses of this cluster's members.
 
-    `on_wait` gets the reason before each new try.
+    This applies only to the first start after a restore. `on_wait` is called with the reason before each retry.
     """
     raft_log = node.raft.log
     others = {member.id: member for member in node.members.by_id().values() if member.id != node.member_id}
-    # The first start of a restored node writes the first entry of its log.
+    # A restored node has an empty log until its first start, which writes the first entry.
     is_restored = node.cluster_id and node.election.is_single_voter and raft_log.last_index == raft_log.base_index
     if not is_restored or any(member.incarnation for member in others.values()):
         return
@@ -44,7 +44,7 @@ async def wait_for_free_addresses(node: Node, on_wait: Callable[[str], None]) ->
 
 
 async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, Welcome]:
-    """Return the answer of another cluster for each member whose address it has."""
+    """Probe the other members' addresses, and return by member id the welcomes that came from another cluster."""
     member_at = {url: member.id for member in others.values() for url in member.peer_urls}
 
     async def ask(url: str) -> Reply:
@@ -59,7 +59,10 @@ async def _find_clusters(node: Node, others: Mapping[int, Member]) -> dict[int, 
 
 
 def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
-    """Return what the operator has to do. `found` has the answers from other clusters, by the name of the member."""
+    """Return the message that tells the operator why this node waits, and what to do.
+
+    `found` maps member names to the welcomes that other clusters sent from those members' addresses.
+    """
     names = " and ".join(sorted(found))
     if any(_is_sibling(own, welcome) for welcome in found.values()):
         return (
@@ -80,9 +83,9 @@ def why_waiting(own: int, found: Mapping[str, Welcome]) -> str:
 
 
 def _is_sibling(own: int, welcome: Welcome) -> bool:
-    """Return whether a cluster was restored from the same one as this, and nobody has joined it yet.
+    """Return whether a welcome comes from a separate restore of the same cluster, which nobody has joined yet.
 
-    With etcd, each member is restored from the same file.
+    This happens when an operator follows etcd's procedure, in which every member is restored from the same file.
     """
     is_related = is_successor(welcome.cluster_id, own) or is_successor(own, welcome.cluster_id)
     return is_related and not any(row.incarnation for row in welcome.members if row.id != welcome.member)

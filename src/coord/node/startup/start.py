@@ -1,11 +1,11 @@
-"""The start of a member, from its open data directory until it takes clients.
+"""Runs the start of a member, from the open data directory to the point where it accepts clients.
 
-The server and the simulator both start their nodes here, each with its own disk, network and clock. A guard anywhere
-else would be in only one of them. `core/states.py` tells what each guard prevents, and `simulators/mutants/starts.py`
-removes each in turn.
+The server and the simulator both start their nodes here, each with its own disk, network and clock. Startup checks
+belong here, because anywhere else they would run in only one of the two. `core/states.py` explains what each check
+prevents, and `simulators/mutants/starts.py` removes each in turn.
 
 There are three steps: `wait_for_cluster`, `build` and `run`. Before `build`, the caller reads the log and the store,
-which blocks for long. Before `run`, it opens the port for members, and afterwards the one for clients.
+which can block for a long time. It opens the peer port before `run`, and the client port afterwards.
 """
 
 from __future__ import annotations
@@ -51,12 +51,16 @@ from coord.wal.recovery import Recovery
 
 Waiting = EmptyMember | StoppedMember
 Listen = Callable[[Waiting], AbstractAsyncContextManager[None]]
-"""Passes the links at the peer port to a member without a node, until the block ends."""
+"""A context manager that passes incoming peer connections to a waiting member, which has no running node, for the
+duration of the block."""
 
 
 @define(eq=False, repr=False)
 class Start:
-    """One start of a member. While it waits for others, `on_wait` gets the reason before each new try."""
+    """One start of a member.
+
+    While it waits for other members, `on_wait` is called with the reason before each retry.
+    """
 
     directory: DataDirectory
     flags: Flags
@@ -71,7 +75,10 @@ class Start:
     life_cycle: LifeCycle = Factory(lambda start: LifeCycle(start.log), takes_self=True)
 
     async def wait_for_cluster(self, listen: Listen, guard: FoundingGuard) -> None:
-        """Return when this member may read its data. Raises `DataDirError` if the others refuse it."""
+        """Wait until this member belongs to a cluster that is allowed to run, so that its data may be opened.
+
+        Raises `DataDirError` if the other members refuse it.
+        """
         if self.directory.lineage.stopped:
             await self._stay_stopped(listen)
         elif not try_decide_alone(self.directory, self.flags, guard.why_not):
@@ -81,7 +88,10 @@ class Start:
     def build(
         self, env: Environment, store: StorePort, machine: StateMachine, wal: Wal, recovery: Recovery, **settings: Any
     ) -> Node:
-        """Return the node. `settings` are its `Options`. Raises `DataDirError` if the data are another member's."""
+        """Build and return the node. `settings` are passed on to its `Options`.
+
+        Raises `DataDirError` if the data directory belongs to another member.
+        """
         identity = self.directory.identity
         forget_old_cluster(self.directory, machine, recovery)
         members = founders(self.directory.path, self.flags, identity, machine, recovery)
@@ -126,7 +136,8 @@ class Start:
             )
 
     async def _pass_guards(self, node: Node) -> None:
-        # A node with an empty log has decided nothing yet, so it cannot be a copy of a member.
+        # Only a single voter is checked for being a clone. Skip the check if its log is empty, because such a node has
+        # decided nothing yet, and so cannot be a copy of a member.
         is_single_voter = node.election.is_single_voter and node.raft.log.last_index > 0
         await check_not_a_clone(node.peers, node.peers.handler.local_view(), is_single_voter=is_single_voter)
         await wait_for_free_addresses(node, self._on_addresses_taken)

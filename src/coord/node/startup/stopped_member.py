@@ -1,6 +1,7 @@
-"""A member whose cluster has stopped for another one (S49). It opens neither its log nor its store.
+"""Runs in place of a node whose cluster has stopped because another cluster replaced it (S49).
 
-Its process stays, so that no supervisor restarts it. It tells the other members, and follows a later choice.
+It opens neither the log nor the store. The process stays alive, so that no supervisor keeps restarting it. It informs
+other members that the cluster has stopped, and starts the node again if a later decision favors this cluster.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ _OLD_VERSION: Final = (
 
 @define(eq=False, repr=False)
 class StoppedMember:
-    """Waits for another choice. The caller passes links at the peer port to `accept`."""
+    """A member of a stopped cluster, which waits for a decision that lets its cluster serve again.
+
+    The caller passes incoming connections on the peer port to `accept`.
+    """
 
     directory: DataDirectory
     flags: Flags
@@ -94,7 +98,9 @@ class StoppedMember:
     @property
     def remedy(self) -> str:
         """What the operator can do."""
-        # A successor keeps the places of the old members. The old cluster knows this one with another directory.
+        # If the stopped cluster is the old one, this member can simply rejoin empty, because a successor keeps slots
+        # for the old members. Otherwise it must be replaced first, because the old cluster knows it with a different
+        # data directory.
         replace = "replace the member with 'coord member remove' and 'coord member add', "
         first = "" if self.cause.stopped == self.cause.old else replace
         return (
@@ -105,7 +111,7 @@ class StoppedMember:
         )
 
     async def run(self, on_wait: Callable[[str], None] = lambda _: None) -> None:
-        """Return when this member's cluster was chosen. `on_wait` is called before each new try."""
+        """Wait until this member's cluster may serve again. `on_wait` is called with the reason before each retry."""
         logged_at = float("-inf")
         while why := self._succession.cluster_status().stopped_by:
             if why.choice != self.cause.choice or trio.current_time() - logged_at >= _REMIND_S:
@@ -127,7 +133,7 @@ class StoppedMember:
         if request.is_forced or REVISION_FLOORS.is_on(self.directory.identity.needs):
             refusal = await self._succession.why_not_resume()
         if read_request(self.directory) != request:
-            return  # the command was interrupted
+            return  # `coord recover --resume` was interrupted in the meantime
         self._answered = request
         if refusal:
             write_answer(self.directory, request, refusal)
@@ -148,9 +154,13 @@ class StoppedMember:
 
 
 def _own_revisions(cause: Replacement, last: int) -> str:
-    """Return which revisions only the stopped cluster has. `last` is this member's, or 0 if release 0.5 stopped it."""
+    """Return a sentence that tells the operator which revisions exist only in the stopped cluster.
+
+    `last` is this member's last applied revision, or 0 if it was stopped by release 0.5, which did not record it.
+    """
     committed, copied = cause.source
-    # After a crash, acknowledged writes wait in the log until a leader commits them again. So `last` may be too low.
+    # `last` is only a lower bound: after a crash, acknowledged writes stay unapplied in the log until a leader commits
+    # them again.
     applied = f", at least up to {last}" if last else ""
     if cause.stopped == cause.new:
         return f"Only this cluster has the revisions that it has made itself{applied}"
@@ -159,5 +169,6 @@ def _own_revisions(cause: Replacement, last: int) -> str:
     text = f"The other cluster began from revision {copied}, and only this cluster's logs can have later ones"
     if last > copied:
         text = f"Only this cluster has revisions {copied + 1} to {last}, and any later ones in its members' logs"
-    # The recovered member kept entries that it did not know to be committed. Another leader may have replaced them.
+    # The recovered member kept entries that it did not know to be committed. In the old cluster, another leader may
+    # have overwritten those, so the two histories may differ earlier.
     return text if committed == copied else f"{text}. The two may also differ from revision {committed + 1} on"
