@@ -1,7 +1,7 @@
-"""Copies applied entries into the archive, on a thread of its own.
+"""Copies applied log entries into the archive, on a dedicated thread.
 
-The loop only collects them. A disk of the archive that is slow, full or broken blocks nobody. Entries wait for it up
-to a limit, and then the archive has a gap.
+The event loop only collects the entries, so a slow, full or broken archive disk blocks nobody. Entries are buffered in
+memory up to a limit. Beyond that they are dropped, which leaves a gap in the archive.
 """
 
 from __future__ import annotations
@@ -22,30 +22,36 @@ from coord.wal.archive.file import EntryChunk, Fingerprint, Origin, fingerprint
 from coord.wal.archive.writer import ArchiveWriter, find_end
 
 _RETRY_S: Final = 5.0
-"""The pause after a failed write. Entries wait meanwhile."""
+"""How long to wait before retrying after a failed write to the archive. Entries are buffered in the meantime."""
 _STUCK_S: Final = 60.0
-"""A write that takes this long counts as failing. A lost network disk hangs, and returns no error."""
+"""A write that takes this long is reported as failing, because a lost network disk hangs instead of returning an
+error."""
 _ENTRY_OVERHEAD_BYTES: Final = 128
 FAILING: Final = "archive"
 GAP: Final = "archive gap"
 """Keys of the warnings in `endpoint status`."""
 _GAP_WARNING_S: Final = 86_400.0
-"""The default time between backups. The next one makes a gap harmless."""
+"""How long the warning about a gap in the archive is shown. This is the default interval between backups, and the next
+backup makes the gap harmless."""
 
 
 @frozen
 class _Collected:
-    """Entries that wait to be written. The time of the chunk is set when that happens."""
+    """A chunk of entries that is waiting to be archived. The chunk's timestamp is set when it is written."""
 
     chunk: EntryChunk
     size_bytes: int
 
     def after(self, index: int, term: int) -> _Collected | None:
-        """Return what is not in an archive that ends with this entry, or None if all of it is."""
+        """Return the part of this chunk that comes after the archive's last entry, given by `index` and `term`.
+
+        Return None if the archive already has the whole chunk.
+        """
         entries = self.chunk.entries
         if entries[0][0] > index or entries[0][1] > term:
             return self
-        # A later term cannot be in a log that ends with an earlier one. So this is another log, from a restored copy.
+        # An entry is already archived only if neither its index nor its term is past the archive's end. An entry with a
+        # lower index but a later term comes from a different history, after a restore from a copy, and must be kept.
         old = sum(1 for entry in entries if entry[0] <= index and entry[1] <= term)
         if old == len(entries):
             return None
@@ -54,7 +60,10 @@ class _Collected:
 
 @define(eq=False, repr=False)
 class Archiver(Part):
-    """Owns the archive of this member. `release_wal(index)` lets the log writer drop segments."""
+    """Collects this member's applied entries and writes them to its archive.
+
+    `release_wal(index)` allows the log writer to drop the WAL segments up to `index`.
+    """
 
     writer: ArchiveWriter
     worker: Worker
@@ -63,28 +72,30 @@ class Archiver(Part):
     """The warnings in `endpoint status`."""
     release_wal: Callable[[int], None]
     is_log_full: Callable[[], bool]
-    """Returns whether the log waits for space."""
+    """Returns whether a write to the WAL is waiting for disk space."""
     missing: int = 0
     """How many entries this member could not archive since its start."""
     _next_index: int = 1
     _before: Fingerprint = (0, 0)
     """The fingerprint of the entry before the current chunk."""
     _revision: int = 0
-    """The revision after the last entry that was collected, or 0 for entries from before the start."""
+    """The store's revision after the most recently collected entry. It is 0 while entries from before this process
+    started are being loaded."""
     _first_index: int = 1
-    """The first entry that this process could collect."""
+    """The index of the oldest entry that was available to this process for archiving."""
     _log_end: int = 0
-    """The last entry of the log at the start of the process."""
+    """The index of the last entry that the log had when this process started."""
     _open: list[Entry] = field(factory=list)
     _open_bytes: int = 0
     _waiting: deque[_Collected] = field(factory=deque)
     _pending_bytes: int = 0
-    """The size of `_waiting`, and of what is being written."""
+    """The total size of the chunks in `_waiting` and of those that are currently being written."""
     _pending_bytes_max: int = ARCHIVE_PENDING_BYTES_MAX
     _end: tuple[int, int] | None = None
-    """Index and term of the last entry in the archive, or None until that was looked up."""
+    """The index and term of the last entry in the archive, or None until they have been read from disk."""
     _released_to: int = 0
-    """The log may drop entries up to here: they are in the archive, or were dropped."""
+    """The archive does not need the WAL up to this index, because those entries are archived or were given up as a
+    gap."""
     _synced_index: int = 0
     _is_working: bool = False
     _submitted_at: float = 0.0
@@ -94,18 +105,19 @@ class Archiver(Part):
 
     @property
     def pending_bytes(self) -> int:
-        """The size of the entries that wait for the archive."""
+        """The total size in bytes of the entries that are waiting to be archived."""
         return self._pending_bytes + self._open_bytes
 
     @property
     def is_failing(self) -> bool:
-        """True if the last write failed, or if this one hangs."""
+        """True if the last write to the archive failed, or if the current one is hanging."""
         return FAILING in self.warnings
 
     def load(self, before: tuple[int, int], entries: Sequence[Entry], log_end: int) -> None:
-        """Queue the applied entries that the log has from before the start, since the archive may lack the last ones.
+        """Queue the already applied entries that the log holds at startup, since the archive may lack the last ones.
 
-        `before` is index and term of the entry before them, and `log_end` the index of the log's last entry.
+        `before` is the index and term of the entry that precedes them, and `log_end` is the index of the log's last
+        entry.
         """
         self._log_end = log_end
         index, term = before
@@ -132,20 +144,21 @@ class Archiver(Part):
             self._end_chunk()
 
     def _skip(self, index: int) -> None:
-        """Go on with the entry after a snapshot. This member never had the entries in between."""
+        """Continue at `index` after a snapshot was installed. This member never had the skipped entries."""
         self._end_chunk()
         if self._next_index > 1:
             self._report_gap(self._next_index, index - 1, "it got a snapshot instead of them")
         self._next_index, self._before = index, (self.raft.log.term_at(index - 1), 0)
 
     def release(self, index: int) -> None:
-        """Let the log drop what the store has synced up to `index`, as far as it is archived too (S4)."""
+        """Let the WAL drop the entries up to `index`, which the store has synced, once they are archived too (S4)."""
         self._synced_index = index
-        # S16: a full disk of the log must not wait for another disk. The entries are still in memory.
+        # S16: if the WAL's disk is full, release the entries without waiting for the archive's disk. They are still
+        # buffered in memory, so they can be archived later.
         self.release_wal(index if self.is_log_full() else min(index, self._released_to))
 
     def turn(self) -> bool:
-        """Write what has come since the last time, about once a second."""
+        """Write the newly collected entries to the archive, about once a second."""
         if self.clock() < self._next_at:
             return False
         self._next_at = self.clock() + ARCHIVE_INTERVAL_S
@@ -162,21 +175,21 @@ class Archiver(Part):
         return False
 
     def finish(self) -> None:
-        """Write the last entries before the process ends. If that is not possible now, the next start does it."""
+        """Start writing the remaining entries before shutdown. If that is not possible, the next start writes them."""
         self._end_chunk()
         if not self._is_working:
             self._submit_next()
 
     def _submit_next(self) -> None:
         if not self.machine.cluster_id:
-            return  # the files name the cluster
+            return  # archive files carry the cluster id, which is not known yet
         if self._end is None:
             self._find_end()
         elif self._waiting:
             self._write(self._end)
 
     def _end_chunk(self) -> None:
-        """End the current chunk."""
+        """Close the chunk that is being collected, and queue it for writing."""
         entries = self._open
         size_bytes = self._open_bytes
         if entries:
@@ -187,7 +200,7 @@ class Archiver(Part):
             self._before = fingerprint(entries[-1])
 
     def _find_end(self) -> None:
-        """Find out where the archive ends."""
+        """Read the index and term of the archive's last entry on the worker thread, and report any gap."""
         ends: list[tuple[int, int]] = []
         writer = self.writer
         origin = Origin(self.machine.cluster_id, self.member_id)
@@ -197,7 +210,9 @@ class Archiver(Part):
                 return
             index, term = ends[0]
             if index > self._log_end and len(self.machine.members) == 1:
-                # Another member would bring the log up to where it was. So this one goes on differently from here.
+                # The archive is ahead of the log, so the data directory was rolled back. In a larger cluster, another
+                # member would resend the lost entries. A single member instead continues with a different history from
+                # here.
                 self._report_gap(self._log_end + 1, index, "its data directory was rolled back to an older copy")
                 index = term = 0
             elif index and index + 1 < self._first_index:
@@ -209,7 +224,7 @@ class Archiver(Part):
         self._submit(lambda: ends.append(find_end(writer.disk, writer.directory, origin)), done)
 
     def _write(self, end: tuple[int, int]) -> None:
-        """Write all that waits. What cannot be written goes back to the front."""
+        """Write all queued chunks on the worker thread. Chunks that fail go back to the front of the queue."""
         todo = deque(rest for one in self._waiting if (rest := one.after(*end)) is not None)
         self._waiting.clear()
         self._pending_bytes = sum([one.size_bytes for one in todo])
@@ -256,7 +271,7 @@ class Archiver(Part):
         self.warnings[FAILING] = f"the archive of the log is behind: {why}"
 
     def _drop_waiting(self) -> None:
-        """Drop what waits, because the archive's disk has taken nothing for too long."""
+        """Discard the queued chunks and report a gap, because the archive's disk has been failing for too long."""
         if not self._waiting:
             return
         first = self._waiting[0].chunk.first_index

@@ -1,6 +1,6 @@
-"""The compactor removes in slices what compaction made unreachable, and decides on automatic compactions.
+"""Removes compacted records from the store in small slices, and decides when to compact automatically.
 
-Automatic compaction is etcd's: `periodic` keeps a window of time, `revision` keeps the last N revisions.
+Automatic compaction works as in etcd: `periodic` keeps a window of time, and `revision` keeps the last N revisions.
 """
 
 from __future__ import annotations
@@ -31,52 +31,57 @@ PERIODIC_INTERVAL_S_MAX = 3600.0
 """The longest time between compactions in `periodic` mode, however long the window is."""
 SAMPLES_PER_INTERVAL = 10
 _BUSY_S = 0.1
-"""For this long after some work, a member counts as busy."""
+"""A member counts as busy for this long after it last did work for clients or other members."""
 
 
 @define(eq=False, repr=False)
 class Compactor(Part):
-    """Physical compaction. `flush` asks the flusher to commit, and calls back when that is done.
+    """Physically removes the records that a compaction has made unreachable.
 
-    All members compact at once, and nobody waits for it. While there is other work, the compactor takes a small share
-    of the time, for its turns and the commits of its removals together. The share is larger while the next compaction
-    waits, or the store is nearly full. Without other work, it takes all of the time.
+    All members compact at the same time, and normally nobody is waiting for it. So while the node has other work, the
+    compactor limits itself to a small share of the time, which covers both its turns and the commits of its removals.
+    The share is larger if another compaction is already queued or the store is nearly full. On an idle node it runs at
+    full speed.
+
+    `flush(callback)` asks the flusher to commit, and calls the callback when that is done.
     """
 
     flush: Callable[[Callable[[], None]], None]
     work_done: Callable[[], int]
-    """Returns a number that grows with the work for clients and members."""
+    """Returns a counter of the work done for clients and other members. A change shows that the node is busy."""
     is_caught_up: Callable[[], bool]
-    """Returns whether this member has caught up with its leader. If not, a snapshot may replace what it compacts, and
-    other members may need the same CPUs."""
+    """Returns whether this member has caught up with its leader. Until then compaction is throttled, because a snapshot
+    may replace the store anyway, and other members may need the same CPUs."""
     is_needed: Callable[[int], bool]
-    """Returns whether something that was compacted at a revision is still being sent to a client (S7)."""
+    """Called with a compaction revision. Returns whether data that this compaction would remove is still being sent to
+    a client (S7)."""
     is_nearly_full: Callable[[], bool]
     removed: int = 0
     """Records removed by all compactions since the start."""
     _steps: Generator[Sequence[Position], None, None] | None = None
     _revision: int = 0
     _removed_below: int = 0
-    """Everything that was compacted below this revision is removed."""
+    """The revision of the last compaction whose records have all been removed."""
     _next: int = 0
     _started: float = 0.0
     _removed_before: int = 0
     _unflushed: int = 0
     _flush_requested_at: float = 0.0
     _resumes_at: float = 0.0
-    """The compactor pauses until then while there is other work."""
+    """While the node has other work, the compactor is paused until this time."""
     _busy_until: float = 0.0
     _work_seen: int = 0
     _waiting: list[tuple[int, Callable[[], None]]] = field(factory=list)
-    """`(revision, resume)`."""
+    """`(revision, callback)` pairs. Each callback is called once the compaction at that revision is removed and
+    committed."""
 
     def __attrs_post_init__(self) -> None:
-        # Go on with what a stop interrupted. If nothing is left this costs nothing: only keys with a history are looked
-        # at.
+        # Resume a compaction that the last shutdown may have interrupted. This is cheap if there is nothing left to
+        # remove, because only keys that have older versions are examined.
         self._next = max(self.machine.compact_revision, 0)
 
     def compacted(self, revision: int) -> None:
-        """Learn that the store was compacted at `revision`. What lies below can be removed."""
+        """Schedule the removal of old records, because the store was just compacted at `revision`."""
         self._next = max(self._next, revision)
         self.wake()
 
@@ -86,16 +91,17 @@ class Compactor(Part):
         if revision > self._removed_below:
             self._waiting.append((revision, resume))
         else:
-            # The same compaction was asked for again after it had ended.
+            # The removal has already finished, as when a client repeats a compaction request. Only a commit may be
+            # outstanding.
             self.flush(resume)
 
     def hold(self) -> None:
-        """Stop reading the state until `restart`, because it is being replaced."""
+        """Stop compacting until `restart` is called, because a snapshot is replacing the store."""
         self._steps = None
         self._next = self._removed_below = 0
 
     def restart(self) -> None:
-        """Begin again, with the state that replaced the one before."""
+        """Start compacting again after `hold`, on the store that has replaced the old one."""
         self._next = max(self.machine.compact_revision, 0)
         self._unflushed = 0
         self.wake()
@@ -107,16 +113,18 @@ class Compactor(Part):
 
     @property
     def is_node_busy(self) -> bool:
-        """True if the member has other work, which comes first."""
+        """True if the node has recently had other work, which takes priority over compaction."""
         return self.clock() < self._busy_until
 
     def turn(self) -> bool:
-        """Remove what fits into the turn. Return True if more waits and can go on.
+        """Remove as many records as fit into one turn. Return True if more can be removed right away.
 
-        A removal takes memory until it is flushed, and every scan of the store looks at it. So only some are open at a
-        time. Like apply, this waits for the store, and does so before apply does.
+        Each removal takes memory until it is flushed, and slows down every scan of the store, so the number of
+        unflushed removals is limited. Like applying, compaction pauses when too much is unflushed, but it pauses
+        earlier than applying does.
         """
-        # S39: a draft remembers what the index held, and reads the history of keys.
+        # S39: do not compact while an entry is half applied. Its draft of the changes remembers what the key index
+        # held, and reads the history of keys.
         if self._is_paused() or self.machine.is_applying:
             return False
         if self._steps is None:
@@ -151,7 +159,10 @@ class Compactor(Part):
         return self.clock() < min(self._resumes_at, self._busy_until)
 
     def _pause(self, took_s: float) -> None:
-        """Leave the others their share of the time. A pause is bounded, so compaction ends even on the slowest disk."""
+        """Pause after `took_s` of work, so that compaction stays within its share of the node's time.
+
+        The pause is capped, so that compaction finishes even on the slowest disk.
+        """
         share = COMPACTION_SHARE_BEHIND if self._next or self.is_nearly_full() else COMPACTION_SHARE
         pause_s = min(took_s * (1 / share - 1), COMPACTION_PAUSE_S_MAX)
         self._resumes_at = self.clock() + pause_s
@@ -183,7 +194,8 @@ class Compactor(Part):
         took_ms = round((self.clock() - self._started) * 1000, 3)
         records = self.removed - self._removed_before
         self.log("store.compaction.finished", revision=self._revision, records=records, ms=took_ms)
-        # Those who asked for a later compaction while this one was under way wait for the later one.
+        # Resume only the callers whose compaction has just finished. Those that requested a later compaction in the
+        # meantime keep waiting.
         waiting = [resume for revision, resume in self._waiting if revision <= self._revision]
         self._waiting = [later for later in self._waiting if later[0] > self._revision]
         for resume in waiting:
@@ -221,9 +233,10 @@ class AutoCompaction:
         return 0 if is_first else self.revision() - int(self.retention)
 
     def _periodic(self, now: float) -> int:
-        """Return the newest sample that has left the window.
+        """Return the newest sampled revision that is older than the retention window, or 0 if no compaction is due.
 
-        The first compaction comes after the whole window, then one per window, or one per hour if that is shorter.
+        The first compaction happens after one full window. Later ones happen once per window, or once per hour if that
+        is shorter.
         """
         interval_s = min(self.retention, PERIODIC_INTERVAL_S_MAX)
         if self._next_at is None:
@@ -240,5 +253,5 @@ class AutoCompaction:
 
 
 def compact_frame(revision: int) -> Frame:
-    """Return a frame that compacts at `revision`, like a client's."""
+    """Return a frame of writes that compacts at `revision`, just as a client's compaction request would."""
     return Frame(0, 0, SYSTEM.name, NOTHING, encode([[0, int(Op.COMPACT), None, [revision]]]))

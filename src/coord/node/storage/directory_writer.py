@@ -1,6 +1,7 @@
-"""Writes what the data directory remembers of the other members, on a thread.
+"""Saves what the data directory records about the other members, using a worker thread.
 
-S48: this is due whenever a member dies or starts. On the main loop, two slow syncs would hold up every renewal.
+S48: this has to be saved whenever a member dies or starts. On the event loop, the two syncs that it takes would delay
+every lease renewal if the disk is slow.
 """
 
 from __future__ import annotations
@@ -14,21 +15,24 @@ from coord.node.core.context import Part
 
 @define(eq=False, repr=False)
 class DirectoryWriter(Part):
-    """Has one write at a time. What is learned meanwhile goes into the next."""
+    """Saves the data directory's records of other members, one write at a time.
+
+    Changes that are made during a write go into the next write.
+    """
 
     _is_writing: bool = False
     _ended: trio.Event = field(factory=trio.Event)
     _error: BaseException | None = None
 
     def write(self) -> None:
-        """Start to write what is not durable, if anything."""
+        """Start saving the data directory's unsaved changes, unless there are none or a write is under way."""
         directory = self.env.directory
         if not self._is_writing and not directory.is_saved:
             self._is_writing = True
             self.env.directory_worker.submit(directory.write_unsaved, self._done)
 
     async def wait_for_peer(self, member: int) -> None:
-        """Return when the identity of `member` is durable. Raises `DiskFullError`."""
+        """Wait until the boot id of `member` is saved in the data directory. Raises `DiskFullError`."""
         while not self.env.directory.has_saved(member):
             self.write()
             await self._ended.wait()
@@ -36,7 +40,7 @@ class DirectoryWriter(Part):
                 raise DiskFullError(*self._error.args)
 
     def turn(self) -> bool:
-        """End the node if the disk has failed (law 7)."""
+        """Stop the node by raising the error of a failed write, unless the disk was merely full (law 7)."""
         if self._error is not None and not isinstance(self._error, DiskFullError):
             raise self._error
         return False
@@ -52,5 +56,5 @@ class DirectoryWriter(Part):
         if error is None:
             self.write()
         else:
-            # S16: a full disk does not end the node. This is written with the next thing that is learned.
+            # S16: a full disk does not stop the node. The unsaved changes are written together with the next change.
             self.log("node.past.unwritten", error=error)

@@ -1,4 +1,4 @@
-"""Says what is wrong with this member's disk, and logs a write while it hangs (S43)."""
+"""Reports what is wrong with this member's disk, and logs writes while they are still hanging (S43)."""
 
 from __future__ import annotations
 
@@ -16,23 +16,26 @@ from coord.node.storage.log_writer import LogWriter
 
 @define
 class TimedWorker:
-    """A shared worker, as a part sees it that has one job at a time."""
+    """A wrapper around a shared worker thread that reports it as busy only while this wrapper's own job is pending.
+
+    Its user must have at most one job submitted at a time.
+    """
 
     worker: Worker
     _has_job: bool = False
 
     @property
     def busy_for_s(self) -> float:
-        """The time so far of this part's job, or of the one that it waits for. It is 0 without a job."""
+        """How long the worker has been running this wrapper's job, or the job ahead of it. 0 if none is pending."""
         return self.worker.busy_for_s if self._has_job else 0.0
 
     @property
     def took_s(self) -> float:
-        """See `Worker`."""
+        """During a call of `done`: how long its job ran."""
         return self.worker.took_s
 
     def submit(self, job: Job, done: Done) -> None:
-        """See `Worker`."""
+        """Run `job` on the worker thread, then call `done` on the event loop with the job's exception or None."""
 
         def end(error: BaseException | None) -> None:
             self._has_job = False
@@ -42,13 +45,13 @@ class TimedWorker:
         self.worker.submit(job, end)
 
     def close(self) -> bool:
-        """See `Worker`."""
+        """Finish the submitted jobs and stop the worker. Return False if a job hangs."""
         return self.worker.close()
 
 
 @define(eq=False, repr=False)
 class DiskHealth(Part):
-    """Only reads from the parts that write."""
+    """Judges the health of the disk by observing the log writer, the flusher and their threads. It writes nothing."""
 
     log_writer: Callable[[], LogWriter]
     flusher: Callable[[], Flusher]
@@ -56,11 +59,13 @@ class DiskHealth(Part):
     prepare_worker: TimedWorker
     directory_worker: Worker
     why_no_snapshot: Callable[[], str]
-    """Returns why this member could not take the snapshot that it needs, or an empty string."""
+    """Returns why this member could not receive the snapshot that it needs from the leader, or an empty string."""
     timeout_s: float
-    """A write to the log that takes longer has kept every client waiting beyond its timeout."""
+    """A write to the log that takes longer than this counts as hung, because every client waiting for it has timed
+    out."""
     _committed_when_stuck: float = inf
-    """The commit index when the current write of the log was found stuck."""
+    """The commit index at the time when the current log write was first found to be stuck. Infinite while none is
+    stuck."""
 
     def __attrs_post_init__(self) -> None:
         self.schedule.second.add(self.check)
@@ -77,31 +82,35 @@ class DiskHealth(Part):
 
     @property
     def is_log_outrun(self) -> bool:
-        """True if other members have committed what this member's log lacks. So their disks do better (S48)."""
+        """True if the cluster has committed entries that this member has not yet written to its own log.
+
+        This shows that the other members' disks are faster (S48).
+        """
         return self.raft.log.committed > self.raft.log.persisted_index
 
     @property
     def is_stuck_alone(self) -> bool:
-        """True if other members have committed while this member's log was stuck. So they do not need this one.
+        """True if the cluster has committed further entries since this member's log got stuck.
 
-        S54: an earlier commit is no evidence. When all disks stall, some member always lacks the last entry.
+        This shows that the others can do without this member. S54: a commit from before the stall proves nothing,
+        because when all disks stall together, some member always lacks the last committed entry.
         """
         log = self.raft.log
         return log.committed > max(log.persisted_index, self._committed_when_stuck)
 
     @property
     def sync_s(self) -> float:
-        """The slowest sync of the log in the last seconds, also one that has not ended."""
+        """The duration of the slowest log sync of the last few seconds, including one that is still running."""
         writer = self.log_writer()
         return max(writer.writing_for_s, writer.slow_syncs.at(self.clock()))
 
     @property
     def flush_s(self) -> float:
-        """The slowest recent flush of the store, also one that has not ended."""
+        """The duration of the slowest recent flush of the store, including one that is still running."""
         return max(self.flush_worker.busy_for_s, self.flusher().slow_flushes.at(self.clock()))
 
     def problem(self) -> str:
-        """Return what is wrong, or an empty string."""
+        """Return a description of what is wrong with this member's disk, or an empty string if nothing is."""
         if self.log_writer().is_disk_full or self.flusher().is_disk_full:
             return "its disk is full"
         for what, for_s in self._stuck():

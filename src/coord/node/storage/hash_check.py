@@ -34,20 +34,24 @@ from coord.types import AlarmType
 _CORRUPT: Final = int(AlarmType.CORRUPT)
 _DISARM: Final = "'coord alarm disarm'"
 REPORT_TIMEOUT_S = 10.0
-"""The others have this long to report after this member has hashed its state, plus twice the time that this took."""
+"""How long the leader waits for the other members' hashes after computing its own. Twice the time that the leader
+itself needed is added to this."""
 RESTART_DELAY_S = 3.0
-"""A member that has restarted is checked only after this time. It may restart again, or others may restart too."""
+"""How long after a member's restart a check is started. The delay allows for further restarts of this or other
+members."""
 GAP_S = 30.0
-"""For this long after a check, no other one begins for a member that has restarted."""
+"""The minimum time between the last check and a check that is triggered by a member's restart."""
 TRIES = 3
-"""How often a check starts again if compactions come between."""
+"""How many times a check is repeated if a compaction interrupts a member's hashing."""
 
 
 @frozen
 class Comparison:
-    """The result of a check. Nothing is known of `silent` members: they were down, or are too old to report.
+    """The result of a hash check.
 
-    `differ` are the members without the state of the majority. If there is no majority, that is all that were compared.
+    `differ` are the members whose state differs from that of the majority. If there is no majority, it holds all
+    members that were compared. Nothing is known about the `silent` members: they were down, or their release is too old
+    to report.
     """
 
     index: int
@@ -55,7 +59,8 @@ class Comparison:
     differ: frozenset[int]
     silent: frozenset[int]
     needs_auth_reset: bool = False
-    """True if the cluster version has no users, and the members differ in what deleted users have left."""
+    """True if the cluster version does not support users, and the members' hashes differed when including the auth
+    state that deleted users left behind."""
 
     @property
     def is_equal(self) -> bool:
@@ -64,7 +69,10 @@ class Comparison:
 
 
 def compare(index: int, members: Iterable[int], hashes: Mapping[int, Sequence[int]]) -> Comparison:
-    """Compare the members' hashes. Later releases may report more, so only those that all have are compared."""
+    """Compare the members' lists of hashes, and return which members agree with the majority.
+
+    Later releases may report more hashes, so only the leading hashes that all members report are compared.
+    """
     everybody = frozenset(members)
     known = {member: hashed for member, hashed in hashes.items() if hashed and member in everybody}
     length = min(map(len, known.values()), default=0)
@@ -78,24 +86,25 @@ def compare(index: int, members: Iterable[int], hashes: Mapping[int, Sequence[in
 
 @define
 class StateHasher:
-    """Hashes this member's state as it was at a `HashRequest`. A newer request replaces an older one.
+    """Hashes this member's state as it was when a `HashRequest` was applied. A newer request replaces an older one.
 
-    Small parts are copied when the request is applied. The records do not change until a compaction, so they are hashed
-    afterwards, in slices, in a small share of the time.
+    The small parts of the state are copied when the request is applied. The key records do not change until a
+    compaction, so they are hashed afterwards, in slices that take only a small share of the node's time.
     """
 
     machine: StateMachine
     clock: Callable[[], float]
     wake: Callable[[], None]
     report: Callable[[HashRequest, int, list[int]], None]
-    """Called with the hashes of the state at an index. There are none if that state is gone."""
+    """Called with the request, its log index, and the hashes of the state at that index. The list is empty if a
+    compaction or a snapshot destroyed that state before it was hashed."""
     _steps: Steps[list[int]] | None = None
     _notify: Callable[[list[int]], None] = field(init=False)
     _compact_revision: int = 0
     _resumes_at: float = 0.0
 
     def begin(self, request: HashRequest) -> None:
-        """Start to hash the current state, which is the state at the request."""
+        """Start hashing the current state. Call this right after `request` was applied."""
         machine = self.machine
         self._notify = partial(self.report, request, machine.applied_index)
         self._compact_revision = machine.compact_revision
@@ -103,7 +112,7 @@ class StateHasher:
         self.wake()
 
     def hold(self) -> None:
-        """Stop reading the state, because it is being replaced."""
+        """Abort hashing and report no hashes, because a snapshot is replacing the state."""
         if self._steps is not None:
             self._end([])
 
@@ -113,11 +122,11 @@ class StateHasher:
         return self._steps is None
 
     def turn(self) -> bool:
-        """Hash a slice, unless it is time to pause."""
+        """Hash one more slice of the state, unless the hasher is pausing to stay within its share of the time."""
         if self._steps is None or self.machine.is_applying or (began := self.clock()) < self._resumes_at:
             return False
         if self.machine.compact_revision != self._compact_revision:
-            self._end([])  # the state that the others have hashed is gone here
+            self._end([])  # a compaction has removed part of the state to be hashed
             return False
         try:
             next(self._steps)
@@ -143,20 +152,23 @@ class StateHasher:
 
 @define(eq=False, repr=False)
 class HashCheck(Part):
-    """Starts checks on the leader, regularly and when a member has restarted. Every member hashes with `hasher`."""
+    """Runs hash checks while this member leads: periodically, and after a member has restarted.
+
+    On every member, `hasher` computes the hashes that a check asks for.
+    """
 
     peers: Peers
     propose: Callable[[bytes], bool]
     own_request: Callable[[], HashRequest]
-    """Returns a request that names this process."""
+    """Returns a hash request that identifies this process as the one that asks."""
     is_leading: Callable[[], bool]
     interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
     """The time between regular checks. With 0 there are none."""
     hasher: StateHasher = field(init=False)
     _requested: list[Callable[[Comparison], None]] = field(factory=list)
-    """Who waits for a check that has not begun yet."""
+    """The callbacks that are waiting for the result of a check that has not started yet."""
     _waiting: list[Callable[[Comparison], None]] = field(factory=list)
-    """Who waits for the check that is under way."""
+    """The callbacks that are waiting for the result of the check that is under way."""
     _is_under_way: bool = False
     _began_at: float = 0.0
     _tries: int = 0
@@ -165,11 +177,12 @@ class HashCheck(Part):
     _reports: dict[int, HashReport] = field(factory=dict)
     _boots: dict[int, tuple[int, int]] = field(factory=dict)
     _restarted: dict[int, float] = field(factory=dict)
-    """Members that run in a new process, and since when. No check has begun since they caught up."""
+    """By member: when it was seen to have restarted. A member is removed once a check starts after it has caught up."""
     _was_corrupt: bool = False
     """True if members differed when they were last compared."""
     _last_at: float = 0.0
-    """When the last request was applied here, whoever led. So a new leader keeps the interval."""
+    """When the last hash request was applied here, whichever leader proposed it. This lets a new leader keep to the
+    interval between checks."""
 
     def __attrs_post_init__(self) -> None:
         self.hasher = StateHasher(self.machine, self.clock, self.wake, self._report)
@@ -178,23 +191,24 @@ class HashCheck(Part):
         self.schedule.second.add(self.note_alarm)
 
     def start(self) -> None:
-        """Start to count the time."""
+        """Start the timer for the first periodic check."""
         self._last_at = self.clock()
 
     def begin(self, done: Callable[[Comparison], None]) -> None:
-        """Compare the members from now on, and call `done` with the result.
+        """Request a new comparison of the members' states, and call `done` with the result.
 
-        It takes some seconds, and more for a large store. If this member does not lead, all members are silent.
+        This takes a few seconds, and longer for a large store. If this member is not the leader, the result lists all
+        members as silent.
         """
         self._requested.append(done)
         self.check()
 
     def note_alarm(self) -> None:
-        """Remember a CORRUPT alarm, in case that this member leads when it is disarmed."""
+        """Remember that a CORRUPT alarm is on, so that a new check runs if it is disarmed while this member leads."""
         self._was_corrupt |= self.machine.is_corrupt
 
     def check(self) -> None:
-        """Start what is due, and end what has timed out. A leader calls it about once a second."""
+        """Start a check if one is due, or finish one that has timed out. The leader calls this about once a second."""
         if not self.is_leading():
             self.on_stepping_down()
         elif self._is_under_way:
@@ -204,17 +218,17 @@ class HashCheck(Part):
             self._begin()
 
     def on_hello(self, member: int, incarnation: int, boot: int) -> None:
-        """Learn from a hello which process a member runs in."""
+        """Record a member's incarnation and boot number from its hello, in order to notice when it has restarted."""
         if self._boots.get(member) != (incarnation, boot):
             self._boots[member] = (incarnation, boot)
             self._restarted[member] = self.clock()
 
     def on_request(self, request: HashRequest) -> None:
-        """Learn that a hash request was applied just now."""
+        """Start hashing this member's state, because a hash request has just been applied."""
         self._last_at = now = self.clock()
         if request == self.own_request():
             self.hasher.begin(request)
-        elif self.machine.applied_term == self.raft.term:  # nobody waits for the hashes of an older term
+        elif self.machine.applied_term == self.raft.term:  # no leader waits for an older term's request
             self._restarted = {member: at for member, at in self._restarted.items() if now - at < RESTART_DELAY_S}
             self._was_corrupt = False
             self.hasher.begin(request)
@@ -226,7 +240,10 @@ class HashCheck(Part):
             self._finish_if_ready()
 
     def on_stepping_down(self) -> None:
-        """End the check, because this member does not lead."""
+        """Abort any check because this member is not the leader.
+
+        Waiting callers get a result with all members silent.
+        """
         self._is_under_way = False
         if self._requested or self._waiting:
             self._waiting += self._requested
@@ -241,7 +258,7 @@ class HashCheck(Part):
         if self.interval_s and now - self._last_at >= self.interval_s:
             return True
         if self._was_corrupt and not self.machine.is_corrupt:
-            return True  # the alarm was disarmed, perhaps before the member was replaced
+            return True  # recheck, as the alarm may have been disarmed without replacing the member
         return now - self._last_at >= GAP_S and any(self._is_due_after_restart(member, now) for member in members)
 
     def _is_due_after_restart(self, member: int, now: float) -> bool:
@@ -294,7 +311,8 @@ class HashCheck(Part):
         self._is_under_way = False
         found = compare(own.index, members, hashes)
         if found.differ and not USERS.is_on(self.machine.version):
-            # S36: release 0.1 does not pass on what deleted users have left, and nothing depends on it yet.
+            # S36: compare again without the hash of the auth state. Release 0.1 does not pass on the auth state that
+            # deleted users leave behind, and nothing depends on that state in this cluster version.
             rest = {member: hashed[: PARTS.index("users")] for member, hashed in hashes.items()}
             found = evolve(compare(own.index, members, rest), needs_auth_reset=True)
         self._end(found, hashes)

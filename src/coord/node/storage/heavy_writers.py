@@ -1,7 +1,8 @@
-"""Finds the team whose writes fill the store.
+"""Finds the group of users (the "team") whose writes are filling the store.
 
-It samples the newest records, so no write has to be counted. The oldest ones would not do: a team that has just begun
-to loop pushes out the history of those that wrote before it.
+It samples the newest records in the store, so that writes need not be counted as they happen. The oldest records would
+blame the wrong users: a team that has just started writing in a loop pushes out the history of those who wrote before
+it.
 """
 
 from __future__ import annotations
@@ -32,14 +33,17 @@ _SHARE_MIN: Final = 0.25
 
 @frozen
 class Team:
-    """Users with a permission to write the same keys. These keys have `share` of the bytes."""
+    """Users who have write permission for the same key range. `share` is that range's fraction of the sampled bytes."""
 
     users: tuple[str, ...]
     share: float
 
 
 def newest_keys(backend: Backend, first: int, last: int, size_bytes: int) -> Steps[list[bytes]]:
-    """Return keys of the newest `size_bytes` of records, in order. Each stands for the same number of bytes."""
+    """Return a sorted sample of the keys in the newest `size_bytes` of records between two revisions.
+
+    Keys are sampled by size, so each item of the list represents the same number of bytes.
+    """
     keys: list[bytes] = []
     stride_bytes = max(size_bytes // _SAMPLES, 1)
     seen_bytes = records = 0
@@ -57,9 +61,10 @@ def newest_keys(backend: Backend, first: int, last: int, size_bytes: int) -> Ste
 
 
 def team_of(auth: AuthStore, keys: list[bytes]) -> Steps[Team | None]:
-    """Return the team with the most of some sorted keys, unless that has only a small part of them.
+    """Return the team that may write most of the sorted sample `keys`, or None if even its share is small.
 
-    A key counts for the narrowest permission. Otherwise a user that may write everywhere would be blamed for all.
+    Each key is attributed to the narrowest permission that covers it. Otherwise a user who may write everywhere would
+    be blamed for everything.
     """
     writers = yield from _writers(auth, keys)
     left = list(keys)
@@ -78,7 +83,10 @@ def team_of(auth: AuthStore, keys: list[bytes]) -> Steps[Team | None]:
 
 
 def _writers(auth: AuthStore, keys: list[bytes]) -> Steps[dict[Interval, set[str]]]:
-    """Return the users of each permission that lets them write some of the keys, the innermost permission first."""
+    """Return, for each writable key range that contains some of `keys`, the users who have that permission.
+
+    The ranges are ordered by descending start key, so that a nested range comes before the one around it.
+    """
     writers: dict[Interval, set[str]] = defaultdict(set)
     budget = SliceBudget()
     for role, permissions in list(auth.roles.items()) if auth.is_enabled else ():

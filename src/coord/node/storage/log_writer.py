@@ -1,7 +1,7 @@
-"""The log writer writes entries to the WAL on its own thread, many at once.
+"""Writes Raft entries to the WAL in batches, on a dedicated thread.
 
-What arrives during a write goes into the next one, so one sync serves all of it without a timer. A vote or an
-acknowledgement that depends on a write leaves when that is durable (law 2).
+Entries that arrive during a write go into the next write, so they share one sync without any batching timer. A vote or
+an acknowledgement that depends on a write is sent only once that write is durable (law 2).
 """
 
 from __future__ import annotations
@@ -22,18 +22,23 @@ from coord.wal.batch import SnapshotMark
 from coord.wal.log import ReleaseJob, Wal, WriteJob
 
 _SLOW_S = 0.1
-"""Ten times what a spinning disk needs. A shorter sync is not logged, and changes no timeout."""
+"""A sync that takes longer than this counts as slow: it is logged, and can extend timeouts. The value is ten times what
+a spinning disk needs."""
 _SLOW_FOR_S = 5.0
 """After a slow sync, the disk counts as slow for this long."""
 _RETRY_FULL_S = 0.5
-"""Nothing reports freed space. More tries would keep the disk busy."""
+"""How long to wait before retrying a write that hit a full disk. Nothing announces freed space, so we have to poll, and
+polling more often would keep the disk busy."""
 _SHORT_BYTES = 4096
-"""A write up to this size takes hardly longer than its sync."""
+"""A write of at most this size counts as short: it takes hardly longer than the sync that follows it."""
 
 
 @define
 class _Write:
-    """What goes to the disk at once, and who waits for it. A snapshot's marker comes before the entries."""
+    """One batch for the WAL, with the messages to send once it is durable.
+
+    If the batch has a snapshot marker, that is written before the entries.
+    """
 
     state: HardState
     entries: list[Entry] = field(factory=list)
@@ -51,10 +56,10 @@ class _Write:
 
 @define(eq=False, repr=False)
 class LogWriter(Part):
-    """Owns the WAL.
+    """Queues writes to the WAL and runs them on the WAL's thread.
 
-    `persisted(term, index, state)` is called when `state` and the entries up to `index` are durable. `send` gets the
-    messages that waited for that. Then `wake_for_requests` is called.
+    `persisted(term, index, state)` is called when `state` and the entries up to `index` are durable. Then `send` is
+    called with the messages that were waiting for that write, and finally `wake_for_requests`.
     """
 
     wal: Wal
@@ -71,9 +76,9 @@ class LogWriter(Part):
     written_entries: int = 0
     slow_syncs: RecentMax = field(factory=lambda: RecentMax(_SLOW_FOR_S))
     is_write_full: bool = False
-    """True while a write waits for space."""
+    """True while a write to the WAL has failed on a full disk and is waiting to be retried."""
     start_index: int = field(default=Factory(lambda writer: writer.wal.start_index, takes_self=True))
-    """A restart finds no entry up to this index on the disk."""
+    """The WAL on disk starts after this index, so a restart would find no entries up to it."""
     _is_prepare_full: bool = False
     _last: tuple[int, int] = (0, 0)
     """(term, index) of the last entry handed to the disk."""
@@ -81,9 +86,9 @@ class LogWriter(Part):
     _writing: _Write | None = None
     _started: float = 0.0
     _short_pass: int = -1
-    """The pass of the loop in which the last short write began."""
+    """The number of the node loop's pass in which the most recent short write was started."""
     _may_prepare: bool = True
-    """A segment may have to be prepared or recycled."""
+    """True if there may be a next segment to prepare, or released segments to recycle."""
     _is_preparing: bool = False
     _failure: BaseException | None = None
     _release_index: int = 0
@@ -92,7 +97,7 @@ class LogWriter(Part):
     _prepare_at: float = 0.0
 
     def append(self, entries: Sequence[Entry], state: HardState, messages: Sequence[RaftMessage] = ()) -> None:
-        """Queue entries with their hard state, and messages that leave when both are durable."""
+        """Queue entries and the Raft hard state for writing, with `messages` to send once both are durable."""
         if not self.queue:
             self.queue.append(_Write(state))
         write = self.queue[-1]
@@ -101,9 +106,10 @@ class LogWriter(Part):
         write.messages.extend(messages)
 
     def hold(self, messages: Sequence[RaftMessage]) -> None:
-        """Send messages when everything queued so far is durable, or at once if it is."""
-        # I7: a message may depend on a write of an earlier `Ready`. If it left before that is durable, a crash could
-        # undo what others count on: a vote given twice, an entry committed on one disk.
+        """Send `messages` once everything queued so far is durable, or immediately if nothing is pending."""
+        # I7: a message may depend on a write from an earlier `Ready`. If it were sent before that write is durable, a
+        # crash could undo something that others rely on: this member could vote twice, or an entry could count as
+        # committed although only one disk has it.
         last = self.queue[-1] if self.queue else self._writing
         if last is None:
             self.send(messages)
@@ -111,7 +117,7 @@ class LogWriter(Part):
             last.messages.extend(messages)
 
     def mark(self, mark: SnapshotMark, state: HardState, marked: Callable[[], None]) -> None:
-        """Write into the log, after all that is queued, that a snapshot replaces everything before it (S6)."""
+        """Queue a marker which records that a snapshot replaces the log so far, and call `marked` when durable (S6)."""
         self.queue.append(_Write(state, mark=mark, marked=marked))
         self.wake()
 
@@ -128,21 +134,27 @@ class LogWriter(Part):
 
     @property
     def writing_for_s(self) -> float:
-        """How long the disk has been busy with the current write, or 0. S48: a busy loop adds nothing to it."""
+        """How long the WAL's thread has been running the current write, or 0.
+
+        S48: this measures only the disk. Time that the completion spends waiting for a busy event loop is not included.
+        """
         return self.worker.busy_for_s
 
     def syncing(self) -> tuple[float, int] | None:
-        """Return when the current write began, and the index before its entries. None if there is none."""
+        """Return the start time of the current write and the index just before its entries, or None if idle."""
         return None if self._writing is None else (self._started, self._last[1] - len(self._writing.entries))
 
     @property
     def is_starting(self) -> bool:
-        """True if this pass has given a short write to the thread, which needs the GIL to begin it."""
+        """True if the current pass of the loop has just handed a short write to the WAL's thread.
+
+        That thread needs the GIL in order to start the write.
+        """
         return self._writing is not None and self._short_pass == self.loop.passes
 
     @property
     def is_disk_full(self) -> bool:
-        """True while a write, or the next segment, waits for space."""
+        """True while a write to the WAL, or the preparation of its next segment, is waiting for disk space."""
         return self.is_write_full or self._is_prepare_full
 
     @property
@@ -177,7 +189,8 @@ class LogWriter(Part):
 
         def done(error: BaseException | None) -> None:
             if isinstance(error, DiskFullError):
-                # S16: nothing of the job is acknowledged. It goes on where it stopped when there is space again.
+                # S16: no part of this write is acknowledged. It is retried, and continues where it stopped once there
+                # is space again.
                 self.is_write_full = True
                 self._retry = lambda: self._write(job, write, term, index)
                 self._retry_at = self.clock() + _RETRY_FULL_S
@@ -222,7 +235,8 @@ class LogWriter(Part):
 
     def _prepare(self) -> None:
         """Prepare the next segment, or recycle released ones, while writes go on."""
-        # S16: released segments come first. On a full disk, they are the only space that the log can get.
+        # S16: recycle released segments before preparing a new one, because on a full disk they are the only space that
+        # the log can get.
         job = self._release_job() or self.wal.prepare_job()
         self._may_prepare = self._is_preparing = job is not None
         if job is None:

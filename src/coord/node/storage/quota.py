@@ -1,9 +1,10 @@
-"""The leader raises and clears NOSPACE alarms through the log, by the sizes that the members report (S16).
+"""Lets the leader raise and clear NOSPACE alarms through the log, based on the sizes that members report (S16).
 
-Each member compares its own disk with its own quota. As in etcd, an alarm names the member whose space it is about.
+Each member compares its own store with its own quota. As in etcd, an alarm names the member that is out of space.
 
-A member above its quota restricts all. A full disk does so only if the members with free space are no quorum. Otherwise
-the others go on without that member, as if it were down. All members hear of a full disk, so that each can name it.
+A member that exceeds its quota restricts writes for the whole cluster. A full disk does so only if the members that
+still have free space do not form a quorum. Otherwise the others continue without that member, as if it were down. A
+full disk is reported to all members, so that each of them can list it among the alarms.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ from coord.store.port import Space
 from coord.types import AlarmType
 
 MANUAL_ALARM_S = 5.0
-"""An alarm that somebody set or cleared stays so for at least this long, so that operators can see it."""
+"""After an operator raises or disarms an alarm, the leader clears no alarm for this long, so that the operator can see
+the effect."""
 SILENT_S = 3 * SPACE_REPORT_INTERVAL_S
 """A member that has reported nothing for this long is down, and its last report no longer counts."""
 _EARLY_COMPACTION_SHOWN_S = 3_600.0
@@ -38,9 +40,10 @@ _EARLY_COMPACTION_SHOWN_S = 3_600.0
 
 @define(eq=False, repr=False)
 class QuotaMonitor(Part):
-    """Compares the store's size with the quota. If `quota_bytes` is not positive, only the size of the map is a bound.
+    """Compares the store's size with the quota, reports it to the leader, and raises alarms while leading.
 
-    `send` takes messages for other members, which may be lost.
+    If `quota_bytes` is not positive, the only limit is the size of the store's memory map. `send` sends reports to
+    other members, and does not guarantee delivery.
     """
 
     quota_bytes: int
@@ -54,13 +57,16 @@ class QuotaMonitor(Part):
     size_bytes: int = 0
     in_use_bytes: int = 0
     _pending: set[tuple[AlarmAction, int]] = field(factory=set)
-    """What was proposed for which member, until an alarm entry is applied."""
+    """The `(action, member)` alarm changes that this member has proposed. The set is cleared when an alarm entry is
+    applied."""
     _reports: dict[int, tuple[float, SpaceReport]] = field(factory=dict)
-    """The newest report of each other member, and when it came. A follower gets only those of full disks."""
+    """By member: the arrival time and content of its latest space report. Followers receive reports only about full
+    disks."""
     _led_since: float = 0.0
     _last_report: tuple[int, bool, bool, int] = (0, False, False, 0)
-    """A follower's last report: to which leader, whether it was over a limit, whether it was clear of it, and its
-    size if that is near the quota, where the leader may compact by it."""
+    """A summary of the last report sent, used to detect changes: the leader it went to, whether this member was over a
+    limit, whether it was low enough to clear an alarm, and its size if near the quota. The leader may use that size to
+    decide on a compaction."""
     _report_at: float = 0.0
     _changed_manually_at: float = -math.inf
     _has_refused: bool = False
@@ -70,7 +76,7 @@ class QuotaMonitor(Part):
     _logged_raised: list[int] | None = None
     _known_full: Set[int] = frozenset()
     _lacks_quorum: bool = False
-    """True if the members with free space on their disks are no quorum."""
+    """True if the members that still have free disk space do not form a quorum."""
     _heavy_writers: Sequence[str] = ()
     _compacted_early_at: float = -math.inf
 
@@ -80,10 +86,12 @@ class QuotaMonitor(Part):
 
     def has_space(self, growth_bytes: int) -> bool:
         """Return whether a write may grow the store by `growth_bytes`: disk and quota allow it, and no alarm is on."""
-        # S16: refuse at once, so that what is applied until the alarm is on fits into the reserve.
+        # S16: refuse as soon as disks are full, without waiting for the alarm, so that the writes applied before the
+        # alarm takes effect still fit into the reserved disk space.
         if self._lacks_disks():
             return False
-        # What apply would refuse must not take space in the log. On a full disk, deletes will need it.
+        # Refuse here what the state machine would refuse anyway, so that it takes no space in the log. On a full disk,
+        # that space is needed for deletes.
         if self.machine.alarms and self.is_raised():
             return False
         if self.quota_bytes <= 0:
@@ -94,12 +102,16 @@ class QuotaMonitor(Part):
         return used_bytes <= self.quota_bytes
 
     def has_allowance(self, growth_bytes: int) -> bool:
-        """Return whether a worker's write may grow the store although `has_space` does not allow it."""
+        """Return whether a write fits into the extra allowance beyond the quota, after `has_space` refused it.
+
+        The allowance is for the small writes that let workers keep going, such as lease grants and fenced writes.
+        """
         if self._lacks_disks() or (self.is_raised() and self._full()):
             return False
         used_bytes = self.in_use_bytes + self.store.overlay_bytes + growth_bytes
         allowance_bytes = max(self.quota_bytes * ALLOWANCE_RATIO, self.allowance_bytes_min)
-        # Without a quota, the map is full, and nothing is beyond it.
+        # Without a quota, the limit that was hit is the size of the store's memory map, and there is no room beyond
+        # that.
         return self.quota_bytes > 0 and used_bytes <= self.quota_bytes + allowance_bytes
 
     def _lacks_disks(self) -> bool:
@@ -110,7 +122,10 @@ class QuotaMonitor(Part):
         return self._own_share() >= QUOTA_NEAR_RATIO
 
     def fullest(self, reported_after: float) -> float:
-        """Return the largest share of its quota that a member uses. Older reports of other members do not count."""
+        """Return the highest fraction of its quota that any member is using.
+
+        Reports from other members count only if they arrived after the time `reported_after`.
+        """
         reports = (report for came_at, report in self._reports.values() if came_at > reported_after)
         return max([self._own_share(), *(report.in_use_bytes / max(report.quota_bytes, 1) for report in reports)])
 
@@ -118,17 +133,23 @@ class QuotaMonitor(Part):
         return (self.in_use_bytes + self.store.overlay_bytes) / self.quota_bytes if self.quota_bytes > 0 else 0.0
 
     def note_early_compaction(self, heavy_writers: Sequence[str]) -> None:
-        """Learn that history was compacted before its time, and which users have filled the store, if any."""
+        """Record that history was compacted early to make space, and which users filled the store, if known."""
         self._heavy_writers = heavy_writers
         self._compacted_early_at = self.clock()
 
     def history_cut_by(self) -> Sequence[str]:
-        """Return the users behind a recent early compaction. An empty name stands for unknown writers."""
+        """Return the users whose writes forced a compaction ahead of the retention time within the last hour.
+
+        The result is `[""]` if the writers are unknown, and empty if there was no such compaction.
+        """
         is_recent = self.clock() - self._compacted_early_at < _EARLY_COMPACTION_SHOWN_S
         return self._heavy_writers or [""] if is_recent else []
 
     def on_refusal(self) -> bool:
-        """Learn that a write is refused for lack of space, and check the sizes at once. Return False."""
+        """Handle a write being refused for lack of space: a leader re-evaluates the alarms immediately.
+
+        Always returns False, so that the caller can write `has_space(...) or on_refusal()`.
+        """
         if self.is_raised() or self._pending:
             return False
         self._has_refused = not self._lacks_quorum and not self.is_disk_full()
@@ -151,7 +172,8 @@ class QuotaMonitor(Part):
         report = self._own_report(self.measure())
         self._has_refused = False
         self._update_alarms(report)
-        # Clients of this leader would wait for a log that takes no more. Under another leader they do not.
+        # If the leader's own disk is full and the others can commit without it, transfer leadership. Otherwise clients
+        # would wait for a log that accepts no more entries.
         if report.is_full and self._is_dispensable() and self.hand_over():
             self.log("raft.leader.full")
 
@@ -161,24 +183,28 @@ class QuotaMonitor(Part):
         self._update_full_members()
 
     def on_leading(self) -> None:
-        """Begin to act on reports. Reports from an earlier leadership no longer count, except of full disks."""
+        """Reset the state on becoming leader. Old reports are discarded, except those about full disks."""
         self._led_since = self.clock()
         self._reports = {member: found for member, found in self._reports.items() if found[1].is_full}
         self._pending.clear()
 
     def measure(self) -> Space:
-        """Read the sizes. Each flush does this too, so that what leaves the overlay is counted in the store at once."""
+        """Read the store's current size, remember it, and return it.
+
+        This is also called after each flush, so that data that leaves the overlay is immediately counted in the store.
+        """
         space = self.store.space()
         self.size_bytes = space.size_bytes
         self.in_use_bytes = space.in_use_bytes
         return space
 
     def alarms_changed(self) -> None:
-        """Learn that an alarm entry was applied, of this node or of a client. The next check decides again."""
+        """Handle an applied alarm entry, whether this node or a client proposed it. The next check re-evaluates."""
         if not self._pending:
             self._changed_manually_at = self.clock()
         self._pending.clear()
-        # Otherwise that refusal would raise the alarm again, after an operator has made space and disarmed it.
+        # Forget any earlier refused write. Otherwise it would raise the alarm again after an operator has freed space
+        # and disarmed it.
         self._has_refused = False
         if (raised := self._raised()) != self._logged_raised:
             self._logged_raised = raised
@@ -195,9 +221,10 @@ class QuotaMonitor(Part):
         return bool(self._raised())
 
     def alarms(self) -> list[tuple[int, int]]:
-        """Return the alarms that are on, and also members whose full disk restricts nobody.
+        """Return the active alarms, plus a NOSPACE alarm for each member with a full disk, even if writes go on.
 
-        A proposed alarm counts, because the client that was just refused may ask before its entry is applied.
+        Alarms that are only proposed are included, because a client that was just refused may ask before the alarm's
+        entry is applied.
         """
         proposed = {member for action, member in self._pending if action is AlarmAction.ACTIVATE}
         return sorted(self.machine.alarms | {(member, int(AlarmType.NOSPACE)) for member in proposed | self._full()})
@@ -230,14 +257,16 @@ class QuotaMonitor(Part):
     def _own_report(self, space: Space) -> SpaceReport:
         is_full = self.is_disk_full() or space.free_disk_bytes <= 0
         quota_bytes = self.quota_bytes if self.quota_bytes > 0 else space.limit_bytes
-        # The write that was refused would have passed the quota.
+        # If a write was refused because it would have exceeded the quota, report the quota as used up, so that the
+        # alarm is raised.
         in_use_bytes = max(space.in_use_bytes, quota_bytes) if self._has_refused else space.in_use_bytes
         return SpaceReport(self.member_id, self.raft.leader_id, in_use_bytes, quota_bytes, is_full)
 
     def _send_reports(self, report: SpaceReport, *, has_changed: bool) -> None:
-        """Report at once if it may change the leader's decision, else now and then, because messages may be lost.
+        """Send the leader a space report, immediately if it could change a decision and otherwise periodically.
 
-        All members get a report when the disk becomes full, and when it has space again.
+        The periodic reports make up for lost messages. All members get a report while the disk is full, and when it has
+        space again.
         """
         now = self.clock()
         near_bytes = report.in_use_bytes if self.is_nearly_full() else 0
@@ -270,7 +299,8 @@ class QuotaMonitor(Part):
         for member in raised:
             found = reports.get(member)
             if found is None and (has_waited or member not in members):
-                # Otherwise the alarm of a member that is gone would stay forever. If it comes back, it reports again.
+                # The member is silent or was removed, so judge its alarm by the leader's own sizes. Otherwise the alarm
+                # would stay forever. If the member comes back, it reports again.
                 found = evolve(own, sender=member)
             if (
                 found is not None
@@ -294,10 +324,14 @@ class QuotaMonitor(Part):
 
 
 def _is_over(report: SpaceReport, lacks_quorum: bool) -> bool:
-    """Return whether a member's space restricts all. `lacks_quorum`: the members with free space are no quorum."""
+    """Return whether a member's report calls for a NOSPACE alarm, which restricts writes for the whole cluster.
+
+    `lacks_quorum` is True if the members that have free disk space do not form a quorum.
+    """
     return (report.is_full and lacks_quorum) or report.in_use_bytes >= report.quota_bytes
 
 
 def _is_clear(report: SpaceReport, lacks_quorum: bool) -> bool:
-    # Between the two limits an alarm stays as it is. Otherwise one write could switch it on and off.
+    # An alarm is cleared only well below the quota at which it is raised. Without this hysteresis, a single write could
+    # switch it on and off.
     return not (report.is_full and lacks_quorum) and report.in_use_bytes < report.quota_bytes * QUOTA_CLEAR_RATIO

@@ -1,7 +1,7 @@
-"""With `auto-compaction-before-quota`, the leader compacts the oldest history when a store is nearly full.
+"""Lets the leader compact the oldest history when a store is nearly full (`auto-compaction-before-quota`).
 
-Nobody knows beforehand how much space a compaction frees. So it works in rounds: it compacts the oldest third of the
-revisions, waits for the space, and looks again.
+There is no way to know in advance how much space a compaction frees, so this works in rounds: compact the oldest third
+of the revisions, wait until the space is freed, and check the sizes again.
 """
 
 from __future__ import annotations
@@ -19,24 +19,26 @@ from coord.node.storage.quota import QuotaMonitor
 from coord.node.storage.repacker import Repacker
 
 _RETRY_S = 1.0
-"""The pause after a proposal that may be lost, and after all history is gone."""
+"""How long to wait before the next attempt, after proposing a compaction (the proposal may be lost) or finding no
+history left to compact."""
 _SEARCH_INTERVAL_S = 60.0
 _SEARCHED_RATIO = 1 / 8
-"""The search for the team that fills the store reads this share of its bytes."""
+"""The fraction of the store's bytes that is read when searching for the users who are filling it."""
 
 
 @define(eq=False, repr=False)
 class QuotaCompaction(Part):
-    """Decides when to compact, and at which revision. `propose` takes that revision."""
+    """Decides when to compact to stay below the quota. `propose` is called with the revision to compact at."""
 
     quota: QuotaMonitor
     compactor: Compactor
     repacker: Repacker
     propose: Callable[[int], None]
     _mark: float = QUOTA_NEAR_RATIO
-    """The share of the quota at which the rounds begin."""
+    """The fraction of the quota in use at which a series of compaction rounds starts."""
     _last_revision: int = 0
-    """The revision at which the rounds began, or 0. They end there at the latest."""
+    """The store's revision when the current series of rounds started, or 0 if none is running. The rounds never compact
+    beyond it."""
     _compacted: int = 0
     _proposed: int = 0
     _removing: int = 0
@@ -47,7 +49,10 @@ class QuotaCompaction(Part):
     _searches_at: float = 0.0
 
     def turn(self) -> bool:
-        """Begin the next round, if one is due. Return True while the search for the heaviest writer goes on."""
+        """Start the next round of compaction, if one is due.
+
+        Return True while the search for the users who are filling the store has more work to do.
+        """
         if self.machine.compact_revision > self._compacted:
             self._compacted = self.machine.compact_revision
             if self._compacted == self._proposed:
@@ -55,7 +60,8 @@ class QuotaCompaction(Part):
             self._removing += 1
             self.compactor.after_removal(self._on_removed)
         elif not self._removing:
-            # A report from before the last round would cost history for space that is free already.
+            # Ignore size reports from before the last compaction finished. They would make us discard more history for
+            # space that is already free.
             self._decide(self.quota.fullest(reported_after=self._removed_at + _RETRY_S))
         if self._search is not None and next(self._search, self) is self:
             self._search = None
@@ -102,7 +108,8 @@ class QuotaCompaction(Part):
             return
         if self.clock() < self._resumes_at or (share < self._mark and not self._last_revision):
             return
-        # A repack may free enough. It is awaited while there is room, or when writes are refused anyway.
+        # A pending repack may free enough space, so wait for it if there is still room, or if the alarm is on and
+        # writes are refused anyway.
         if not self.repacker.is_idle and (share < QUOTA_CLEAR_RATIO or self.quota.is_raised()):
             return
         self._last_revision = self._last_revision or self.machine.revision
@@ -111,7 +118,8 @@ class QuotaCompaction(Part):
             self._proposed = self._compacted + (revisions + 2) // 3
             self.propose(self._proposed)
         else:
-            # The current data alone is above the mark. Watches need some history, so it gets half of what is left.
+            # All history is compacted, and the live data alone is above the threshold. Watches need some history, so
+            # raise the threshold to leave history half of the remaining space.
             self._mark = min((1 + share) / 2, QUOTA_CLEAR_RATIO)
             self._last_revision = 0
             if share < self._mark:

@@ -1,4 +1,4 @@
-"""The highest of recent measurements. Pure."""
+"""Tracks the maximum of recent measurements. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from attrs import define
 
 @define
 class RecentMax:
-    """A value counts for at least `window_s`, and at most twice as long."""
+    """The maximum over a sliding window. A value is remembered for between one and two times `window_s`."""
 
     window_s: float
     _window: int = 0
@@ -20,7 +20,7 @@ class RecentMax:
         self._current = max(self._current, value)
 
     def at(self, now: float) -> float:
-        """Return the highest value that still counts, or 0."""
+        """Return the highest value that is still remembered at the time `now`, or 0."""
         self._advance(now)
         return max(self._current, self._previous)
 

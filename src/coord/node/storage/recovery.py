@@ -11,18 +11,19 @@ from coord.wal.recovery import Recovery
 
 
 def recovered_log(store: StorePort, recovery: Recovery, catch_up_entries: int) -> RaftLog:
-    """Return the log in memory as before the restart, with up to `catch_up_entries` that the store has already.
+    """Rebuild the in-memory Raft log after a restart, including up to `catch_up_entries` already applied entries.
 
-    Without these, after a restart of all, a leader would have to send a snapshot to a member that lacks a single entry.
-    Raises `DamageError` if log and store do not belong together.
+    Without those entries, after a restart of the whole cluster the leader would have to send a snapshot to a member
+    that lacks just one entry. Raises `DamageError` if the log and the store do not belong together.
     """
     applied = store.applied_index
     recovery.check_store(applied)
     first = max(0, applied - catch_up_entries - recovery.start_index)
     base_index, base_term = _entry_id(recovery, first)
     if _entry_id(recovery, applied - recovery.start_index) != (applied, store.applied_term):
-        # A released segment may have overwritten entries of an older one that is still there. Those are below the
-        # store's entry, but are not what the store holds.
+        # The recovered entry at the store's applied index is not the one that the store applied. This happens if a
+        # segment that was since released had overwritten entries of an older segment that still exists. Those stale
+        # entries are unusable, so start the log at the store's index.
         base_index = applied
         base_term = store.applied_term
         first = applied - recovery.start_index
@@ -34,25 +35,28 @@ def recovered_log(store: StorePort, recovery: Recovery, catch_up_entries: int) -
 
 
 def applied_entries(store: StorePort, recovery: Recovery) -> tuple[tuple[int, int], list[Entry]]:
-    """Return the entries of the log that the store has already, and index and term of the one before them."""
+    """Return the recovered log entries that the store has already applied, as `((index, term), entries)`.
+
+    `(index, term)` identifies the entry that precedes them.
+    """
     applied = store.applied_index, store.applied_term
     count = applied[0] - recovery.start_index
     if _entry_id(recovery, count) != applied:
-        return applied, []  # see `recovered_log`
+        return applied, []  # the recovered entries are stale: see `recovered_log`
     return _entry_id(recovery, 0), recovery.entries[:count]
 
 
 def lowered_index(store: StorePort, recovery: Recovery) -> int:
-    """Return the index of the last applied entry that lowered the cluster version to the oldest, or 0.
+    """Return the index of the last applied entry that lowered the cluster version to the oldest one, or 0.
 
-    Release 0.2 left the entries before it in the log.
+    Release 0.2 did not truncate the log at such an entry, so the entries before it may still be there.
     """
     lowering = encode_version(OLDEST)
     return max((index for index, _, data in applied_entries(store, recovery)[1] if data == lowering), default=0)
 
 
 def _entry_id(recovery: Recovery, count: int) -> tuple[int, int]:
-    """Return index and term of the entry after which `count` entries were recovered."""
+    """Return the index and term of the `count`-th recovered entry, or of the entry before the log if `count` is 0."""
     if not count:
         return recovery.start_index, recovery.start_term
     index, term, _ = recovery.entries[count - 1]

@@ -26,7 +26,7 @@ from coord.node.storage.quota import QuotaMonitor
 from coord.store.port import ReplaceJobPort
 
 _RETRY_FACTOR = 20
-"""A try that failed is repeated after this many times its duration, if that is longer than `REPACK_RETRY_S`."""
+"""A failed repack is retried after this many times its duration, or after `REPACK_RETRY_S` if that is longer."""
 
 
 @define(eq=False, repr=False)
@@ -39,27 +39,27 @@ class Repacker(Part):
     wake_after: Callable[[float], None]
     _job: ReplaceJobPort | None = None
     _asked: Defragmentation | None = None
-    """All who ask before the next repack begins share it."""
+    """The pending defragmentation request. All callers that ask before the next repack starts share this one object."""
     _serving: Defragmentation | None = None
     _is_working: bool = False
     _started: float = 0.0
     _resumes_at: float = 0.0
-    """The repacker pauses until then, unless somebody needs the space."""
+    """The repacker is paused until this time, unless a defragmentation was requested or the store is nearly full."""
     _retry_at: float = 0.0
 
     @property
     def is_idle(self) -> bool:
-        """True if no space is about to come back."""
+        """True if no repack is running or due, so that no space is about to be freed."""
         return self._job is None and not self._is_due()
 
     def defragment(self) -> Defragmentation:
-        """Repack even a store that is not sparse, because that shrinks its file."""
+        """Request a repack even if the store is not sparse, because it shrinks the file. Return a handle to wait on."""
         self._asked = self._asked or Defragmentation()
         self.wake_after(0)
         return self._asked
 
     def turn(self) -> bool:
-        """Hand the next step to the flusher, if one is due."""
+        """Have the flusher run the next step of a repack between two flushes, if a step is due."""
         if self._is_working or self.is_idle or (self.clock() < self._resumes_at and not self._is_urgent()):
             return False
         if self._job is None:
@@ -90,7 +90,8 @@ class Repacker(Part):
             self._end("")
         elif job.switch():
             before = self.quota.in_use_bytes
-            # The leader must know of the space before an operator disarms the alarm.
+            # Report the new size immediately, so that the leader knows about the freed space before an operator disarms
+            # the NOSPACE alarm.
             self.quota.check()
             took_ms = round((self.clock() - self._started) * 1000, 1)
             self.log("store.repack.finished", before_bytes=before, in_use_bytes=self.quota.in_use_bytes, ms=took_ms)

@@ -1,7 +1,7 @@
-"""Truncates the log, so that an older release never meets the entries of a newer one (S36).
+"""Truncates the log, so that an older release never sees entries written under a newer one (S36).
 
-A member that joins replays the log from its start if the leader still has it. An older release would apply a write
-there that the newer one refused. Without these entries, the leader sends a snapshot.
+A member that joins replays the log from the start if the leader still has it. An older release would then apply writes
+that the newer release had refused. Once those entries are gone, the leader sends a snapshot instead.
 """
 
 from __future__ import annotations
@@ -27,8 +27,11 @@ class LogTruncation:
     _is_syncing: bool = False
 
     def truncate(self, index: int) -> bool:
-        """Take the next step to drop the applied entries up to `index`. Return True once memory and disk have none."""
-        # S4: only what an explicit sync has covered may leave the log.
+        """Take the next step in dropping the applied entries up to `index`.
+
+        Return True once they are gone from both memory and disk.
+        """
+        # S4: entries may be dropped from the log only once an explicit sync of the store has covered them.
         if self.store.synced_index >= index and self.raft_log.applied >= index:
             self.raft_log.release(min(index, self.raft_log.persisted_index))
             if min(self.raft_log.base_index, self.log_writer.start_index) >= index:

@@ -1,10 +1,11 @@
-"""Threads for blocking jobs: one for the log, one for the store, one that prepares segments.
+"""Worker threads for blocking disk jobs, such as writing the log, flushing the store and preparing segments.
 
-Completions run on the loop, in the order of submission. `Worker` is part of the node's environment: a simulated worker
-finishes after a seeded delay, and so shows the races of real threads (law 10).
+Completion callbacks run on the event loop, in the order of submission. `Worker` is part of the node's environment, so
+that a simulator can substitute a worker that finishes after a seeded delay and reproduces the races of real threads
+(law 10).
 
-S54: no job runs on the loop, however fast the disk has been. Nothing announces a stall, and a loop that waits for the
-disk renews no lease.
+S54: no job ever runs on the event loop, however fast the disk has been so far. Disks stall without warning, and a loop
+that is blocked on the disk cannot renew leases.
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from coord.node.core.ports import Done, Job, Worker
 from coord.runtime.poller import current_poller
 
 CLOSE_TIMEOUT_S = 5.0
-"""A hung disk must not keep the process from ending. The next start recovers as after a crash."""
+"""How long `close` waits for the thread, so that a hung disk cannot keep the process from exiting. The next start then
+recovers as it would after a crash."""
 
 T = TypeVar("T")
 
 
 def ignore(_: BaseException | None) -> None:
-    """Ignore how a job ended. This is for jobs that clean up: the next start removes what they leave."""
+    """Ignore the outcome of a job. This callback is for cleanup jobs, whose leftovers the next start removes."""
 
 
 async def run_on_worker(worker: Worker, job: Callable[[], T]) -> T:
@@ -53,7 +55,10 @@ async def run_on_worker(worker: Worker, job: Callable[[], T]) -> T:
 
 
 class ThreadWorker:
-    """A worker with its own thread. That costs half of `trio.to_thread`, which sets up a context for every job."""
+    """A worker with its own thread.
+
+    A job costs half as much here as with `trio.to_thread`, which sets up a context for every job.
+    """
 
     def __init__(self, name: str) -> None:
         self._poller = current_poller()
@@ -66,18 +71,18 @@ class ThreadWorker:
 
     @property
     def busy_for_s(self) -> float:
-        """See `Worker`."""
+        """How long the current job has been running, or 0 if there is none."""
         began = self._began
         return 0.0 if began is None else perf_counter() - began
 
     def submit(self, job: Job, done: Done) -> None:
-        """See `Worker`."""
+        """Run `job` on the worker thread, then call `done` on the event loop with the job's exception or None."""
         if self._poller is not None:
             self._poller.thread_jobs += 1
         self._jobs.put((job, done))
 
     def close(self) -> bool:
-        """See `Worker`."""
+        """Finish the submitted jobs and stop the thread. Return False if it has not ended within the timeout."""
         self._jobs.put(None)
         self._thread.join(CLOSE_TIMEOUT_S)
         return not self._thread.is_alive()
