@@ -25,20 +25,24 @@ _WANT_TLS: Final = (
 
 @frozen
 class LivingQuorum:
-    """The members at whose addresses a cluster runs. `is_other` is true if that has taken the survivor's place."""
+    """Other members that were found running, which makes `coord recover` unnecessary or dangerous.
+
+    `is_other` is True if their addresses serve a different, related cluster that has replaced the one being recovered.
+    """
 
     members: list[Member]
     is_other: bool
     is_ahead: bool = False
-    """They are no quorum, but their logs are newer than the survivor's."""
+    """True if these members do not form a quorum, but have newer logs than the member that is being recovered."""
 
 
 async def living_quorum(
     dial: Dial, survivor: OfflineMember, timeout_s: float, *, counts_own: bool = False
 ) -> LivingQuorum | None:
-    """Return the other members that run, if they are a quorum, know a leader, or serve a related cluster.
+    """Probe the other members, and return those that are running if they argue against recovering `survivor`.
 
-    With `counts_own`, it is enough that they are a quorum with the survivor, or have newer logs.
+    That is the case if they form a quorum, know a leader, or serve a related cluster. With `counts_own`, it is enough
+    that they form a quorum together with the survivor, or have newer logs. Otherwise return None.
     """
     own = survivor.member
     machine = survivor.machine
@@ -46,7 +50,8 @@ async def living_quorum(
     assert own is not None
     boot_id = identity.incarnation, identity.boot, identity.nonce
     hello = Hello(0, machine.cluster_id, 0, own.peer_urls, *boot_id, 0, own.name, (), 0, Purpose.PROBE, release=OWN)
-    # S57: a single member is always a quorum, and still needs a recovery when its disk has gone back.
+    # S57: do not count the survivor if it is the only member. It would always be a quorum by itself, although it still
+    # needs a recovery when its disk has been rolled back.
     running = {own.id} if counts_own and not (survivor.is_ahead_of_log or survivor.is_alone) else set()
     leaders: set[int] = set()
     replaced: set[int] = set()
@@ -59,7 +64,8 @@ async def living_quorum(
         member = member_at[url]
         answer = reply.answer
         if reply.cause in _WANT_TLS:
-            # The command may lack the certificate that members need. The port still shows that a node runs.
+            # This command may lack the TLS certificate that members require, but the rejection still shows that a node
+            # is running there.
             running.add(member)
         elif isinstance(answer, Welcome) and answer.cluster_id:
             running.add(member)
@@ -67,7 +73,7 @@ async def living_quorum(
             if counts_own and answer.evidence is not None and answer.evidence.last > survivor.place:
                 ahead.add(member)
         elif isinstance(answer, Refusal) and answer.code in (RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED):
-            running.add(member)  # the cluster has gone on, and has removed or replaced the survivor
+            running.add(member)  # the cluster lives on, and has removed or replaced the survivor
         elif (
             isinstance(answer, Refusal)
             and (other := answer.status) is not None

@@ -1,7 +1,8 @@
-"""What a running member knows of its own cluster, for the choice between that and a related one (S49).
+"""Provides the facts about a running member's cluster that decide whether it or a related cluster stops (S49).
 
-Whether a successor has been used is read from its log. So the fact is durable before the first answer, and costs a
-write nothing. It also stays true if an older release has served from the directory in between.
+Whether a restored or recovered cluster has been used is derived from its log. The fact is therefore durable before the
+first write is acknowledged, and adds no cost to writes. It also remains correct if an older release has run on the data
+directory in between.
 """
 
 from __future__ import annotations
@@ -24,22 +25,26 @@ _ON_JOIN_TOKENS: Final = (Op.ROLE_ADD, Op.ROLE_DELETE, Op.USER_DELETE)
 
 @define(eq=False, repr=False)
 class OwnCluster(Part):
-    """`halt` must keep the node from answering any further write."""
+    """The view that the succession logic has of this member's running cluster.
+
+    The `halt` callback must prevent the node from acknowledging any further write.
+    """
 
     members: Callable[[], Mapping[int, Member]]
     halt: Callable[[], None]
     on_choice: Callable[[], None]
     is_leading: Callable[[], bool]
     has_replayed: Callable[[], bool]
-    """Returns whether all is applied that was known to be committed at the start."""
+    """Returns whether this member has applied all entries that were known to be committed when it started."""
     _unused_to: int = 0
-    """No entry up to here is a use."""
+    """The log has been scanned up to this index without finding an entry that counts as use of the cluster."""
     _first_use: int = 0
 
     def is_used(self, *, is_durable: bool = False) -> bool:
-        """Return False only if this member's log shows that it is alone, and that no client has written.
+        """Return whether this restored or recovered cluster has been used, by a client's write or a joining member.
 
-        With `is_durable`, an entry counts only if a power cut cannot undo it.
+        The result is False only if this member's log proves that neither has happened. With `is_durable`, a write
+        counts only once its entry is synced to disk.
         """
         log = self.raft.log
         first_index = self.env.directory.lineage.first_index
@@ -55,7 +60,10 @@ class OwnCluster(Part):
         return 0 < self._first_use <= (log.persisted_index if is_durable else log.last_index)
 
     def quorums(self) -> tuple[Quorum, ...]:
-        """Return which other members must run, so that the cluster can serve. A joint configuration has two."""
+        """Return how many of which other voters must be running for the cluster to have a quorum.
+
+        The result has one item, or two during a joint configuration.
+        """
         configuration = self.raft.configuration
         members = self.members()
         found = []
@@ -72,13 +80,19 @@ class OwnCluster(Part):
         return kind == EntryKind.WRITES and not all(is_setup(write) for frame in body for write in frame.decoded or ())
 
     def _has_others(self, membership: Membership) -> bool:
-        """A recovery keeps places for the lost members. They count once somebody has taken one."""
+        """Return whether another member has joined the cluster.
+
+        A recovery leaves placeholder learners for the lost members. These count only once a node has taken one over.
+        """
         others = (one for one in membership.members if one.id != self.member_id)
         return any(one.incarnation or one.key or not one.is_learner for one in others)
 
 
 def is_setup(write: Any) -> bool:
-    """Return whether `coord recover` and `coord init --from` make this write themselves, so that it is no use."""
+    """Return whether this is a write that `coord recover` or `coord init --from` makes to set the cluster up.
+
+    Such writes do not count as use of the new cluster.
+    """
     match write:
         case [_, Op.REGISTER | Op.AUTH_ENABLE, *_]:
             return True

@@ -1,10 +1,11 @@
-"""When this cluster went on from old data, after a restore, a recovery or a resume (S50).
+"""Records when this cluster last restarted from old data, after a restore, a recovery or a resume (S50).
 
-Its jobs cannot know what ran before that time. The node takes the time, and not the command: the old cluster may serve
-on until the new one starts, and members that restore separately must get the same store.
+Scheduled jobs need this time, because they cannot know which runs took place before it. The time is taken by the node
+rather than by the restore command, for two reasons: the old cluster may keep serving until the new one starts, and
+members that restore separately must end up with identical stores.
 
-Each member that sees such a beginning notes it in its lineage. From cluster version 6, the leader puts its own note
-into the log, so that all members give one answer.
+Each member that witnesses such a restart records the time in its lineage file. From cluster version 6 on, the leader
+also puts its time into the log, so that all members give the same answer.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _FAR_AHEAD_MS: Final = 1000 * 365 * 86400 * 1000
 
 @define(eq=False, repr=False)
 class RestoreTime(Part):
-    """Owned by the node's loop."""
+    """Tracks the time of the last restore, recovery or resume. It is used only from the node's event loop."""
 
     wall_clock: Callable[[], float]
     propose: Callable[[bytes], bool]
@@ -39,32 +40,39 @@ class RestoreTime(Part):
             self._note(0)
 
     def time_ms(self) -> int:
-        """Return the Unix time of the last such beginning, or 0 if there was none."""
+        """Return the Unix time in ms at which the cluster last restarted from old data, or 0 if it never has."""
         lineage = self.env.directory.lineage
-        # A member that has joined later knows only when the command ran. So does a cluster that 0.6 has restored.
+        # Fall back to the time at which the restore command ran. That is all that is known to a member that joined
+        # later, or to a cluster that release 0.6 restored.
         made = (one.made_ms for one in lineage.replacements if one.new == self.machine.cluster_id)
         return self.machine.restored_ms or lineage.restored_ms or max([0, *made])
 
     def note_floor(self, floor: int) -> int:
-        """Note that the cluster goes on at this floor in place of another one. Return the time for the entry, or 0."""
+        """Record the time at which this cluster takes over from another one, with `floor` as its minimum revision.
+
+        Return the time to put into the log entry that raises the revision, or 0 if the cluster version is too old for
+        that.
+        """
         if self.env.directory.lineage.restored_floor != floor:
             self._note(floor)
         return self._now_ms() if RESTORE_TIMES.is_on(self.machine.version) else 0
 
     def check(self) -> None:
-        """Put the time into the log if it is missing there. Call it each second."""
+        """Propose the restore time if this member leads and the log does not have it yet. Call this every second."""
         is_missing = RESTORE_TIMES.is_on(self.machine.version) and not self.machine.restored_ms
         if is_missing and self.is_leading() and (time_ms := self.time_ms()):
             self.propose(encode_floor(0, time_ms))
 
     def _note(self, floor: int) -> None:
         directory = self.env.directory
-        with suppress(DiskFullError):  # S16: the node must still run, and has the time of the command
+        with suppress(DiskFullError):  # S16: keep running, and fall back to the time of the command
             directory.remember_lineage(evolve(directory.lineage, restored_ms=self._now_ms(), restored_floor=floor))
 
     def _now_ms(self) -> int:
         now_ms = int(self.wall_clock() * 1000)
         times = self.machine.times
-        # A time that is too early repeats a run once the clock is corrected. Jobs see that one in the future is wrong.
+        # If the clock is behind the last recorded revision time, return a time far in the future. A time that is too
+        # early would make jobs repeat a run once the clock is corrected, whereas jobs can tell that a future time is
+        # wrong.
         is_behind = len(times) > 0 and now_ms + _SKEW_MS_MAX < times[-1].time_ms
         return now_ms + _FAR_AHEAD_MS if is_behind else now_ms

@@ -1,4 +1,7 @@
-"""Raises the revision of a cluster that goes on in place of another one, above all that the other gave out (S55)."""
+"""Raises the revision of a cluster that takes over from another, above all revisions of that other one (S55).
+
+This keeps fencing tokens from going backwards. The revision that must be reached is called the floor.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ _WARNING: Final = "fencing tokens"
 
 @define(eq=False, repr=False)
 class RevisionFloor(Part):
-    """The floor comes with the choice between the two clusters. `tell_leader` makes the leader ask for that choice."""
+    """Gets the cluster's revision raised to the floor that was set when it was chosen over a related cluster.
+
+    `tell_leader` prompts the leader to ask the other members, so that it learns of that choice and its floor.
+    """
 
     floor: Callable[[], int]
     restore_time: RestoreTime
@@ -26,10 +32,13 @@ class RevisionFloor(Part):
     tell_leader: Callable[[], None]
     warnings: dict[str, str]
     is_due: bool = True
-    """False if the last check found the floor reached. Writes then save the cost of `is_awaited`."""
+    """False if the revision had reached the floor at the last check. Writes can then skip calling `is_awaited`."""
 
     def check(self) -> None:
-        """Have the revision raised if it is too low. Call it each second, after a choice, and on a new leader."""
+        """Get the revision raised if it is below the floor.
+
+        Call this every second, after a choice between two clusters, and when the leader changes.
+        """
         self.is_due = self.machine.revision < self.floor()
         self.warnings.pop(_WARNING, None)
         if not self.is_due:
@@ -44,5 +53,8 @@ class RevisionFloor(Part):
             self.tell_leader()
 
     def is_awaited(self) -> bool:
-        """Return whether a token could be below the floor, and an entry is going to mend that."""
+        """Return whether the revision is still below the floor, and a log entry is going to raise it.
+
+        Until then, a write could produce a fencing token that is too low.
+        """
         return self.machine.revision < self.floor() and REVISION_FLOORS.is_on(self.machine.version)

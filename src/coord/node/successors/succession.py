@@ -1,8 +1,9 @@
-"""Stops a member whose cluster was replaced, or was made by mistake to replace another one (S49).
+"""Stops a member whose cluster was replaced, or was created by mistake to replace one that is still alive (S49).
 
-A member believes only the answers to its own dials, so that a drill elsewhere can stop nothing. It asks at its start,
-when its quorum returns, and whenever it refuses another cluster or is refused by one. A successor also asks from
-time to time. `succession_rule.py` decides.
+A member trusts only answers on connections that it dialed itself, so that a restore drill elsewhere cannot stop
+production. It asks the other members at startup, when its quorum returns, and whenever it refuses another cluster's
+hello or is refused by another cluster. A successor (a restored or recovered cluster) also asks periodically.
+`succession_rule.py` makes the decision.
 """
 
 from __future__ import annotations
@@ -46,18 +47,25 @@ from coord.store.data_directory import DataDirectory
 from coord.store.lineage import Lineage
 
 _PAUSE_S: Final = 0.5
-"""Between two rounds of questions. Each refused dial asks for another."""
+"""The minimum pause between two rounds of status probes. It is needed because every refused dial triggers another
+round."""
 _POLL_S: Final = 10.0
-"""Between two rounds of a successor. Its predecessor may be resumed, and does not know its newer members."""
+"""How often a restored or recovered cluster probes the others. It must poll, because the old cluster may be resumed,
+and cannot contact members that joined the new cluster later."""
 _SPLIT_POLL_S: Final = 1.0
-"""Between two rounds while another cluster serves too, so that the warning ends with that."""
+"""How often to probe while a related cluster is serving too, so that the split-brain warning ends soon after that
+cluster stops."""
 _WARNING: Final = "split brain"
 _AHEAD_OF_CLOCK_MAX: Final = 10**12
-"""An unknown key must not use up the revisions."""
+"""How far above the clock-based revision floor a revision reported by an unregistered key may be. The cap keeps such a
+peer from exhausting the range of revisions."""
 
 
 class ClusterStopped(NodeError):
-    """This member must stop serving at once. Its data directory says so, and its process starts over and waits."""
+    """Raised when this member must stop serving immediately, because another cluster serves in its place.
+
+    This is already recorded in the data directory. The process then starts over, and waits as a stopped member.
+    """
 
 
 @frozen
@@ -82,51 +90,56 @@ class Succession:
     member_urls: Callable[[], Collection[str]]
     """Returns the peer URLs of the other members."""
     unconfirmed_s: Callable[[], float]
-    """Returns how long ago a quorum has last confirmed a read of this member."""
+    """Returns how many seconds ago a quorum last confirmed a ReadIndex round for this member."""
     keyring: Keyring
     cluster: OwnCluster | None = None
-    """None in a stopped member."""
+    """The running cluster's state, or None if this member has stopped because another cluster replaced its own."""
     warnings: dict[str, str] = field(factory=dict)
     may_serve: bool = False
     also_serving: dict[str, int] = field(factory=dict)
-    """By peer URL: the related cluster that says there that it serves."""
+    """By peer URL: the id of a related cluster that answers there and says that it is serving too (a split brain)."""
     _started_ms: int = field(init=False)
     _served: Interval | None = None
     _callers: dict[str, None] = field(factory=dict)
-    """The addresses of a predecessor from which it has called since the last round."""
+    """The peer URLs of nodes from a possible predecessor cluster that have dialed this member since the last round of
+    probes. They are probed in the next round."""
     _other_revision: int = 0
-    """The highest that a cluster has shown for which this one has stopped."""
+    """The highest revision reported by any cluster in whose favor this cluster has stopped."""
     _other_choice: Choice = NO_CHOICE
-    """The same for its choice."""
+    """The highest choice (decision on which cluster stops) claimed by any cluster in whose favor this one has
+    stopped."""
     _is_due: trio.Event = field(factory=trio.Event)
     _is_saving: bool = False
     _error: BaseException | None = None
-    """A failure of the disk, which ends the node (law 7)."""
+    """A disk error from saving the lineage in the background. `run` raises it, which stops the node (law 7)."""
 
     def __attrs_post_init__(self) -> None:
         self._started_ms = self._now_ms()
 
     def cluster_status(self) -> ClusterStatus:
-        """Return what this member knows of its cluster. The times count from now."""
+        """Return the status of this member's cluster, with all times relative to the present moment."""
         return self._own().shifted(-self._now_ms())
 
     def answer(self, hello: Hello) -> ClusterStatus:
-        """Return the status for the answer to a probe."""
+        """Return the cluster status to send in answer to the probe `hello`."""
         status = self.cluster_status()
         if self.cluster is None:
             return status
         if hello.cluster_id == status.cluster_id:
             if self.cluster.is_leading():
-                self.ask_soon()  # S55: that member may know of a floor, which only a leader can propose
+                self.ask_soon()  # S55: the caller may know a revision floor, which only the leader can propose
         elif status.served is not None and not REVISION_FLOORS.is_on(hello.release.knows):
-            # A successor of release 0.5 would yield to a long service, even if it has been used.
+            # Report only the end of the time for which this cluster has served. A successor that runs release 0.5 would
+            # stop in favor of a long-serving cluster, even if it has itself been used already.
             status = evolve(status, served=(status.served[1], status.served[1]))
         former = [url for one in self._predecessors() for url in one.old_urls if url in hello.peer_urls]
         if former and hello.cluster_id not in (0, status.cluster_id) and not self._has_met():
-            # The old cluster may stop on this answer, and then never dials a link. This cluster must still hear of
-            # the meeting. Else its newer members would not ask the old ones, and would miss a resume.
+            # The old cluster may stop because of this answer, and would then never dial a regular link. So record the
+            # contact now. Otherwise the newer members of this cluster would never probe the old ones, and would not
+            # notice if the old cluster is resumed.
             self.on_other_cluster(former)
-        # Else the old cluster could stop for a write that a power cut undoes, and this one could then yield too.
+        # Report this cluster as used only once that is durable. Otherwise the old cluster could stop because of a write
+        # that a power cut then undoes, after which this cluster could stop too.
         return evolve(status, is_used=self.cluster.is_used(is_durable=True))
 
     def floor(self) -> int:
@@ -135,43 +148,47 @@ class Succession:
         return floor_of(self.cluster_id(), replacements) if replacements else 0
 
     def first_revision(self) -> int:
-        """Return where this cluster began after a recovery or a restore that read the clock, or 0 (S55)."""
+        """Return the first revision of this cluster after its recovery or restore (S55).
+
+        Return 0 if there was none, or if that revision was not derived from the clock.
+        """
         return max((one.first_revision for one in self._predecessors()), default=0)
 
     def choices(self) -> list[tuple[int, int]]:
-        """Return the clusters over which this one was chosen, each with the number of that choice."""
+        """Return the ids of the clusters that had to stop in favor of this one, each with that choice's number."""
         own = self.cluster_id()
         replacements = self.directory.lineage.replacements
         return [(one.stopped, one.choice.to_wire()) for one in replacements if one.chosen == own != 0]
 
     def ask_soon(self) -> None:
-        """Have `run` ask the others."""
+        """Make `run` start another round of status probes soon."""
         self._is_due.set()
 
     def on_other_cluster(self, urls: Collection[str]) -> None:
-        """Note that a member of another cluster with these peer URLs has called.
+        """Record that a member of another cluster, with these peer URLs, has dialed this member, and probe it soon.
 
-        This cluster may have dropped the members of its predecessor. It asks them only once they have called: a drill
-        that asked production would stop itself.
+        This cluster may no longer list the members of its predecessor. It probes them only after they have dialed it,
+        because a restore drill that probed the production cluster would stop itself.
         """
         former = self._former_urls()
         self._callers |= dict.fromkeys(url for url in urls if url in former)
         if self._predecessors() and len(self._callers) < PEER_LINKS_MAX:
-            self._callers |= dict.fromkeys(islice(urls, 1))  # see `_decide`
+            self._callers |= dict.fromkeys(islice(urls, 1))  # also probe unknown callers: see `_decide`
         self.ask_soon()
 
     def note_quorum(self) -> None:
-        """Extend the time of service. Call it each second."""
-        # A member that still waits for answers must not let others serve on its word.
+        """Extend the period in which the cluster is known to have had a quorum. Call this every second."""
+        # Record nothing until this member may serve. While it is still waiting for answers at startup, its report of a
+        # quorum must not allow other members to start serving.
         if self.may_serve and (ago_s := self.unconfirmed_s()) * 1000 <= self._break_ms:
             at_ms = self._now_ms() - round(ago_s * 1000)
             before = self._served
             self._served = joined(before, (at_ms, at_ms), self._break_ms)
             if before is None or at_ms - before[1] > self._break_ms:
-                self.ask_soon()  # the break may have been this member's alone
+                self.ask_soon()  # the others may have kept their quorum during this gap
 
     async def run(self) -> None:
-        """Ask whenever that is due, until cancelled."""
+        """Probe the other members periodically and whenever `ask_soon` is called. Runs until cancelled."""
         while True:
             poll_s = _POLL_S if self._predecessors() else inf
             with trio.move_on_after(_SPLIT_POLL_S if self.also_serving else poll_s):
@@ -179,25 +196,32 @@ class Succession:
             self._is_due = trio.Event()
             if self._error is not None:
                 raise self._error
-            # Until then it would report an old revision. `wait_until_asked` follows the replay.
+            # Skip probing until the log is replayed, because this member would report an outdated revision.
+            # `wait_until_asked` probes after the replay.
             if self.cluster is None or self.cluster.has_replayed():
                 await self.ask()
             await trio.sleep(_PAUSE_S)
 
     async def wait_until_asked(self) -> None:
-        """Return when clients may be served. Two old members can elect a leader before the third address has answered.
+        """Probe the other members at startup, and return once this member may serve clients.
 
-        A member that serves already has waited for that, so its answer is enough.
+        Without this wait, two members of a replaced cluster could elect a leader and serve before the third address has
+        answered. An answer from a member that is already serving ends the wait early, because that member has done the
+        same check.
         """
         await self.ask(until=lambda: self._own().served is not None)
         self.may_serve = True
 
     async def ask(self, until: Callable[[], bool] = bool) -> None:
-        """Ask once at all addresses, and act on the answers. The rest is left to `run` if `until` returns True."""
+        """Probe all known addresses once for their cluster status, and act on the answers.
+
+        If `until` returns True before all have answered, return early and leave the rest to `run`.
+        """
         if not self.cluster_id():
             return
         members = self.member_urls()
-        # The cluster that was met may be a later one than that of the backup, at the same addresses.
+        # Once any predecessor has been met, probe the addresses of all predecessors. The cluster that was met may be a
+        # later one than the backup's, running at the same addresses.
         has_met = self._has_met()
         met = (url for one in self._predecessors() if has_met for url in one.old_urls)
         own_urls = self.hello().peer_urls
@@ -221,7 +245,8 @@ class Succession:
             else:
                 self._note_serving(url, 0)
             missing.remove(url)
-            # Until it knows of a quorum, a member must hear all others: one of them may have had no break.
+            # Act on answers as they arrive only if this member knows that its quorum is serving. Otherwise wait for all
+            # of them, because one may show that the quorum has served without a break.
             if self._own().served is not None:
                 decide()
             if missing and until():
@@ -233,7 +258,10 @@ class Succession:
         decide()
 
     async def why_not_resume(self) -> str:
-        """Return why this stopped cluster could not serve, or would not be the only one. Else return an empty text."""
+        """Return why this stopped cluster must not be resumed, or an empty string if it may be.
+
+        It must not be resumed if it would have no quorum, or if the cluster that replaced it is still running.
+        """
         lineage = self.directory.lineage
         members = self.member_urls()
         former = (url for one in self._predecessors() for url in one.old_urls)
@@ -241,7 +269,8 @@ class Succession:
         answers = [answer for answer in asked.values() if answer is not None]
         self._decide(answers, members)
         own = self._own()
-        # This comes first, so that nobody stops the other cluster in vain.
+        # Check for a quorum first, so that the operator does not stop the other cluster only to find that this one
+        # cannot serve.
         running = {one.url for one in answers if one.has_known_key and one.status.cluster_id == own.cluster_id}
         for needed, voters in lineage.quorums:
             absent = [urls[0] for urls in voters if running.isdisjoint(urls)]
@@ -257,7 +286,10 @@ class Succession:
         return ""
 
     def resume(self) -> None:
-        """Choose this stopped cluster over all that it has stopped for. A full disk leaves it stopped."""
+        """Record the operator's choice that this stopped cluster serves again, in place of those that replaced it.
+
+        If the disk is full, the choice is not saved and the cluster stays stopped.
+        """
         own = self._own()
         highest = max(own.revision, self._other_revision, self.directory.lineage.other_revision)
         self._save(own, resumed(own, first_revision(highest, self.wall_clock()), self._other_choice))
@@ -268,7 +300,7 @@ class Succession:
         reply = await probe(self.dial, url, hello, self.timeouts.dial_s)
         answer = reply.answer
         if isinstance(answer, Refusal) and answer.code is RefusalCode.OTHER_CLUSTER and answer.status is None:
-            # An earlier release tells its cluster only to a node that has none.
+            # Earlier releases reveal their cluster id only to a node that has no cluster, so ask again without ours.
             reply = await probe(self.dial, url, evolve(hello, cluster_id=0), self.timeouts.dial_s)
             answer = reply.answer
         is_known = self.keyring.knows(reply.key)
@@ -278,25 +310,31 @@ class Succession:
         if isinstance(answer, str) or (status := answer.status) is None:
             return None
         if is_known and status.cluster_id == hello.cluster_id and status.served is not None:
-            # A delay must not lengthen the time of service, or it would grow with each exchange.
+            # Convert the relative times conservatively: the start counts from now, and the end from when we asked.
+            # Otherwise network delay would lengthen the serving period with each exchange.
             begin, end = status.served
             self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
         if not is_known:
             status = evolve(status, revision=min(status.revision, LONG.floor(self.wall_clock()) + _AHEAD_OF_CLOCK_MAX))
-        # Each side thus takes the other for a little older. In a tie both would stop, and the higher choice holds.
+        # Counting from the time of the request makes each side see the other cluster as slightly older than it is. In a
+        # tie both sides would stop, and the higher choice then prevails.
         return _Answer(url, status.shifted(asked_ms), reply.key, is_known)
 
     def _decide(self, answers: list[_Answer], members: Collection[str], first: int = 0) -> None:
-        """Act on the answers of one round, from the position `first` on."""
+        """Act on the answers from one round of probes. Those before index `first` were already handled."""
         for answer in answers[first:]:
             own = self._own()
             other = answer.status
             is_at_member = answer.url in members
             is_at_known = is_at_member or answer.url in {*self._former_urls(), *self.directory.lineage.other_urls}
-            # 1. A recovery drops the old members, so its backups lack their addresses.
-            # 2. This cluster is restored from such a backup, and the oldest cluster stops for it.
-            # 3. An operator resumes that one, which calls from addresses that are unknown here.
-            # A drill calls from such addresses too. So nothing counts there but the operator's choice.
+            # An answer from an unknown address can matter, in this sequence:
+            #
+            # 1. A recovery drops the old members, so backups of the recovered cluster lack their addresses.
+            # 2. This cluster is restored from such a backup, and the original cluster stops in its favor.
+            # 3. An operator resumes the original cluster, which then dials from addresses that are unknown here.
+            #
+            # A restore drill also dials from unknown addresses, so the only thing accepted from them is an operator's
+            # resume.
             if not is_at_known and not (answer.has_known_key and was_resumed(own, other)):
                 self._note_serving(answer.url, 0)
                 continue
@@ -317,7 +355,8 @@ class Succession:
         agreeing = [one for one in fellows if claim_of(own, one.status) == claim_of(own, other)]
         return doubted(
             own,
-            # Else one host could put its own revision into the answer of a majority.
+            # Use the lowest revision among the agreeing answers. Otherwise a single host could pass off its own
+            # revision as that of a majority.
             evolve(other, revision=min(one.status.revision for one in agreeing)),
             proof_of(own, answer.key, {one.key for one in agreeing}),
             is_alone=len(self.keyring.newest.keys or ()) <= 1,
@@ -326,7 +365,10 @@ class Succession:
         )
 
     def _note_serving(self, url: str, cluster_id: int) -> None:
-        """Note which related cluster serves at a URL, or 0. The member stays ready, because that may be a lie (S52)."""
+        """Record which related cluster is serving at `url` (0 for none), and update the split-brain warning.
+
+        This member only warns and stays ready, because the other side's claim may be a lie (S52).
+        """
         self.also_serving.pop(url, None)
         self.warnings.pop(_WARNING, None)
         if cluster_id:
@@ -348,19 +390,20 @@ class Succession:
         if replacements == own.replacements and lineage.other_urls == before.other_urls:
             return
         if why is not None and self.cluster is not None:
-            # The exception takes some turns of the loop to end the node. An unused successor could acknowledge its
-            # first write in them, after it has yielded.
+            # Halt right now, because the exception takes a few turns of the event loop to stop the node. In that time,
+            # an unused successor could acknowledge its first write even though it has already agreed to stop.
             self.cluster.halt()
-            self.directory.remember_lineage(lineage)  # if the disk is full, that error ends the node
+            self.directory.remember_lineage(lineage)  # if the disk is full, that error stops the node instead
             raise ClusterStopped(f"cluster {why.chosen:x} serves in place of this member's cluster {why.stopped:x}")
         if self.cluster is not None and self.may_serve:
-            # S54: its loop must not wait for the disk. Until the write has ended, it is as if no answer had come.
+            # S54: a serving member's event loop must not block on the disk, so save in the background. Until the write
+            # completes, the member behaves as if the answer had not arrived.
             if not self._is_saving:
                 self._is_saving = True
                 job = partial(self.directory.replace_lineage, before, lineage)
                 self.cluster.env.directory_worker.submit(job, self._on_saved)
             return
-        with suppress(DiskFullError):  # S16: the next answer brings this again
+        with suppress(DiskFullError):  # S16: the next answer will trigger this save again
             self.directory.remember_lineage(lineage)
         self._on_saved(None)
 
@@ -370,12 +413,12 @@ class Succession:
             self._error = self._error or error
         if self.cluster is not None:
             self.cluster.on_choice()
-            self.ask_soon()  # a member that has only now heard of a meeting has not asked the other cluster yet
+            self.ask_soon()  # if it just learned of the other cluster, it has not probed that yet
 
     def _stopped_lineage(
         self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None
     ) -> Lineage:
-        """Return the lineage with all that a resume will need."""
+        """Return the lineage to save when this cluster stops, including everything that a later resume needs."""
         lineage = evolve(self.directory.lineage, replacements=replacements, stopped=own.cluster_id)
         if self.cluster is not None:
             quorums = self.cluster.quorums()

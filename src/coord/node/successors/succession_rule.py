@@ -1,14 +1,15 @@
-"""Decides which of two clusters stops, when one was recovered or restored from the other (S49). Pure.
+"""Decides which of two clusters stops, when one was recovered or restored from the other (S49). It does no I/O.
 
-Members see different things at different times. So none decides for good: each adds what it can prove to the `choice`
-of a `Replacement`, and the highest choice holds wherever it comes.
+Members see different things at different times, so no member's decision is final. Each member records what it can prove
+in the `choice` of a `Replacement`, and a higher choice overrides a lower one wherever it becomes known. From lowest to
+highest:
 
-1. `OLD_YIELDS`: an old member stops its cluster for an unused new one, unless its quorum has served since before that
-   was made.
-2. `NEW_YIELDS`: the only member of an unused new cluster stops it if an old one shows such a quorum. No old member
-   makes this choice, because it cannot know whether the new cluster has been used since it answered.
+1. `OLD_YIELDS`: a member of the old cluster stops it in favor of an unused new one, unless the old quorum has served
+   without a break since before the new cluster was created.
+2. `NEW_YIELDS`: the only member of an unused new cluster stops it, if the old cluster reports such an unbroken quorum.
+   Members of the old cluster never make this choice, because the new cluster may have been used since it answered them.
 3. `NEW_IS_USED`: a member of either cluster stops the old one, if the new one has been used.
-4. Each higher choice comes of an operator's `recover --resume`.
+4. All higher choices result from an operator's `recover --resume`.
 
 docs/internals/successors.md has the reasons.
 """
@@ -27,13 +28,18 @@ from coord.protocol.peer.choice import NEW_IS_USED, NEW_YIELDS, NO_CHOICE, OLD_Y
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Interval, Replacement
 
 _REVISION_MARGIN: Final = 10**6
-"""The member that has answered may lag, and its cluster goes on until it hears of the choice."""
+"""No revision floor is needed if this cluster is at least this many revisions ahead of the other. The margin is needed
+because the member that answered may lag, and its cluster keeps serving until it learns that it must stop."""
 _DOUBTED_CHOICE_MAX: Final = Choice.from_wire(1_000)
-"""An unknown key must not use up the numbers."""
+"""The highest choice number that is accepted from an unregistered key, so that such a peer cannot exhaust the
+numbers."""
 
 
 class Proof(Enum):
-    """Which keys that are not registered here have given one answer."""
+    """How well an answer from unregistered keys is backed: by no old voter, by some, or by a majority of them.
+
+    Old voters are the voters of the cluster that this one has replaced.
+    """
 
     NONE = auto()
     OLD_VOTER = auto()
@@ -41,27 +47,34 @@ class Proof(Enum):
 
 
 def proof_of(own: ClusterStatus, key: bytes, agreeing: Set[bytes]) -> Proof:
-    """Return what an answer from `key` proves. `agreeing` are all keys that have given it in this round."""
+    """Return whether an answer from `key` is backed by voters of the replaced cluster, or even by their majority.
+
+    `agreeing` holds the keys of all peers that gave the same answer in this round.
+    """
     voters = [one.old_keys for one in own.replacements if one.new == own.cluster_id and key in one.old_keys]
-    # S52: one lost disk is never enough, even if it was the only voter's.
+    # S52: require at least two keys, so that a single stolen disk is never enough, even if it belonged to the only
+    # voter.
     if any(len(agreeing & set(keys)) > max(1, len(keys) // 2) for keys in voters):
         return Proof.OLD_MAJORITY
     return Proof.OLD_VOTER if voters else Proof.NONE
 
 
 def claim_of(own: ClusterStatus, other: ClusterStatus) -> Choice:
-    """Return the choice that another cluster says was made between the two."""
+    """Return the decision on which of the two clusters stops, as claimed by the `other` cluster."""
     claims = (one.choice for one in merged(own.cluster_id, merged(other.cluster_id, other.replacements)))
     return next((choice for choice in claims if choice <= _DOUBTED_CHOICE_MAX), NO_CHOICE)
 
 
 def was_resumed(own: ClusterStatus, other: ClusterStatus) -> bool:
-    """Return whether another cluster says that an operator has chosen between the two."""
+    """Return whether the `other` cluster claims that an operator chose between the two with `recover --resume`."""
     return claim_of(own, other).cause is Cause.OPERATOR
 
 
 def joined(served: Interval | None, other: Interval | None, break_ms: int) -> Interval | None:
-    """Return the later of two times of service. It includes the earlier one, unless a break lies between them."""
+    """Merge two intervals in which a quorum has served.
+
+    If the gap between them is longer than `break_ms`, only the later interval is returned.
+    """
     if served is None or other is None:
         return served or other
     (begin, end), (later_begin, later_end) = sorted((served, other))
@@ -69,21 +82,24 @@ def joined(served: Interval | None, other: Interval | None, break_ms: int) -> In
 
 
 def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> tuple[Replacement, ...]:
-    """Return the replacements that a member knows after the answer `other`. Both have `served` only if that lasts.
+    """Return the replacements that a member with the status `own` knows after receiving the status `other`.
 
-    `is_at_member` is true if the answer came from the address of one of its members. Else that was a predecessor's.
+    In both statuses, `served` is set only if the quorum is still serving. `is_at_member` is True if the answer came
+    from the address of a member of the own cluster, and False if it came from a predecessor's address.
     """
     news: Iterable[Replacement] = ()
     if other.cluster_id == own.cluster_id:
         news = other.replacements if is_at_member else ()
     elif (found := between(own, other)) is not None and (is_at_member or found.new == own.cluster_id):
-        # A stopped cluster stops no other, or three could stop each other in a circle.
+        # A cluster that has itself stopped must not cause another to stop, or three clusters could stop each other in a
+        # circle.
         if other.stopped_by is None:
             news = (_decided(found, own, other),)
         elif found.stopped != own.cluster_id:
             news = (found,)
     known = merged(own.cluster_id, (*own.replacements, *news))
-    # An old member keeps nothing that would stop it only later, at a break, when the new cluster may be long gone.
+    # A member of the old cluster drops any record that does not stop it now but would after a later break in its
+    # quorum. By then, the new cluster may be long gone.
     return tuple(
         one
         for one in known
@@ -94,12 +110,15 @@ def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> 
 
 
 def with_floor(own: ClusterStatus, other: ClusterStatus, now_s: float) -> tuple[Replacement, ...]:
-    """Return the replacements of `own`. A choice over `other` gets a floor, unless `own` is far ahead (S55)."""
+    """Return the replacements of `own`, adding a revision floor to the one that stops `other` (S55).
+
+    The floor lies above the revisions of both clusters. None is added if `own` is already far ahead of `other`.
+    """
     revision = max(own.revision, floor_of(own.cluster_id, own.replacements))
     if own.stopped_by or not other.revision or other.revision + _REVISION_MARGIN <= revision:
         return own.replacements
     floor = first_revision(max(revision, other.revision), now_s)
-    # A successor that has yielded gave out no token.
+    # No floor is needed for `NEW_YIELDS`: a successor that stopped unused has issued no fencing tokens.
     return tuple(
         evolve(one, floor=floor)
         if one.stopped == other.cluster_id and one.choice != NEW_YIELDS and not one.floor
@@ -114,9 +133,10 @@ def floor_of(cluster_id: int, replacements: Iterable[Replacement]) -> int:
 
 
 def resumed(own: ClusterStatus, floor: int, claimed: Choice = NO_CHOICE) -> tuple[Replacement, ...]:
-    """Return the replacements after an operator has chosen a stopped cluster over all that it has stopped for.
+    """Return the replacements after an operator has resumed the stopped cluster `own`.
 
-    `claimed` is the highest choice that one of those has shown, which this member may not have believed.
+    Every choice that stopped it is overruled. `claimed` is the highest choice that the other clusters have claimed. It
+    is overruled too, even if this member did not believe it.
     """
 
     def reverse(one: Replacement) -> Replacement:
@@ -129,37 +149,45 @@ def resumed(own: ClusterStatus, floor: int, claimed: Choice = NO_CHOICE) -> tupl
 def doubted(
     own: ClusterStatus, other: ClusterStatus, proof: Proof, *, is_alone: bool, is_starting: bool, since_ms: int
 ) -> ClusterStatus | None:
-    """Return what counts of an answer from a key that is not registered here, or None (S52).
+    """Return the believable part of a status that came from a key not registered here, or None (S52).
 
-    A successor has dropped the old keys, one from other hosts has none that its predecessor knows, and a removed host
-    can claim to be either. `is_starting` is true until this member may serve. A quorum that has served since `since_ms`
-    counts as running. docs/internals/successors.md has a table of the rules, whose rows the comments cite.
+    Such answers cannot simply be ignored or trusted: a successor has dropped the old cluster's keys, and a successor on
+    new hosts has keys that its predecessor never knew, but a removed host could pose as either cluster.
+
+    `is_starting` is True until this member may serve. A quorum counts as running if it has served since `since_ms`. The
+    comments below cite rows of the table of rules in docs/internals/successors.md.
     """
     found = between(own, other)
     if found is None:
         return None
     known = next(iter(merged(other.cluster_id, own.replacements)), None)
     if known is None and found.new == own.cluster_id and _origins(own):
-        # This cluster was restored from a backup that is older than the other cluster.
+        # This cluster has no record of the other one, because it was restored from a backup that predates the other
+        # cluster.
         known = Replacement(found.old, found.new, _made_ms(own))
     if known is None or (known.new != own.cluster_id and known.choice <= OLD_YIELDS):
         return _as_unused_successor(own, other, found, since_ms)
 
     is_plausible = found.new == known.new and found.choice <= _DOUBTED_CHOICE_MAX
     claim = evolve(known, choice=found.choice if is_plausible else known.choice, floor=0)
-    # A resume needs the other cluster's nodes stopped. So these hear of it at a start without a running quorum.
+    # Resuming one cluster requires the other cluster's nodes to be stopped. Those nodes therefore learn of a real
+    # resume only at a cold start, when their own quorum is not running.
     has_running_quorum = own.served is not None and own.served[0] <= since_ms
     is_cold = is_starting and not has_running_quorum
     if claim.stopped == own.cluster_id == known.new:
-        # Rows 1 to 3: "the predecessor was resumed".
+        # Rows 1 to 3 of the table: the peer claims that this cluster's predecessor was resumed, so that this cluster
+        # must stop.
         is_believed = is_alone or (is_cold and proof is Proof.OLD_VOTER) or proof is Proof.OLD_MAJORITY
     elif claim.stopped == own.cluster_id:
-        # Row 6: "the successor was resumed in turn".
+        # Row 6 of the table: the peer claims that the successor was resumed in turn, so that this old cluster must stop
+        # again.
         is_believed = is_cold
     else:
-        # Row 7: "your own cluster was resumed". Only its own members can say that, or end its stop.
+        # Row 7 of the table: a claim that this member's own cluster was resumed is never believed from an unknown key.
+        # Only the cluster's own members can report that, or end its stopped state.
         is_believed = claim.choice.cause is not Cause.OPERATOR and known.stopped != own.cluster_id
-    # Row 4: a revision leads to a floor, and that ends all locks.
+    # Row 4 of the table: accept the peer's revision only from a majority of the old voters, because it can lead to a
+    # revision floor, and raising the revision ends all locks.
     revision = other.revision if proof is Proof.OLD_MAJORITY else 0
     with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
     return evolve(other, replacements=(claim if is_believed else known, *with_others), revision=revision)
@@ -168,7 +196,10 @@ def doubted(
 def _as_unused_successor(
     own: ClusterStatus, other: ClusterStatus, found: Replacement, since_ms: int
 ) -> ClusterStatus | None:
-    """Row 5: "this is a successor". It counts as unused and just made, so it stops only a member without a quorum."""
+    """Return the status to assume for an unknown key that claims to be this cluster's successor (row 5).
+
+    The successor is treated as unused and just created, so it can stop only a member that has no running quorum.
+    """
     if found.old != own.cluster_id or other.stopped_by is not None:
         return None
     made = Replacement(own.cluster_id, other.cluster_id, max(found.made_ms, since_ms), source=found.source)
@@ -176,7 +207,7 @@ def _as_unused_successor(
 
 
 def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
-    """Return how one of two clusters replaces the other, or None if none does."""
+    """Return the `Replacement` that says which of two clusters succeeds the other, or None if neither does."""
     if not is_related(one.cluster_id, other.cluster_id):
         return None
     known = merged(other.cluster_id, merged(one.cluster_id, (*one.replacements, *other.replacements)))
@@ -184,10 +215,13 @@ def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
     if known:
         found = known[0]
         new = one if found.new == one.cluster_id else other
-        # A clock that was set back must not make a cluster younger than its process.
+        # Cap the creation time at the start of the new cluster's process. If a clock was set back, the cluster could
+        # otherwise seem to be created after its process started.
         return evolve(found, made_ms=min(found.made_ms, new.started_ms))
     if _origins(old) and _origins(new):
-        # The ids of two restores of one backup have no order. The later waits at its first start: see `restore_guard`.
+        # Both clusters were restored, and the ids of two restores of one backup say nothing about their order, so use
+        # their creation times. If the later one has not served yet, it waits at its first start instead: see
+        # `restore_guard`.
         old, new = sorted((old, new), key=_made_ms)
         if new.served is None:
             return None
@@ -195,12 +229,16 @@ def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
 
 
 def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replacement, ...]:
-    """Return the highest choice between a cluster and each other one, oldest first."""
+    """Merge the replacements that involve `cluster_id` into one per other cluster, keeping the highest choice.
+
+    The result is sorted by creation time, oldest first.
+    """
     best: dict[int, Replacement] = {}
     for one in replacements:
         if cluster_id and cluster_id in (one.old, one.new):
             known = best.setdefault(other := one.old if one.new == cluster_id else one.new, one)
-            # Members may disagree on which of two clusters is the new one. They must still come to one choice.
+            # Members may disagree on which of two clusters is the new one. Break ties by the new cluster's id, so that
+            # all members still arrive at the same choice.
             if (one.choice, one.new) > (known.choice, known.new):
                 best[other] = evolve(one, made_ms=known.made_ms, old_urls=known.old_urls or one.old_urls)
             elif (one.choice, one.new) == (known.choice, known.new):
@@ -235,5 +273,8 @@ def _origins(status: ClusterStatus) -> list[int]:
 
 
 def _made_ms(status: ClusterStatus) -> int:
-    """A cluster that an earlier release has made does not know when. It is at least as old as its process."""
+    """Return when a cluster was created by a restore or a recovery, but no later than the start of its process.
+
+    A cluster that an earlier release created has no recorded time, so the start of its process is used.
+    """
     return min(max(_origins(status), default=status.started_ms), status.started_ms)
