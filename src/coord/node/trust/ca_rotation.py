@@ -1,4 +1,7 @@
-"""Replaces the CA of a cluster from `coord init`. Members fetch the latest state from each other, never by the log."""
+"""Rotates the CA of a cluster that was created with `coord init`.
+
+Members fetch the latest CA state directly from each other. It never goes through the Raft log.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,8 @@ from coord.protocol.features import CA_ROTATION
 from coord.protocol.ops import Method
 
 _TIMEOUT_S: Final = 2.0
-"""An answer with the key waits for a ReadIndex round."""
+"""The timeout for asking other members about the CA. It must allow for a ReadIndex round, which a member performs
+before it sends the CA's private key."""
 _RETRY_S: Final = 2.0
 _WARNING: Final = "CA"
 _UNFINISHED: Final = "the old CA is still trusted: 'coord ca rotate' says how to end it"
@@ -34,7 +38,10 @@ _NEEDS_KEYS: Final = (
 
 @define(eq=False, repr=False)
 class CaRotation:
-    """`state` is on the disk and in use. Only such a state is told to others."""
+    """Keeps this member's CA files in step with the other members, and handles the requests that rotate the CA.
+
+    `state` is the CA state that is saved on disk and in use. A state is passed to other members only once it is saved.
+    """
 
     node: Node
     files: CaFiles
@@ -43,7 +50,7 @@ class CaRotation:
     _to_replace: CaState | None = None
     _problem: str = "it has just started"
     _agreeing: set[int] = field(factory=set)
-    """The members that are known to have `state`. The others are asked each second."""
+    """The members that are known to have the same CA state as this member. All others are polled every second."""
     _is_asking: bool = False
     _has_work: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 
@@ -55,7 +62,7 @@ class CaRotation:
         node.schedule.second.add(self._ask, self._warn)
 
     async def run(self) -> None:
-        """Write each new state, until cancelled."""
+        """Load the CA state, and then save each newer state to disk as it arrives. Runs until cancelled."""
         while True:
             try:
                 await self._work()
@@ -70,7 +77,7 @@ class CaRotation:
         if wanted is None:
             self._wanted = await self.files.read()
         elif wanted is not self.state:
-            if wanted.step:  # also at a start, because a crash may have come between two files
+            if wanted.step:  # also saved at startup, in case a crash left only some of the files written
                 await self.files.save(wanted)
             if self.state is not None:
                 self.node.log("tls.ca.changed", step=wanted.step, phase=wanted.phase.name.lower())
@@ -104,7 +111,7 @@ class CaRotation:
         elif state.phase is not Phase.DONE:
             node.warnings[_WARNING] = _UNFINISHED
 
-    # ---- root's requests
+    # ---- requests from the root user
 
     def _status(self, request: Request) -> None:
         def result(answers: list[Answer]) -> list[Any]:
@@ -127,7 +134,9 @@ class CaRotation:
         def advance(state: CaState, answers: list[Answer]) -> None:
             asked = {one.member for one in answers}
             for one in answers:
-                # A host gets its first state from a member that has applied its addition, so that member names it.
+                # Advance only if every member has the current state, and knows of no member that was not asked. A new
+                # host gets its first CA state from a member that has applied its addition, so that member's answer
+                # lists the new host.
                 if one.problem or tuple(one.result[:2]) != state.rank or not asked.issuperset(one.result[2]):
                     raise Unavailable(f"coord: {one.name} may not have the new CA: {one.problem or 'it lags'}")
             self._want(state.advanced())
@@ -149,7 +158,11 @@ class CaRotation:
     # ---- between members
 
     def _is_member(self, member: int) -> bool:
-        """S52: ask this only after a ReadIndex round, or a removal may be missing. Its link has shown its key."""
+        """Return whether `member` is a current member with a registered key, and may therefore exchange the CA's key.
+
+        S52: call this only after a ReadIndex round, or this node may have missed the member's removal. The peer link
+        has already verified the member's key.
+        """
         machine = self.node.machine
         row = machine.members.get(member)
         return machine.requires_keys and row is not None and bool(row.key) and member not in machine.removed
@@ -172,7 +185,11 @@ class CaRotation:
             self._ask()
 
     def _ask(self) -> None:
-        """Ask the members whose state may differ. One that lags learns by the question that it has to ask back."""
+        """Ask the connected members that may have a different CA state for theirs.
+
+        The request carries the rank of this member's state, so a member that is behind learns that it has to ask in
+        return.
+        """
         node = self.node
         if self._is_asking or self._wanted is None or not node.machine.requires_keys:
             return
@@ -180,14 +197,14 @@ class CaRotation:
             try:
                 rank = list(self._wanted.rank)
                 node.fan_out.ask(SYSTEM, Method.MEMBER_CA, rank, self._answered, timeout_s=_TIMEOUT_S, members=others)
-            except ApiError:  # too many questions are open
+            except ApiError:  # too many requests to other members are in flight
                 return
             self._is_asking = True
 
     def _answered(self, answers: list[Answer]) -> None:
         self._is_asking = False
         for one in answers:
-            with suppress(TypeError, ValueError):  # no answer, or none that can be read
+            with suppress(TypeError, ValueError):  # the member did not answer, or its answer is malformed
                 step, ca, _, _, text, *_ = one.result
                 if text:
                     take = partial(self._take, one.member, parse_ca_state(text))

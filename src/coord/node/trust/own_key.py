@@ -20,7 +20,10 @@ _WARNING: Final = "host key"
 
 @define(eq=False, repr=False)
 class OwnKey(Part):
-    """Asks the leader until the key is applied. Only the member knows whether the key of its certificate lasts."""
+    """Keeps asking the leader to register this host's key, until the registration has been applied.
+
+    Each member registers its own key, because only it knows whether the key of its certificate is permanent.
+    """
 
     dispatch: Dispatch
     is_current: Callable[[], bool]
@@ -28,7 +31,7 @@ class OwnKey(Part):
     _due_at: float = 0.0
 
     def tick(self) -> None:
-        """Ask if the key is missing, and warn if the cluster has another."""
+        """Request the registration of this host's key if it is missing, or warn if a different key is registered."""
         row = self.machine.members.get(self.member_id)
         key = self.options.key
         if row is None or row.key == key:
