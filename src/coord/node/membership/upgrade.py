@@ -209,7 +209,9 @@ class Upgrade(Part):
                 "cluster.version.changed", version=version, before=self._version, release=RELEASES.get(version, "")
             )
             if version < self._version:
-                self.lowered_index = self.machine.applied_index  # the lowering may have arrived in a snapshot
+                # Note the index here too, because the entry that lowered the version may have been covered by a
+                # snapshot instead of being applied by this member.
+                self.lowered_index = self.machine.applied_index
             elif self.is_new:
                 # S36: disconnect members whose release is too old for the new version. Such an initial member may have
                 # connected here after the leader had chosen the version.
