@@ -1,7 +1,8 @@
-"""Limits how fast a lagging follower is sent what it missed, while a quorum commits without it.
+"""Limits how fast a lagging follower is sent the entries that it missed, while a quorum commits without it.
 
-Sending all of it at once would keep a CPU busy. Where members and clients share CPUs, each write would then
-wait. So the follower is sent four times as much as the log grows, and at least `catch_up_bytes` a tick.
+Sending the whole backlog at once would keep a CPU busy, and would delay every write on hosts where members and clients
+share CPUs. So the backlog is sent at four times the rate at which the log grows, and at no less than `catch_up_bytes`
+per tick.
 """
 
 from __future__ import annotations
@@ -11,38 +12,44 @@ from attrs import define, field
 from coord.raft.state import State
 
 _RATE_FACTOR = 4
-"""With 4, a follower catches up in a third of the time that it was down. With 1.5 it took twice that time, in which
-another loss would have cost the quorum, and others waited hardly less."""
+"""The backlog is sent this many times as fast as the log grows. With 4, a follower catches up in a third of the time
+that it was down. With 1.5 it took twice its downtime, during which another failure would have cost the quorum, and the
+latency of writes was hardly better."""
 
 
 @define(eq=False)
 class CatchupThrottle:
-    """How much each follower may still be sent in this tick. Entries that are new in this tick do not count."""
+    """Tracks how many bytes of backlog each follower may still be sent in this tick.
+
+    New entries are never held back.
+    """
 
     _state: State
     _last_index: int = 0
-    """The end of the log when this tick began. Later entries are sent at once."""
+    """The log's last index when the current tick began. Entries after it are new, and are never throttled."""
     _heartbeat_index: int = 0
     _heartbeat_bytes: int = 0
-    """The end of the log at the last heartbeat."""
+    """The log's `end_bytes` at the last heartbeat, from which the growth of the log since then is computed."""
     _allowance_bytes: int | None = None
-    """For each follower and tick. None if there is no limit at present."""
+    """How many bytes each follower may be sent per tick, or None while throttling is off."""
     _sent_bytes: dict[int, int] = field(factory=dict)
-    """For each member, in this tick. An append can exceed the allowance, and then counts in the next ticks too."""
+    """The bytes sent to each member in this tick. If an append exceeds the allowance, the excess is carried over to the
+    following ticks."""
 
     def start(self) -> None:
-        """Begin to lead, without a limit at first."""
+        """Reset the throttle when this member becomes leader. Throttling is off at first."""
         self._allowance_bytes = None
         self._record_heartbeat()
         self._record_tick()
 
     def tick(self) -> None:
-        """Renew the allowance. It depends on how much the log grew since the last heartbeat."""
+        """Start a new tick. Once per heartbeat, recompute the allowance from how much the log has grown."""
         log = self._state.log
         options = self._state.options
         if self._state.ticks % options.heartbeat_ticks == 0:
             grown_bytes = log.end_bytes - self._heartbeat_bytes
-            # If nothing was committed for a whole heartbeat, the quorum may need the lagging follower.
+            # Turn throttling off if the log is idle, or if entries have stayed uncommitted for a whole heartbeat
+            # interval. In the second case, the quorum may need the lagging follower.
             is_free = grown_bytes == 0 or log.committed < self._heartbeat_index
             rate_bytes = _RATE_FACTOR * grown_bytes // options.heartbeat_ticks
             self._allowance_bytes = None if is_free else max(options.catch_up_bytes, rate_bytes)
@@ -55,7 +62,7 @@ class CatchupThrottle:
         return allowance is None or index > self._last_index or self._sent_bytes.get(member, 0) < allowance
 
     def sent(self, member: int, size_bytes: int) -> None:
-        """Count what `member` was sent."""
+        """Count `size_bytes` against the allowance of `member` for this tick."""
         if self._allowance_bytes is not None:
             self._sent_bytes[member] = self._sent_bytes.get(member, 0) + size_bytes
 

@@ -1,8 +1,9 @@
 """Fast elections: campaigns that do not wait for the election timeout (S10).
 
-They start when the leader's process has died, when a quorum suspects it, or when a new link makes a quorum reachable. A
-broken link alone proves nothing: the leader is dead only if its port refuses a new connection. All voters notice that
-at about the same time, so each one waits according to its rank.
+One starts when the leader's process has died, when a quorum suspects a silent leader, or when a new link makes a quorum
+reachable. A broken link alone proves nothing: the leader counts as dead only if its port refuses a new connection. All
+voters notice that at about the same time. To avoid split votes, each one delays its campaign according to its rank,
+which is its position among the sorted member ids.
 """
 
 from __future__ import annotations
@@ -24,21 +25,23 @@ class FastElection:
     _state: State
     reason: str = ""
     unreachable: int = 0
-    """The leader that is dead or silent, or 0. No campaign waits for its answer."""
+    """The id of the leader that was found dead or silent, or 0. Campaigns do not wait for its vote."""
     _due_in: int = -1
     """Ticks until the campaign, or −1 if none is planned."""
     _rank: int = 0
-    """This member's position among the voters that may campaign."""
+    """This member's position among the sorted voter ids, without the lost leader. A higher rank campaigns later."""
     _linked: set[int] = field(factory=set)
     _planned_term: int = 0
-    """The term in which the campaign was planned. If the term is higher later, votes have split since."""
+    """The term in which the campaign was planned. If the term has grown since without a leader emerging, the votes were
+    split."""
     _is_lost: bool = False
-    """A pre-vote was lost, so pre-votes have split too."""
+    """True if the planned campaign was lost because too many voters refused. This is treated like a split vote."""
     _starts: int = 0
     _spent_term: int = -1
-    """The last term in which a lost leader was the reason for a campaign."""
+    """The last term in which the leader's port refused a connection. That triggers at most one campaign per term."""
     _rivals: set[int] = field(factory=set)
-    """The members that this one has yielded to, or has asked again, in `_rivals_term`."""
+    """The competing candidates that this member has already yielded to, or repeated its campaign for, in
+    `_rivals_term`. It does so only once per rival and term."""
     _rivals_term: int = 0
 
     @property
@@ -52,12 +55,15 @@ class FastElection:
         return self._linked
 
     def tick(self, *, are_votes_pending: bool) -> None:
-        """Count a tick. While votes can still come in, the count stops: a second campaign would waste them."""
+        """Count down to the planned campaign.
+
+        Pause while votes are pending, because a new campaign would discard them.
+        """
         if self._due_in > 0 and not are_votes_pending:
             self._due_in -= 1
 
     def leader_refused(self, leader: int) -> None:
-        """Plan a campaign because `leader`'s port refused. This happens at most once in a term."""
+        """Plan a campaign because the port of `leader` refused a connection. This happens at most once per term."""
         self.unreachable = leader
         if self._spent_term != self._state.term:
             self._spent_term = self._state.term
@@ -89,9 +95,10 @@ class FastElection:
         self._linked.discard(member)
 
     def started(self) -> None:
-        """Plan a repetition of the campaign that starts now, because its votes can split or get lost.
+        """Record that a fast campaign starts, and schedule a retry in case votes split or get lost.
 
-        A split is repeated once. Pre-votes get lost where a member reaches another one before that one can reach it.
+        After a split vote there is only one retry. Pre-votes can be lost because each direction has its own connection:
+        a request may arrive before the connection for the reply is up.
         """
         self._starts += 1
         has_split = self._is_lost or self._state.term > self._planned_term
@@ -101,25 +108,29 @@ class FastElection:
             self._plan_repetition()
 
     def pre_vote_won(self) -> None:
-        """Keep one repetition for a split of the votes. Over a long round trip, the pre-votes have used up all."""
+        """Make sure that one retry is scheduled, in case the real votes split.
+
+        On a slow network, all retries may have been used up while the pre-votes were in flight.
+        """
         if self._has_begun and self._due_in < 0:
             self._plan_repetition()
 
     def _plan_repetition(self) -> None:
-        # S10: 60, 100 or 140 ms by default. Voters whose votes split started at about the same time, although their
-        # ranks differ. So the new delays depend on the ranks, and differ unless the ranks are three apart. With random
-        # delays, one pair in five would collide again.
+        # S10: the retry comes after 60, 100 or 140 ms by default, depending on the rank. Voters whose votes split
+        # started at about the same time, although their ranks differ. Delays based on the rank separate them, unless
+        # their ranks are three apart. With random delays, one pair in five would collide again.
         rank_ticks = self._state.options.rank_ticks
         self._due_in = rank_ticks + 1 + self._rank % 3 * rank_ticks
 
     def lost(self) -> None:
-        """Note that this member can no longer get a quorum of votes."""
+        """Record that the current campaign is lost, because too many voters have refused."""
         self._is_lost = True
 
     def yield_to(self, rival: int) -> bool:
-        """Put off the campaign while `rival` runs its own. Return False if this member goes on.
+        """Postpone this member's campaign in favor of `rival`. Return False if this member does not yield.
 
-        The rival may hear no answers. So this member tries again, and does not yield to it twice in a term.
+        The rival may be unable to receive replies. So the campaign is only postponed, not cancelled, and this member
+        yields to each rival at most once per term.
         """
         if rival not in self._linked or not self._is_new(rival):
             return False
@@ -130,7 +141,7 @@ class FastElection:
         return True
 
     def repeat_for(self, rival: int) -> None:
-        """Repeat this term's fast election now, because `rival` has lost the leader too."""
+        """Retry this term's fast election now, because `rival` has since lost the leader too."""
         if self._has_begun and self._is_new(rival):
             self._due_in = 0
 
@@ -148,7 +159,7 @@ class FastElection:
         return True
 
     def cancel(self) -> None:
-        """Drop the planned campaign: a leader is heard, a vote was given, or the node is stopping."""
+        """Cancel the planned campaign, for example because a leader was heard or this member voted for another."""
         self._due_in = -1
         self._starts = 0
 

@@ -14,24 +14,33 @@ from coord.raft.types import Entry
 
 @define(eq=False)
 class Follower:
-    """Appends the leader's entries. An acknowledgement covers all entries before it, so one a turn is enough."""
+    """Appends the leader's entries and acknowledges them.
+
+    An acknowledgement covers all earlier entries, so at most one is sent per `Ready`.
+    """
 
     _state: State
     _ack_due: int = -1
     """The last index that agrees with the leader's log and is not acknowledged yet, or −1."""
     _answered: int = -1
-    """The last index that was acknowledged. At first, the last one that was durable before an answer was due."""
+    """The last index acknowledged to the leader. When a new acknowledgement becomes due, this is reset to the persisted
+    index, so that a partial acknowledgement is sent only after the disk has made progress."""
 
     def append(self, message: Append) -> None:
-        """Append entries that follow this log, or reject them with a hint where the logs may agree."""
+        """Append the leader's entries if they continue this log.
+
+        Otherwise reject them, with a hint where the logs agree.
+        """
         state = self._state
         log = self._state.log
         if state.is_installing:
-            # A crash could still undo the snapshot that the log begins with. Promise nothing before it is installed.
+            # Drop the append while a snapshot is being installed. The log now starts at that snapshot, which a crash
+            # could still undo, so nothing may be acknowledged yet.
             return
         if message.entries and log.bytes_above(log.applied) >= LOG_BYTES_UNAPPLIED_MAX:
-            # The log must not grow without end when the store stalls. The leader sends unanswered entries again.
-            # This limit is higher than what a leader may have in flight, so no entry waits here for its own commit.
+            # Drop the append, so that the log does not grow without bound while the store is stalled. The leader will
+            # resend it. The limit is higher than what a leader may have in flight, so uncommitted entries alone cannot
+            # reach it and block their own commit.
             return
         previous = message.previous_index
         entries = message.entries
@@ -51,13 +60,14 @@ class Follower:
         self._accept(message, end)
 
     def heartbeat(self, message: Heartbeat) -> None:
-        """Answer the leader, and learn the commit index.
+        """Reply to the leader's heartbeat, and adopt its commit index.
 
-        The answer need not wait for the disk. It only says that this member had not voted for a later leader yet.
+        The reply need not wait for the disk. It only says that this member had not yet voted for a later leader.
         """
         state = self._state
-        # S31: the heartbeat names an index alone. Only a log with an entry of this leader is known to be its log. A
-        # leader of 0.2 goes by what this member acknowledged before its disk was rolled back.
+        # S31: a heartbeat carries a commit index without a term. Trust it only if this log ends with an entry of the
+        # current leader, which proves that the logs match. A leader running 0.2 bases the index on what this member
+        # acknowledged, even if this member's disk has been rolled back since.
         if state.log.last_term == state.term:
             self._commit(min(message.commit, state.log.last_index))
         state.messages.append(
@@ -76,7 +86,8 @@ class Follower:
         if state.is_installing:
             return False
         if index <= log.committed or log.holds(index, log_term):
-            # If `index` is above the commit index, the entry is the same. So the log can be applied up to there.
+            # The snapshot is not needed, but it shows that `index` is committed. The log already holds the same entry,
+            # so it can be committed and applied up to there.
             self._commit(index)
             state.note("raft.snapshot.ignored", peer=message.sender, index=index, committed=log.committed)
             self._schedule_ack(log.committed)
@@ -97,13 +108,13 @@ class Follower:
         self._schedule_ack(log.base_index)
 
     def new_term(self) -> None:
-        """Drop the answer for the leader of an earlier term. Its entries may be replaced before they are durable."""
+        """Drop the pending acknowledgement for the old leader, whose entries may be replaced before they sync."""
         self._ack_due = -1
 
     def flush(self) -> None:
-        """Send the answer that is due, up to what is durable.
+        """Send the pending acknowledgement to the leader, but only for the entries that are already on disk.
 
-        I7: it promises that the entries, and the term in which they came, are on this disk.
+        I7: an acknowledgement promises that the entries, and the term in which they arrived, are durable.
         """
         state = self._state
         ack_due = self._ack_due
@@ -132,7 +143,9 @@ class Follower:
     def _reject(self, message: Append) -> None:
         state = self._state
         log = self._state.log
-        # Terms never fall along a log, so the logs cannot agree above the hint. They agree on what is committed.
+        # The hint tells the leader where to retry: the last entry up to `previous_index` whose term is at most
+        # `previous_term`. Terms never decrease along a log, so the logs cannot match above it. They always match up to
+        # the commit index.
         hint = max(
             log.last_not_above(min(message.previous_index, log.last_index), message.previous_term), log.committed
         )

@@ -1,12 +1,13 @@
-"""Lazy replication: a follower that the quorum does not need gets new entries once a tick instead of at once.
+"""Lazy replication: a follower that the quorum does not need gets new entries once per tick instead of at once.
 
-A message to a follower and its answer cost both sides as much as the entry itself. So in a cluster of three, the leader
-sends an entry at once to one follower, and these two commit it. The other follower gets all new entries with the next
-tick, or as soon as somebody there waits for one. The guarantee is the same: a quorum has each committed entry on disk.
+A message to a follower and its reply cost both sides as much as the entry itself. So in a cluster of three, the leader
+sends an entry immediately to only one follower, and these two commit it. The other, "lazy" follower gets all new
+entries with the next tick, or as soon as one of its clients waits for one. Safety is unchanged: a quorum has each
+committed entry on disk.
 
-If an entry is not committed within a tick, a chosen follower may be slow or down. Then all members get everything at
-once for two heartbeats, which shows who is there and who is fast. The same is done for one tick in each election
-timeout.
+If an entry is not committed within a tick, a chosen follower may be slow or down. Lazy replication is then suspended
+for two heartbeats, which shows which followers are alive and fast. It is also suspended for one tick per election
+timeout, to refresh that measurement.
 """
 
 from __future__ import annotations
@@ -26,27 +27,28 @@ _IN_TIME_PART: Final = 4
 
 @define(eq=False)
 class LazyReplication:
-    """Chooses the lazy followers, once a tick."""
+    """Decides at each tick which followers are lazy, meaning that they get new entries in one batch per tick."""
 
     _state: State
     _progress: Mapping[int, Progress]
     members: frozenset[int] = frozenset()
-    """The members that get new entries only once a tick, unless somebody there waits for them."""
+    """The lazy followers. They get new entries only once per tick, unless one of their clients is waiting."""
     _suspended_until: int = 0
-    """Before this tick no follower is lazy, and the answers are timed."""
+    """Until this tick, all followers get entries immediately, and the leader measures which of them reply fast."""
     _in_time: Counter[int] = field(factory=Counter)
     _late: Counter[int] = field(factory=Counter)
-    """How many answers of each member came before and after a quorum had the entry."""
+    """For each member, how many acknowledgements arrived after the entry was already committed. `_in_time` counts those
+    that arrived before."""
     _slow: set[int] = field(factory=set)
     _last_index: int = 0
     """The end of the log at the last tick."""
 
     def suspend(self) -> None:
-        """Send everything to all members for two heartbeats: the leader is new, or a needed member failed."""
+        """Send entries to all followers immediately for two heartbeats, as after an election or a broken link."""
         self._measure(2 * self._state.options.heartbeat_ticks)
 
     def tick(self) -> None:
-        """Choose again."""
+        """Choose the lazy followers for the next tick, or suspend lazy replication if commits are falling behind."""
         state = self._state
         log = self._state.log
         if log.committed < self._last_index:
@@ -60,7 +62,10 @@ class LazyReplication:
         self._last_index = log.last_index
 
     def answered(self, member: int, index: int) -> None:
-        """Note that `member` holds the log up to `index`. Call this before the answer is counted."""
+        """Record whether `member` acknowledged `index` before it was committed.
+
+        Call this before updating the commit index.
+        """
         if self._state.ticks < self._suspended_until:
             counts = self._in_time if index > self._state.log.committed else self._late
             counts[member] += 1
@@ -70,7 +75,10 @@ class LazyReplication:
         self.members = frozenset()
 
     def _update_slow(self) -> None:
-        """A member is slow if less than a quarter of its answers came in time. Without answers, nothing changes."""
+        """Mark a member as slow if less than a quarter of its acknowledgements arrived before the entry was committed.
+
+        A member that sent no acknowledgements keeps its previous status.
+        """
         for member in self._in_time.keys() | self._late.keys():
             in_time = self._in_time[member]
             late = self._late[member]
@@ -82,10 +90,11 @@ class LazyReplication:
         self._late.clear()
 
     def _choose(self) -> frozenset[int]:
-        """Return all members that the leader does not need for a quorum, or nobody if those that keep up are too few.
+        """Return the followers that the quorum does not need, or none if too few followers are keeping up.
 
-        Members that are sent each entry anyway are needed first. Among equals, the lowest id comes first. That member
-        is the first to campaign when the leader dies (S10), so it should have all that is committed.
+        The quorum is filled first with followers that have waiting clients, since they are sent each entry immediately
+        anyway, and then with fast ones. Ties go to the lowest id. That member is the first to campaign when the leader
+        dies (S10), so it should have all committed entries.
         """
         state = self._state
         progress = self._progress

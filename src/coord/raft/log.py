@@ -1,4 +1,4 @@
-"""The log in memory: the entries after a base that the store already holds."""
+"""The in-memory part of the Raft log: the entries after a base index, up to which the store holds everything."""
 
 from __future__ import annotations
 
@@ -32,12 +32,14 @@ class RaftLog:
     replaced_term: int = 0
     """The term in which entries were last replaced. Writes of an earlier term may have been truncated since."""
     screened_index: int = field(default=0, kw_only=True)
-    """The node has found no change of the configuration among the unapplied entries up to here (S12)."""
+    """The unapplied entries up to this index were checked and contain no configuration change, so they do not prevent a
+    campaign (S12)."""
     last_index: int = field(init=False)
-    """The index of the last entry, or of the base."""
+    """The index of the last entry, or `base_index` if the log is empty."""
     _entries: list[Entry] = field(factory=list)
     _ends: list[int] = field(factory=list)
-    """For each position, the size of all entries up to and including this one, counted from `_origin`."""
+    """A running total of entry sizes in bytes: one item per entry, including that entry, and starting from
+    `_origin`."""
     _origin: int = 0
 
     def __attrs_post_init__(self) -> None:
@@ -45,7 +47,7 @@ class RaftLog:
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry, or of the base."""
+        """The term of the last entry, or `base_term` if the log is empty."""
         return self._entries[-1][1] if self._entries else self.base_term
 
     @property
@@ -55,7 +57,7 @@ class RaftLog:
 
     @property
     def end_bytes(self) -> int:
-        """The size of all entries that were added since the process began, less those that were truncated."""
+        """The bytes of all entries appended since startup or the last snapshot, except truncated ones."""
         return self._ends[-1] if self._ends else self._origin
 
     def bytes_above(self, index: int) -> int:
@@ -65,13 +67,13 @@ class RaftLog:
         return self._ends[-1] - (self._ends[index - self.base_index - 1] if index > self.base_index else self._origin)
 
     def least_within(self, bytes_max: int) -> int:
-        """Return the lowest index, from the base on, that has at most `bytes_max` after it."""
+        """Return the lowest index, not below `base_index`, after which the entries take at most `bytes_max` bytes."""
         if self.size_bytes <= bytes_max:
             return self.base_index
         return self.base_index + 1 + bisect_left(self._ends, self._ends[-1] - bytes_max)
 
     def term_at(self, index: int) -> int:
-        """Return the term of the base or of an entry in memory."""
+        """Return the term of the entry at `index`, which must be between `base_index` and `last_index`."""
         if index == self.base_index:
             return self.base_term
         assert self.base_index < index <= self.last_index, (self.base_index, index, self.last_index)
@@ -82,9 +84,10 @@ class RaftLog:
         return self.base_index <= index <= self.last_index and self.term_at(index) == term
 
     def went_on_without(self, term: int, index: int) -> bool:
-        """Return True if the log has later terms but not this entry. If it was committed, it is lost.
+        """Return True if the log has reached a later term without containing the entry `(term, index)`.
 
-        A leader has all that was committed before its term (Leader Completeness, §3.6.3).
+        A leader has everything that was committed before its term (Leader Completeness, §3.6.3). So if that entry was
+        committed, a committed entry has been lost.
         """
         return index > self.base_index and term < self.last_term and not self.holds(index, term)
 
@@ -116,7 +119,10 @@ class RaftLog:
         return self._entries[first - self.base_index - 1 : last - self.base_index]
 
     def fit(self, first: int, bytes_max: int) -> tuple[int, int]:
-        """Return `(last, bytes)` of the entries from `first` on that fit into `bytes_max`. It is at least one entry."""
+        """Return the last index and total size of the entries from `first` on that fit into `bytes_max`.
+
+        At least one entry is included, even if it is larger.
+        """
         position = first - self.base_index - 1
         start = self._ends[position - 1] if position else self._origin
         after = max(bisect_right(self._ends, start + bytes_max, lo=position), position + 1)
@@ -161,8 +167,8 @@ class RaftLog:
     def restore(self, index: int, base_term: int, term: int) -> None:
         """Restart the log after a snapshot at `index`, whose entry had `base_term`. `term` is the current term.
 
-        S6: nothing of the old log stays. It had another entry at `index`, so what followed it was possibly never
-        committed. (ScyllaDB kept it: issue 9551.)
+        S6: the old log is discarded completely. It had a different entry at `index`, so the entries after it may never
+        have been committed. (ScyllaDB had a bug from keeping them: its issue 9551.)
         """
         assert index > self.committed, (index, self.committed)
         self._entries.clear()

@@ -15,11 +15,13 @@ class Stage(Enum):
     """How a follower is sent the log."""
 
     PROBE = "probe"
-    """It is not known where the logs agree. One append at a time finds out."""
+    """It is not yet known where the follower's log matches the leader's. The leader sends one append at a time to find
+    out."""
     REPLICATE = "replicate"
-    """The logs agree. Appends follow each other without waiting, within the inflight limits."""
+    """The follower's log matches the leader's. Appends are pipelined without waiting for replies, up to the in-flight
+    limits."""
     SNAPSHOT = "snapshot"
-    """The log does not hold the follower's next entry any more. A snapshot is on its way, and nothing else is sent."""
+    """The leader's log no longer holds the follower's next entry. A snapshot is on its way, and no entries are sent."""
 
 
 @define(eq=False)
@@ -32,46 +34,50 @@ class Progress:
     match: int = 0
     stage: Stage = Stage.PROBE
     is_paused: bool = False
-    """A probe was sent. It is repeated when the follower is heard again."""
+    """True while a probe is unanswered. No further append is sent until the follower is heard from again."""
     commit_sent: int = 0
     """The last entry that the follower was notified of as committed."""
     commit_awaited: int = 0
-    """Somebody at this follower waits until the entries up to this index are committed."""
+    """A client of this follower is waiting for the entries up to this index to commit, so the leader sends those
+    entries and their commit notification without delay."""
     is_watched: bool = False
-    """The follower said that watches or reads there would notice a late commit."""
+    """True if the follower reported that it has watches or reads, whose clients would notice a delayed commit
+    notification."""
     round: int = 0
     """The newest ReadIndex round that the follower answered."""
     match_at_heartbeat: int = -1
-    """`match` at the last heartbeat's answer if appends were in flight, else −1."""
+    """The value of `match` at the last heartbeat reply, or −1 if no appends were in flight then. It is used to detect
+    stalled replication."""
     _window: int = _UNLIMITED
-    """How many appends may be in flight after a loss. It grows with each answer."""
+    """How many appends may be in flight. It drops to 1 after a rejection, and grows by one with each acknowledged
+    append."""
     _inflight: deque[tuple[int, int]] = field(factory=deque)
     """`(last index, bytes)` of each append with entries that is not acknowledged."""
     _inflight_bytes: int = 0
 
     def probe(self) -> None:
-        """Start again to look for where the logs agree, after the last acknowledged entry."""
+        """Go back to probing for the point where the logs match, starting after the last acknowledged entry."""
         self.stage = Stage.PROBE
         self.next_index = self.match + 1
         self._reset()
 
     def rejected(self) -> None:
-        """Note that the follower rejected an append, because an earlier one was lost.
+        """Go back to probing after the follower rejected an append because an earlier one was lost.
 
-        It will reject the later ones too. Sending them all again each time would multiply the rejections on a link
-        that reorders messages. So one append is sent, then two, then four.
+        The follower will reject the later appends too. Resending all of them each time would multiply the rejections on
+        a link that reorders messages. So the window restarts small: one append is sent, then two, then four.
         """
         self._window = 1
         self.probe()
 
     def replicate(self) -> None:
-        """Send without waiting, from the last acknowledged entry on."""
+        """Switch to pipelined replication, starting after the last acknowledged entry."""
         self.stage = Stage.REPLICATE
         self.next_index = self.match + 1
         self._reset()
 
     def await_snapshot(self) -> None:
-        """Send nothing until a snapshot has arrived."""
+        """Stop sending appends until the follower has received a snapshot."""
         self.stage = Stage.SNAPSHOT
         self._reset()
 
@@ -80,7 +86,7 @@ class Progress:
         return len(self._inflight) < min(messages_max, self._window) and self._inflight_bytes < bytes_max
 
     def sent(self, last_index: int, size_bytes: int) -> None:
-        """Count an append with entries up to `last_index`."""
+        """Record an append as in flight, and advance `next_index` past its last entry, `last_index`."""
         self._inflight.append((last_index, size_bytes))
         self._inflight_bytes += size_bytes
         self.next_index = last_index + 1

@@ -1,4 +1,4 @@
-"""Quorums of one configuration, or of two joint ones."""
+"""Quorum calculations, for both simple and joint configurations."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from coord.raft.types import Configuration
 
 
 def quorum_value(configuration: Configuration, reached: Mapping[int, int]) -> int:
-    """Return the highest value that a quorum has reached. `reached` has the value of each member.
+    """Return the highest value that a quorum has reached. `reached` maps each member to its value, such as an index.
 
-    This decides which entries are committed (thesis §3.5). S12: joint configurations need a majority of each (§4.3).
-    S1: a blank voter counts as 0, whatever it says.
+    This decides which entries are committed (thesis §3.5). S12: joint configurations need a majority of each side
+    (§4.3). S1: a blank voter, whose data directory is not yet registered in the log, counts as 0 whatever it reports.
     """
     blank = configuration.blank
     lowest = -1
@@ -26,7 +26,7 @@ def quorum_value(configuration: Configuration, reached: Mapping[int, int]) -> in
 
 
 def complete_quorum(configuration: Configuration, having: Set[int], order: Iterable[int]) -> set[int]:
-    """Return `having` and the first members of `order` that complete a quorum, or all of them if that is not enough."""
+    """Return `having` plus as many members from the start of `order` as a quorum needs, or all of them if too few."""
     members = set(having)
     for member in order:
         if configuration.has_quorum(members):

@@ -27,34 +27,36 @@ class _Round:
     """The member that asked for the round."""
     round_id: int
     number: int
-    """The heartbeat that confirms it."""
+    """The heartbeat number that a quorum must acknowledge to confirm this round."""
     index: int
     """The commit index when the round began."""
 
 
 @define(eq=False)
 class ReadIndex:
-    """The rounds of this member, and those of other members while it leads."""
+    """Tracks this member's own ReadIndex rounds and, while it leads, those requested by followers."""
 
     _state: State
     _replication: Replication
     number: int = 0
-    """The newest heartbeat number of this term."""
+    """The newest sequence number put on heartbeats in this term. Followers echo it, which shows which ReadIndex rounds
+    their replies confirm."""
     _waiting: list[tuple[int, int]] = field(factory=list)
-    """`(member, round)` of each round that waits for the next heartbeat. On a follower: its own, while no leader is
-    known."""
+    """`(member, round id)` of each round that has not started yet. On a follower, these are its own rounds, which wait
+    here until a leader is known."""
     _rounds: list[_Round] = field(factory=list)
-    """The rounds that began and are not confirmed, in order."""
+    """The rounds that have started and still await a quorum, oldest first."""
     _broadcast_number: int = 0
     """The newest heartbeat number that was sent to all members."""
     _order: list[int] = field(factory=list)
-    """The members in the order in which they answered the last heartbeat to all. The fastest are asked first."""
+    """The members, in the order in which they replied to the last broadcast heartbeat. New rounds ask the fastest
+    members first."""
     _answered: int = 0
-    """How many members have answered the last heartbeat to all."""
+    """How many members have replied to the last broadcast heartbeat."""
     _open: set[tuple[int, int]] = field(factory=set)
-    """All rounds that are waiting or under way, so that a repeated request is not taken twice."""
+    """`(member, round id)` of all waiting or started rounds. It is used to ignore duplicate requests."""
     _asked: dict[int, int] = field(factory=dict)
-    """On a follower: the rounds that the leader was asked for, and the tick of the last request."""
+    """On a follower: maps each round requested from the leader to the tick at which the request was last sent."""
 
     def request(self, round_id: int) -> None:
         """Start a round for this member's own reads."""
@@ -72,23 +74,29 @@ class ReadIndex:
             self.refuse(request)
 
     def refuse(self, request: ReadIndexRequest) -> None:
-        """Answer that this member cannot confirm the round. The answer also carries the term."""
+        """Reply with index 0, which means that this member cannot confirm the round.
+
+        The reply also carries its term.
+        """
         self._answer(request.sender, request.round, 0)
 
     def on_reply(self, reply: ReadIndexReply) -> None:
-        """Handle the leader's reply. Without an index, it could not confirm the round, and is asked again later."""
+        """Handle the leader's reply.
+
+        An index of 0 means that it could not confirm the round, which is retried later.
+        """
         if reply.index and self._asked.pop(reply.round, None) is not None:
             self._state.reads.append((reply.round, reply.index))
 
     def retry(self) -> None:
-        """Repeat requests that are two heartbeats old. The request or its answer may be lost."""
+        """Resend the ReadIndex requests that have gone unanswered for two heartbeats, in case a message was lost."""
         state = self._state
         before = state.ticks - 2 * state.options.heartbeat_ticks
         for round_id in [round_id for round_id, asked_at in self._asked.items() if asked_at <= before]:
             self._ask_leader(round_id)
 
     def leader_changed(self) -> None:
-        """Give up the rounds that the last leader was asked for. Send the waiting ones to the new leader."""
+        """Report the rounds sent to the old leader as lost, and send the queued rounds to the new leader."""
         state = self._state
         state.lost_reads.extend(self._asked)
         self._asked.clear()
@@ -99,7 +107,7 @@ class ReadIndex:
                 self._ask_leader(round_id)
 
     def become_leader(self) -> None:
-        """Begin to lead. The numbers start again, because answers to an earlier term are recognized by their term."""
+        """Reset the heartbeat numbers for a new term. This is safe because replies from earlier terms are dropped."""
         self.number = self._broadcast_number = self._answered = 0
         self._order.clear()
 
@@ -126,7 +134,8 @@ class ReadIndex:
         asked: set[int] = set()
         for member, round_id in waiting:
             item = _Round(member, round_id, number, index)
-            # S8: a member that asks for a round has thereby answered it. Nobody else has answered the new number yet.
+            # S8: the request itself proves that its sender still follows this leader, so the sender counts towards the
+            # quorum. No other follower has acknowledged the new heartbeat number yet.
             answering = {state.member_id, member}
             if configuration.has_quorum(answering):
                 self._confirm(item)
@@ -145,7 +154,7 @@ class ReadIndex:
         self._replication.broadcast_heartbeat(self.number)
 
     def broadcast_if_pending(self) -> None:
-        """Ask all members if those that were asked first have not confirmed a round by this tick."""
+        """Send a heartbeat to all members if a round is unconfirmed and only some were asked so far."""
         if self._rounds and self._rounds[-1].number > self._broadcast_number:
             self.broadcast_heartbeat()
 
@@ -161,14 +170,14 @@ class ReadIndex:
         self.confirm()
 
     def link_broken(self, member: int) -> None:
-        """Ask `member` last from now on. Ask all others at once for rounds that it may have been asked for."""
+        """Ask `member` last in future rounds, and ask all members now to confirm the pending rounds."""
         if member in self._order:
             self._order.remove(member)
             self._order.append(member)
         self.broadcast_if_pending()
 
     def confirm(self) -> None:
-        """Confirm the rounds that a quorum has answered."""
+        """Complete the pending ReadIndex rounds whose heartbeat a quorum has acknowledged."""
         if not self._rounds:
             return
         state = self._state
@@ -189,7 +198,8 @@ class ReadIndex:
             self._answer(item.member, item.round_id, item.index)
 
     def _who_answered(self, item: _Round) -> set[int]:
-        # S8: a request for a round answers only that round. Later rounds may have begun after it.
+        # S8: the member that requested a round counts towards the quorum of that round only. Its request proves nothing
+        # about later rounds, which may have begun after it was sent.
         progress = self._replication.progress
         answered = {member for member, found in progress.items() if found.round >= item.number}
         return answered | {self._state.member_id, item.member}
@@ -201,7 +211,8 @@ class ReadIndex:
         progress = self._replication.progress
         order = [member for member in self._order if member in able and member in progress]
         if len(order) < len(progress):
-            # A new leader has no such order yet. Voters that hold more of its log come first.
+            # Add the voters whose reply speed is not known yet, as after an election. Those with more of the leader's
+            # log come first.
             others = able & progress.keys() - set(order)
             order += sorted(others, key=lambda member: (-progress[member].match, member))
         return order
@@ -220,5 +231,5 @@ class ReadIndex:
     def _answer(self, member: int, round_id: int, index: int) -> None:
         state = self._state
         state.messages.append(ReadIndexReply(state.member_id, member, state.term, round_id, index))
-        # The read there waits until this index is applied.
+        # The read on `member` waits until `index` is applied there, so notify that member of the commit without delay.
         self._replication.await_commit(index, member)

@@ -1,4 +1,4 @@
-"""What the parts of the core share: the member, its durable state, and the contents of the next `Ready`."""
+"""The state that all components of the Raft core share, including the output collected for the next `Ready`."""
 
 from __future__ import annotations
 
@@ -34,15 +34,17 @@ class State:
     ticks: int = 0
     """Ticks since the start. The core has no other clock."""
     last_refusal: tuple[int, int, str] | None = field(default=None, init=False)
-    """The term, the last change and the reason of the last change that was refused."""
+    """`(term, configuration_index, reason)` of the last refused configuration change. It keeps the same refusal from
+    being logged repeatedly."""
     configuration_index: int = 0
-    """On a leader: its log has no configuration change above this index, apart from applied ones (S12)."""
+    """On a leader: the last index that may hold an unapplied configuration change. No new change is accepted until it
+    is applied (S12)."""
     is_installing: bool = False
     """A snapshot has replaced the log, and the store does not hold it yet."""
     is_watched: bool = False
-    """Somebody here would notice that entries are applied late: see `Raft.is_watched`."""
+    """True if this member has watches or reads whose clients would notice a delayed apply. See `Raft.is_watched`."""
     sync_ticks: int = 0
-    """How long this member's syncs take at present: see `Raft.note_sync`."""
+    """How many ticks this member's disk syncs currently take. See `Raft.note_sync`."""
     messages: list[RaftMessage] = field(factory=list)
     durable_messages: list[RaftMessage] = field(factory=list)
     reads: list[tuple[int, int]] = field(factory=list)
@@ -80,7 +82,7 @@ class State:
         return self.log.term_at(self.log.committed) == self.hard_state.term
 
     def forget_effects(self) -> None:
-        """Start the next `Ready`."""
+        """Start empty output lists, after the previous ones were handed to the caller in a `Ready`."""
         self.messages = []
         self.durable_messages = []
         self.reads = []

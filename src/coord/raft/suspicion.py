@@ -1,8 +1,9 @@
-"""Suspects a silent leader before the election timeout (S10).
+"""Detects a silent leader before the election timeout expires (S10).
 
-A hung host refuses no connection, and looks like one that is only late. So a follower bears a longer silence the more
-delay it has seen. Then it sends a pre-vote request, but goes on following, with its election timer untouched. A fast
-election begins only if a quorum misses the leader. A mistake costs an election, and never safety (S9).
+A hung host refuses no connection, and looks like one that is only slow. So the more delay a follower has seen recently,
+the longer it tolerates silence. After that it "suspects" the leader: it sends pre-vote requests, but keeps following,
+and leaves its election timer untouched. A fast election begins only if a quorum has stopped hearing the leader. A false
+suspicion costs an election, but never safety (S9).
 """
 
 from __future__ import annotations
@@ -15,28 +16,31 @@ from coord.protocol.peer.messages import VoteRequest
 from coord.raft.state import State
 
 _MARGIN: Final = 3
-"""A heartbeat may be so many times as late as the longest recent delay."""
+"""The leader is suspected only once its heartbeat is late by this many times the longest recent delay."""
 _DECAY_TIMEOUTS: Final = 5
-"""That delay falls by one tick in so many election timeouts."""
+"""The longest recent delay is forgotten gradually: it shrinks by one tick per this many election timeouts."""
 _BACKOFF_TIMEOUTS: Final = 600
-"""After a needless election, only the election timeout counts for so many of them: ten minutes by default."""
+"""After a false suspicion caused a needless election, suspicion is turned off for this many election timeouts, which is
+ten minutes by default."""
 
 
 @define(eq=False)
 class Suspicion:
-    """Decides how long the leader may be silent, and counts the voters that miss it."""
+    """Decides when a silent leader is suspected, and counts the voters that share the suspicion."""
 
     _state: State
     suspect: int = 0
-    """The leader, or former leader, that was silent for too long and was not heard since. Or 0."""
+    """The id of the current or former leader that was silent for too long and has not been heard from since, or 0."""
     _silent_since: int = 0
     _term: int = 0
-    """The term of the suspect."""
+    """The term in which the suspected leader was leading."""
     _agreeing: set[int] = field(factory=set)
     _begins_at: int = 0
-    """A silence that begins before this tick raises no suspicion, and this member's own delays do not count."""
+    """The tick at which suspicion becomes active. A silence that begins earlier is not suspected, and `note_delay` is
+    ignored until then."""
     _delay_ends_at: int = 0
-    """The tick at which the longest recent delay has decayed to nothing."""
+    """The tick at which the longest recently observed delay, which shrinks over time, reaches zero. The remaining delay
+    is computed from this."""
 
     @property
     def is_raised(self) -> bool:
@@ -57,22 +61,29 @@ class Suspicion:
         return min(max(options.suspicion_ticks, learned), options.election_ticks)
 
     def leader_found(self) -> None:
-        """Give a new leader an election timeout, in which its link shows how punctual it is."""
+        """Do not suspect a new leader during its first election timeout, which is used to learn its usual delays."""
         self._begins_at = max(self._begins_at, self._state.ticks + self._state.options.election_ticks)
         self._agreeing.clear()
 
     def heard_late(self, silent_ticks: int) -> None:
-        """Note that the leader was heard after more than a heartbeat interval."""
+        """Record how late the leader's message was, and discard the other voters' reports that the leader is silent."""
         self._agreeing.clear()
         self._remember(silent_ticks - self._state.options.heartbeat_ticks)
 
     def note_delay(self, ticks: int) -> None:
-        """Note a stall of this member, or a round trip. Those of a member that starts or returns show nothing."""
+        """Record a local stall or a round-trip time. Delays without a leader, or just after finding one, are ignored.
+
+        They come from starting or reconnecting, and are not typical.
+        """
         if self._state.leader_id and self._state.ticks >= self._begins_at:
             self._remember(ticks)
 
     def suspect_heard(self) -> None:
-        """End the suspicion. If the election timeout would have kept the suspect in office, back off."""
+        """End the suspicion, because the suspected leader was heard from again.
+
+        If it was silent for less than an election timeout but the term has advanced, the suspicion caused a needless
+        election. Suspicion is then turned off for a long time.
+        """
         state = self._state
         timeout_ticks = self._state.options.election_ticks
         if (silent_ticks := state.ticks - self._silent_since) < timeout_ticks:
@@ -83,7 +94,7 @@ class Suspicion:
         self.suspect = 0
 
     def tick(self, silent_ticks: int) -> None:
-        """Ask the other voters once, if the leader has been silent for too long."""
+        """Suspect a leader that has been silent for too long, and send each other voter one pre-vote request."""
         state = self._state
         options = self._state.options
         if not options.suspicion_ticks <= silent_ticks < options.election_ticks or self.is_raised:
@@ -99,13 +110,13 @@ class Suspicion:
                 state.messages.append(VoteRequest(state.member_id, voter, state.term + 1, *last, True, False))
 
     def agrees(self, voter: int, silent_ticks: int) -> None:
-        """Note that `voter` misses the leader: it asks for a pre-vote, or grants one."""
+        """Record that `voter` has stopped hearing the leader too, as shown by its requesting or granting a pre-vote."""
         if silent_ticks > self._state.options.heartbeat_ticks:
             self._agreeing.add(voter)
 
     def _remember(self, delay_ticks: int) -> None:
         timeout_ticks = self._state.options.election_ticks
-        # A longer delay was an outage, which says nothing of the usual.
+        # Ignore a delay of an election timeout or more. That was an outage, and says nothing about normal latency.
         if delay_ticks < timeout_ticks:
             ends_at = self._state.ticks + (delay_ticks + 1) * _DECAY_TIMEOUTS * timeout_ticks - 1
             self._delay_ends_at = max(self._delay_ends_at, ends_at)

@@ -11,7 +11,10 @@ from coord.raft.state import State
 
 @define(eq=False)
 class Transfer:
-    """The transfer under way, if any. `to` is the transferee, or 0. Meanwhile, proposals are refused."""
+    """The leadership transfer in progress, if any. Proposals are refused while it lasts.
+
+    `to` is the member that is to take over, or 0.
+    """
 
     _state: State
     _replication: Replication
@@ -19,11 +22,12 @@ class Transfer:
     _is_chosen_here: bool = False
     _started_at: int = 0
     _refused: set[int] = field(factory=set)
-    """The members that answered that they cannot lead."""
+    """The members that declined to take over during the current transfer."""
     pinned_term: int = 0
     """The term for which an operator has chosen this member as the leader."""
     _pinned_by: int = 0
-    """The former leader, if its release does not say why it hands over."""
+    """The previous leader, if it runs an older release whose TimeoutNow does not say whether an operator requested the
+    transfer. Otherwise 0."""
     _pins: bool = False
 
     def start(self, to: int, pins: bool = False) -> int:
@@ -46,7 +50,7 @@ class Transfer:
     def best_transferee(self) -> int:
         """Return the voter with the longest log among those heard lately (S12), or 0 if there is none."""
         state = self._state
-        # A heartbeat, and the time for its answer.
+        # Two heartbeat intervals allow one interval until a heartbeat is sent, and one for its reply.
         heard = self._replication.heard_within(2 * state.options.heartbeat_ticks)
         able = heard & state.configuration.voters - state.configuration.blank - self._refused - {state.member_id}
         progress = self._replication.progress
@@ -83,17 +87,23 @@ class Transfer:
             self._fail("this member stopped leading for another reason")
 
     def pin(self) -> None:
-        """Note that an operator wants this leader to stay."""
+        """Record that an operator wants this member to remain the leader for the current term."""
         self.pinned_term = self._state.term
         self._pinned_by = 0
 
     def on_timeout_now(self, message: TimeoutNow) -> None:
-        """Note whether an operator has chosen this member. An order without a reason may be an operator's."""
+        """Record whether an operator chose this member to lead the next term.
+
+        A TimeoutNow from an older release does not say, and is assumed to come from an operator.
+        """
         self.pinned_term = 0 if message.pins is False else message.term + 1
         self._pinned_by = message.sender if message.pins is None else 0
 
     def restarted(self, member: int) -> None:
-        """A leader that gave no reason, and has restarted since, handed over for its shutdown."""
+        """Unpin this leader if `member` handed over to it without giving a reason, and has now restarted.
+
+        The restart shows that the transfer was part of a shutdown, and not an operator's choice.
+        """
         if member == self._pinned_by:
             self.pinned_term = 0
 

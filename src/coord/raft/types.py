@@ -27,10 +27,11 @@ class HardState:
 
 @frozen
 class Configuration:
-    """Who votes (thesis §4). `outgoing` holds the old voters while two configurations are joint (§4.3).
+    """The cluster's voters and learners (thesis §4). `outgoing` holds the old voters during joint consensus (§4.3).
 
-    The incarnation of a `blank` member is not published yet (S1). A blank voter counts in the size of a quorum, but its
-    votes and copies do not. It neither votes nor campaigns.
+    A member is `blank` until the id of its data directory (its incarnation) is published in the log (S1). A blank voter
+    counts towards the size of the quorum, but its votes and acknowledgements do not count. It neither votes nor
+    campaigns.
     """
 
     voters: frozenset[int] = frozenset()
@@ -50,12 +51,12 @@ class Configuration:
 
     @property
     def all_voters(self) -> frozenset[int]:
-        """The voters of both configurations."""
+        """The voters, including the outgoing ones during joint consensus."""
         return self.voters | self.outgoing
 
     def has_quorum(self, members: frozenset[int] | set[int]) -> bool:
         """Return True if `members` are a majority of the voters, and of the old voters while joint."""
-        # This runs several times for each read, so it does without a loop.
+        # This runs several times for each read, so for speed it avoids looping over `sides()`.
         counted = members - self.blank if self.blank else members
         has_voters = 2 * len(self.voters & counted) > len(self.voters)
         return has_voters and (not self.outgoing or 2 * len(self.outgoing & counted) > len(self.outgoing))

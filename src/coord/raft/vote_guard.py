@@ -2,9 +2,10 @@
 
 A rolled-back member has forgotten entries that it acknowledged, votes that it gave, and terms that it entered. By
 Raft's rules alone it could confirm a leader that was replaced, or elect one that lacks the same entries. It cannot tell
-a restart from a rollback. So after each restart it first asks the other voters, and their answers bind its vote.
+a restart from a rollback. So after each restart it first asks the other voters for their state, and their answers
+restrict whom it may vote for.
 
-This does not hinder elections among intact disks. A member that lacks a committed entry cannot win anyway.
+This does not hinder elections when all disks are intact, since a member that lacks a committed entry cannot win anyway.
 """
 
 from __future__ import annotations
@@ -18,63 +19,75 @@ from coord.protocol.peer.rollback_evidence import EntryId, RollbackEvidence
 from coord.raft.state import State
 
 _FEW_VOTERS: Final = 2
-"""A cluster that has grown from so few can have decided without all of them but one."""
+"""A restarted voter that knows at most this many voters first waits for unknown members to connect (S34). If its disk
+was rolled back, the cluster may have grown since, and may have formed quorums that included none of the other voters it
+knows."""
 
 
 @define(eq=False)
 class VoteGuard:
-    """What the other members said in their hellos. It waits for none of them unless the node calls `await_peers`."""
+    """Holds what the other members reported in their handshakes (hellos), and derives restrictions on voting.
+
+    It waits for those reports only if the node calls `await_peers`.
+    """
 
     _state: State
     committed: EntryId = (0, 0)
-    """The highest entry that a member knows to be committed."""
+    """`(term, index)` of the highest entry that a peer reported as committed, and that this log lacked at the time."""
     reachable: set[int] = field(factory=set)
-    """The members that have answered, and have not failed to since."""
+    """The members that have answered a handshake, and have not been reported unreachable since."""
     until: int = 0
-    """The tick at which all waiting ends."""
+    """The tick at which this member stops waiting for its peers' reports, even if some are missing."""
     _listen_ticks: int = 0
     _log_ends: dict[int, EntryId] = field(factory=dict)
-    """For each member that has answered: the lowest end of its log since this start. What this member acknowledged
-    before the start is not above it."""
+    """For each peer that has reported: the lowest `(term, index)` at which its log was seen to end since this process
+    started. Any entry that this member acknowledged to that peer before the restart is at or below it."""
     _voters: set[int] = field(factory=set)
-    """The members that call themselves voters. The configuration on a rolled-back disk may not know that."""
+    """The members that reported being voters. The configuration on a rolled-back disk may not list them as voters
+    yet."""
     _deferred: dict[tuple[int, type], RaftMessage] = field(factory=dict)
-    """The last message of each sender and kind that came too early. Raft sends the others again."""
+    """The messages that arrived while waiting for the peers' reports. Only the latest per sender and type is kept,
+    since Raft resends what is lost."""
 
     def await_peers(self, listen_ticks: int) -> None:
-        """Handle no message until each other voter has answered, or an election timeout has passed.
+        """Defer all messages until every other voter has reported its state, or an election timeout has passed.
 
-        S34: members that were added since a rolled-back disk was copied cannot be asked. One of few voters gives them
-        `listen_ticks` to dial.
+        S34: a rolled-back member cannot ask members that were added after its disk was copied. So if it knows at most
+        two voters, it also waits `listen_ticks` for such members to connect.
         """
         self.until = max(self._state.options.election_ticks, listen_ticks)
         self._listen_ticks = listen_ticks
 
     def listen_longer(self, ticks: int) -> None:
-        """Let a single voter that still listens go on for `ticks` from now."""
+        """If this member is the only voter and still waits for unknown peers to connect, wait `ticks` more."""
         state = self._state
         if self.is_awaiting_peers and state.configuration.all_voters == {state.member_id}:
             self.await_peers(state.ticks + ticks)
 
     @property
     def is_awaiting_peers(self) -> bool:
-        """True while this member confirms nothing, because it has not heard the others yet."""
+        """True while this restarted member defers Raft messages because it still awaits its peers' reports."""
         state = self._state
         if state.ticks >= self.until or state.leader_id:
             return False
         voters = state.configuration.all_voters
         if state.ticks < self._listen_ticks and len(voters) <= _FEW_VOTERS and state.member_id in voters:
             return True
-        # A refused connection is no answer: that member may be starting too.
+        # Wait until every other voter has reported, for at most an election timeout. A refused connection does not
+        # count as a report, because that member may be starting up too.
         return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._log_ends.keys())
 
     def on_evidence(self, member: int, evidence: RollbackEvidence) -> int:
-        """Record what `member` knows. Return the last term in which this member may have voted and forgotten it."""
+        """Record the state that `member` reported.
+
+        Return the last term in which a rollback may have erased our own vote.
+        """
         log = self._state.log
         term, index = evidence.committed
         if index > log.committed and not log.holds(index, term):
             self.committed = max(self.committed, evidence.committed)
-        # A candidate may still count a vote from before this start. Later it campaigns for new ones.
+        # In its first report, the peer's current term counts too: it may be a candidate that still holds a vote which
+        # this member gave before the restart. Its later campaigns ask for new votes, so later reports do not count.
         campaigned = evidence.term if self.until and member not in self._log_ends else 0
         self._log_ends[member] = min(self._log_ends.get(member, evidence.last), evidence.last)
         self.reachable.add(member)
@@ -83,14 +96,14 @@ class VoteGuard:
         return max(term, evidence.last[0], campaigned)
 
     def on_vote_request(self, request: VoteRequest) -> None:
-        """Note where a candidate's log ends. A leader may have truncated it since its hello."""
+        """Lower the recorded end of the candidate's log, which a leader may have truncated since the handshake."""
         if request.sender in self._log_ends:
             self._log_ends[request.sender] = min(
                 self._log_ends[request.sender], (request.last_term, request.last_index)
             )
 
     def defer(self, message: RaftMessage) -> bool:
-        """Keep a message for `release_deferred` if it is too early for it. Return whether it was kept."""
+        """Queue `message` for `release_deferred` while waiting for the peers' reports. Return True if it was queued."""
         if not self.is_awaiting_peers:
             return False
         self._deferred[message.sender, type(message)] = message
@@ -115,9 +128,11 @@ class VoteGuard:
         if last < self.committed:
             term, index = self.committed
             return f"that log lacks entry {index} of term {term}, which is committed"
-        # A voter may hold an acknowledged write and not know it: only the leader knew, and that was this member. But
-        # the tail of a dead one must not block an election, nor that of a learner or of a member that never joined.
-        # A rejoining voter is in `_voters`: its tail may be the last copy of such a write (S35).
+        # Also refuse a log that is shorter than a reachable voter's. That voter may hold an acknowledged write without
+        # knowing that it is committed: only the leader knew, and the leader may have been this member before its
+        # rollback. The logs of dead voters, learners and members that never joined are ignored, so that they cannot
+        # block an election. A rejoining voter does count, through `_voters`, because its log may hold the last copy of
+        # such a write (S35).
         configuration = self._state.configuration
         able = (configuration.all_voters - configuration.blank | self._voters) & self.reachable
         longest = max((self._log_ends[member] for member in able), default=last)
