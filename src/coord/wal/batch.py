@@ -27,7 +27,8 @@ _HEAD: Final = struct.Struct("<IQQQQQI")
 _HEAD_BYTES: Final = _CRC.size + _HEAD.size
 _RECORD: Final = struct.Struct("<B3xIQQ")
 _PROBE: Final = struct.Struct("<IIQ")
-"""CRC, length and segment. They are enough to see that a block is not the start of a batch."""
+"""The first fields of a batch: CRC, length and segment number. They are enough to rule out cheaply that a block starts
+a batch."""
 
 _ENTRY: Final = 1
 _SNAPSHOT: Final = 2
@@ -40,19 +41,18 @@ class MalformedBatch(ValueError):
 
 @frozen
 class SnapshotMark:
-    """Says that a snapshot was installed at this point of the log (S6).
+    """A log record which says that a snapshot was installed at this point (S6).
 
-    The snapshot covers all up to `index`, of `term`.
-
-    `members` is the membership in the snapshot. The log itself does not use it.
+    `index` and `term` identify the last entry that the snapshot covers. `members` is the snapshot's encoded membership,
+    which the log stores but does not interpret.
     """
 
     index: int
     term: int
     members: bytes
     keeps_log: bool = field(default=False, eq=False)
-    """Whether the log held this index at this term, and was kept. This is recorded, because the segment that would show
-    it may be released by the time the marker is read."""
+    """True if the log already held the snapshot's last entry, and so was kept instead of replaced. This is stored
+    because the segment with that entry may have been released by the time recovery reads this record."""
 
 
 @frozen
@@ -97,8 +97,8 @@ def frame_batch(
     payload = b"".join(parts)
     records = len(entries) + (snapshot is not None)
     head = _HEAD.pack(length, segment, number, hard_state.term, hard_state.vote, hard_state.commit, records)
-    # S5: each use of a file has a new seed. So neither old batches in the file nor bytes chosen by a client can pass
-    # for a batch of this use.
+    # S5: the CRC is seeded with a salt that is new each time a segment file is reused. So neither old batches left in
+    # the file nor bytes chosen by a client can pass for a valid batch.
     crc = crc32c(payload, crc32c(head, salt))
     return crc, (_CRC.pack(crc) + head, payload)
 

@@ -17,8 +17,8 @@ from coord.limits import WAL_BLOCK_BYTES
 from coord.wal.segment import TEMPORARY_SUFFIX, segment_name, spare_name, spare_number
 
 SPARES_MAX: Final = 2
-"""Files that are kept ready for future segments. One hides the cost of a roll. The other can be recycled from a release
-while the first still waits."""
+"""At most this many spare files are kept ready to become segments. One makes the switch to a new segment cheap. The
+second lets a released segment be recycled while the first spare is still unused."""
 
 
 @define
@@ -33,9 +33,9 @@ class SegmentFiles:
     directory: Path
     segment_bytes: int
     number: int = 0
-    """The segment in use. Lower ones are closed and never written again."""
+    """The number of the segment being written. Segments with lower numbers are closed, and never written again."""
     batch: int = 0
-    """The last durable batch."""
+    """The number of the last batch that was written and synced."""
     _file: File | None = None
     _spares: deque[Path] = field(factory=deque)
     _serials: Iterator[int] = field(factory=itertools.count)
@@ -47,16 +47,16 @@ class SegmentFiles:
         return len(self._spares)
 
     def adopt(self, number: int, batch: int, file: File) -> None:
-        """Continue in a segment that recovery has read."""
+        """Continue writing in the existing segment `number` after recovery. `batch` is its last valid batch."""
         self.number = number
         self.batch = batch
         self._file = file
 
     def keep_spares(self, names: Sequence[str]) -> None:
-        """Keep the spare files of the last process, and remove other temporary files. Nothing is synced.
+        """Reuse the spare files left by the previous process, and remove other temporary files. Nothing is synced.
 
-        A spare file may hold anything (S5). To remove or fill one means 64 MiB of work for the disk, and all its users
-        would wait.
+        Reuse is safe because the contents of a spare file do not matter (S5). Removing or zero-filling one costs 64 MiB
+        of disk work, which would stall everything else that uses the disk.
         """
         for name in names:
             path = self.directory / name
@@ -74,9 +74,9 @@ class SegmentFiles:
         return size
 
     def write(self, batch: int, offset: int, buffers: Sequence[bytes]) -> None:
-        """Write a batch. It is durable on return.
+        """Write a batch and sync it.
 
-        After a full disk, the same call can be repeated. It writes the whole batch again, at the same place.
+        After a `DiskFullError`, the same call can be retried. It writes the whole batch again, at the same offset.
         """
         self._check_usable()
         # S5: batch n+1 is written only after batch n is synced, so only the last one can be torn.
@@ -90,9 +90,9 @@ class SegmentFiles:
         self.batch = batch
 
     def roll(self, number: int, header: bytes) -> None:
-        """Start the next segment. The last batch of the one before must be durable.
+        """Start the next segment. The last batch of the previous segment must be durable.
 
-        After a full disk, the same call can be repeated.
+        After a `DiskFullError`, the same call can be retried.
         """
         self._check_usable()
         assert number == self.number + 1, f"segment {number} cannot follow segment {self.number}"
@@ -107,8 +107,9 @@ class SegmentFiles:
         self.number = number
 
     def _activate(self, number: int, header: bytes) -> File:
-        # S5: a file gets a segment's name only when its header is durable. So an invalid header in a segment is damage,
-        # not the trace of a crash. The name is durable before the first batch is.
+        # S5: sync the header first, and only then rename the spare file to a segment name. An invalid header in a
+        # segment therefore always means corruption, and never an interrupted write. The rename is synced before any
+        # batch is written.
         spare = self._take_spare()
         try:
             file = self.disk.open(spare)
@@ -134,7 +135,10 @@ class SegmentFiles:
             return self._make_spare()
 
     def _make_spare(self) -> Path:
-        """Make a file of zeros. They are really written, so that later writes change no metadata."""
+        """Create a zero-filled spare file.
+
+        The zeros are really written, so that later writes change no file metadata.
+        """
         path = self._new_temporary()
         file = self.disk.create(path)
         try:
@@ -150,35 +154,44 @@ class SegmentFiles:
         return self.directory / spare_name(next(self._serials))
 
     def _check_usable(self) -> None:
-        # Law 7: after a failed sync, nobody knows what is on the disk. A second sync can succeed without the data.
+        # Law 7: after a failed sync, the contents of the disk are unknown, and a second sync may report success
+        # although the data is lost. So the log refuses all further writes.
         if self._has_failed:
             raise DiskError(f"the log in {self.directory} has failed before: restart the node")
 
     def prepare(self) -> None:
-        """Make one spare file."""
+        """Create one zero-filled spare file, ready to become a future segment."""
         self._spares.append(self._make_spare())
 
     def retire(self, number: int, size: int) -> None:
-        """Take a segment out of the log. Recycle its file, or remove it if there are enough spares or it is shared."""
+        """Take a segment out of the log, and recycle its file as a spare.
+
+        The file is deleted instead if there are enough spares, if its size differs, or if it has a hard link or is open
+        elsewhere.
+        """
         path = self.directory / segment_name(number)
         spare: Path | None = None
         if size == self.segment_bytes and len(self._spares) < SPARES_MAX:
             spare = self._new_temporary()
             self.disk.rename(path, spare)
-            # Only now, because a reader could still have opened it by its old name.
+            # Check for other users of the file only after the rename. Until then, a reader could still open it by its
+            # old name.
             if self._is_shared(spare):
                 self.disk.remove(spare)
                 spare = None
         else:
             self.disk.remove(path)
-        # Sync each change of a name before the next. Otherwise a crash could leave a gap between segments. It also
-        # comes before the file is used again, or the new header could appear under the old name.
+        # Sync each rename or removal before the next one, or a crash could leave a gap between segments. The sync must
+        # also precede reuse of the file, or its new header could appear under the old name.
         self.disk.sync_directory(self.directory)
         if spare is not None:
             self._spares.append(spare)
 
     def _is_shared(self, path: Path) -> bool:
-        """Return True if a new segment in this file would overwrite what `cp` reads, or what a hard link keeps."""
+        """Return True if the file has another hard link or is open elsewhere, as in `cp`.
+
+        It must not be reused then.
+        """
         try:
             with closing(self.disk.open(path)) as file:
                 return file.links() > 1 or bool(file.is_open_elsewhere())
@@ -193,11 +206,11 @@ class SegmentFiles:
 
 
 def clear_tail(file: File, last: bytes, last_offset: int, dirty_end: int) -> None:
-    """Repair the end of the last segment: write `last` again, and zeros up to `dirty_end`, and sync.
+    """Repair the end of the last segment: write `last` again, write zeros up to `dirty_end`, and sync.
 
-    `last` is the last valid batch, or the header. It could be read, but that does not prove that it is on the disk. If
-    its sync failed in the last process, the kernel shows bytes that it will never write. Writing them again makes them
-    durable. The zeros remove whatever another batch may have left there.
+    `last` is the last valid batch, or the header. That it could be read does not prove that it is on disk: if its sync
+    failed in the previous process, the page cache holds bytes that the kernel will never write. Rewriting them makes
+    them durable. The zeros erase whatever a torn or old batch left after it.
     """
     end = last_offset + len(last)
     stop = min(max(dirty_end, end + WAL_BLOCK_BYTES), file.size())

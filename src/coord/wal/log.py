@@ -45,13 +45,13 @@ class _Write:
 
 @define
 class WriteJob:
-    """Writes what one call of `plan` took. All of it is durable when `run` returns."""
+    """The disk writes prepared by one call of `Wal.plan`. All of them are durable when `run` returns."""
 
     _files: SegmentFiles
     bytes: int = 0
-    """How much it writes, including headers and padding."""
+    """The number of bytes that the job writes, including headers and padding."""
     segments: list[int] = field(factory=list)
-    """The segments that it starts."""
+    """The numbers of the new segments that this job starts."""
     _steps: deque[_Roll | _Write] = field(factory=deque)
 
     def run(self) -> None:
@@ -86,7 +86,7 @@ class ReleaseJob:
 
     _files: SegmentFiles
     segments: tuple[tuple[int, int], ...]
-    """`(number, bytes)`, oldest first."""
+    """`(number, size in bytes)` of each segment to release, oldest first."""
 
     def run(self) -> None:
         """Recycle or remove the files. This blocks."""
@@ -96,7 +96,7 @@ class ReleaseJob:
 
 @frozen
 class SegmentInfo:
-    """What the planning side knows of a segment. `start_index` is where the log ended when the segment began."""
+    """The event loop's record of one segment. `start_index` was the log's last index when the segment was started."""
 
     number: int
     bytes: int
@@ -115,10 +115,10 @@ class WalStatistics:
 
 @define
 class Wal:
-    """The log of one member, as the planning side sees it. `recover` makes it.
+    """One member's write-ahead log, as used on the event loop. It plans jobs, which threads then run.
 
-    Planned entries are durable only when their job has run. A `ValueError` from `plan` is a mistake of the caller, and
-    the log must not be used afterwards.
+    Use `recover` to create it. Planned entries are durable only when their job has run. A `ValueError` from `plan` is a
+    bug in the caller, and the log must not be used afterwards.
     """
 
     _files: SegmentFiles
@@ -141,18 +141,21 @@ class Wal:
 
     @property
     def start_index(self) -> int:
-        """The segments that are not released hold nothing of the log up to this index."""
+        """The log's last index when the oldest remaining segment was started. Entries up to it have been released."""
         return self._segments[0].start_index
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state that was planned last."""
+        """The hard state of the most recently planned write, which may not be on disk yet."""
         return self._hard_state
 
     def end_segment(self, index: int) -> bool:
-        """Let the next write begin a segment, if this one may hold entries up to `index`. Return whether it will.
+        """Make the next write start a new segment, if the current one may hold entries up to `index`.
 
-        S16: it needs a spare file. On a full disk the write would wait for one, and all others behind it.
+        Return True if so.
+
+        S16: this is done only if a spare file is ready. On a full disk, the next write would otherwise have to wait for
+        a new file, and would block all later writes.
         """
         if self._segments[-1].start_index >= index or not self._files.spares:
             return False
@@ -247,20 +250,20 @@ class Wal:
         return job
 
     def prepare_job(self) -> PrepareJob | None:
-        """Return a job that makes the next segment's file, or None if there is one."""
+        """Return a job that creates the next segment's file, or None if one exists or is being created."""
         if self._files.spares or (self._preparing is not None and self._preparing.is_running):
             return None
         self._preparing = PrepareJob(self._files)
         return self._preparing
 
     def release(self, index: int) -> ReleaseJob | None:
-        """Return a job that releases the segments without anything above `index`, or None if there are none.
+        """Return a job that releases the segments with no entries above `index`, or None if there are no such segments.
 
         S4: the caller must have synced its store at or above `index`.
         """
         freed: list[tuple[int, int]] = []
-        # Keep the last segment that is in use on the disk, because it holds term, vote and commit (S5). Later segments
-        # may be planned only.
+        # Never release the segment that is currently being written, because it holds the term, vote and commit index
+        # (S5). Later items of `_segments` are only planned, and may not exist on disk yet.
         while self._segments[0].number < self._files.number and self._segments[1].start_index <= index:
             segment = self._segments.popleft()
             freed.append((segment.number, segment.bytes))

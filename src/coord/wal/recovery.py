@@ -1,7 +1,7 @@
-"""Reads the log back after a start.
+"""Reads the write-ahead log back at startup.
 
-The whole log is checked before anything is changed. What a crash can leave is repaired: temporary files and a torn end.
-A node refuses to start on any other damage, because a repair could cut off acknowledged entries (S5).
+The whole log is checked before anything is changed. What a crash can leave behind is repaired: temporary files and a
+torn last batch. A node refuses to start on any other damage, because a repair could cut off acknowledged entries (S5).
 """
 
 from __future__ import annotations
@@ -35,26 +35,28 @@ from coord.wal.shape import LogShape
 
 @frozen
 class Recovery:
-    """What the log held."""
+    """The contents of the write-ahead log, as read at startup."""
 
     hard_state: HardState
-    """Its `commit` is at most the last entry. A job of several batches can save a commit index before all its entries
-    are durable."""
+    """The last saved term, vote and commit index. `commit` is capped at the last entry, because a write of several
+    batches can save a commit index before all of its entries are durable."""
     snapshot: SnapshotMark | None
-    """The last installed snapshot. If the store is below it, the switch to it must be repeated (S6)."""
+    """The last installed snapshot, if any. If the store is behind it, a crash interrupted the installation, which must
+    be redone (S6)."""
     start_index: int
     start_term: int
-    """Index and term of the entry before the first of `entries`."""
+    """The term of the entry at `start_index`, which is the entry just before the first of `entries`."""
     entries: list[Entry]
     """The log without gaps, and without entries that were replaced."""
     notes: list[tuple[str, dict[str, Any]]]
-    """Log events, as `(name, fields)`."""
+    """Events for the caller to log, such as a torn last batch, as `(name, fields)`."""
 
     @property
     def last_index(self) -> int:
         """The index of the last entry, or of the snapshot if no entry follows it.
 
-        A store that is above it belongs to another log. So does one below `start_index` without a snapshot to install.
+        A store whose applied index is higher does not belong to this log. Neither does a store below `start_index`,
+        unless there is a snapshot to install.
         """
         return self.start_index + len(self.entries)
 
@@ -64,7 +66,7 @@ class Recovery:
         return None if self.snapshot is None else (self.snapshot.index, self.snapshot.term)
 
     def check_store(self, applied: int) -> None:
-        """Raise `DamageError` if a store that has applied so much does not belong to this log.
+        """Raise `DamageError` if a store whose applied index is `applied` cannot belong to this log.
 
         The log must reach back to what the store holds, and the store must not be ahead of its log (S3).
         """
@@ -76,7 +78,7 @@ class Recovery:
 
 
 def read_log(disk: Disk, directory: Path, member: int) -> Recovery:
-    """Return what the log in `directory` holds, and change nothing. Raises as `recover`."""
+    """Return the contents of the log in `directory`, without changing any file. Raises the same errors as `recover`."""
     replay = _Replay()
     _read_all(disk, directory, member, _numbers(disk.list(directory)), replay)
     return replay.result()
@@ -104,7 +106,7 @@ def recover(
     last = _read_all(disk, directory, member, _numbers(names), replay)
     files = SegmentFiles(disk, directory, segment_bytes)
     files.keep_spares(names)
-    # If the last process was killed, its last changes of file names may not be durable yet.
+    # If the previous process was killed, its last renames and removals in this directory may not be durable yet.
     disk.sync_directory(directory)
     if last is None:
         wal = Wal(files, member, salt)
@@ -131,7 +133,7 @@ def recover(
 def is_unused(disk: Disk, directory: Path) -> bool:
     """Return True if no vote, term or entry was ever synced to the log in `directory`, which may be missing.
 
-    The member has promised nothing then, and may still get another id.
+    Such a member has made no promises to its peers, so its member id can still be changed.
     """
     if not disk.exists(directory):
         return True
@@ -140,14 +142,15 @@ def is_unused(disk: Disk, directory: Path) -> bool:
         return not segments
     file = disk.open(directory / segments[0])
     try:
-        # Batches come after the header, and the second is written only when the first is synced.
+        # The log is unused if the block after the header is all zeros. No later block needs checking, because a second
+        # batch is written only after the first is synced.
         return not any(file.read(WAL_BLOCK_BYTES, WAL_BLOCK_BYTES))
     finally:
         file.close()
 
 
 def clear(disk: Disk, directory: Path) -> None:
-    """Remove an unused log, because its header names the member that it was made for."""
+    """Delete the files of an unused log. Its header holds the member id, so it cannot be kept when that id changes."""
     if not disk.exists(directory):
         return
     for name in disk.list(directory):
@@ -167,7 +170,8 @@ def _read_all(disk: Disk, directory: Path, member: int, numbers: list[int], repl
         file = disk.open(path)
         try:
             if file.size() > WAL_SEGMENT_BYTES:
-                # Damage can make a file larger than the memory.
+                # Check the size against the header before reading the whole file, because a damaged file can be larger
+                # than memory.
                 read_header(path, file.read(0, WAL_BLOCK_BYTES), file.size())
             contents = read_segment(path, file.read(0, file.size()))
         finally:
@@ -223,7 +227,7 @@ def _repair_tail(disk: Disk, last: Contents) -> File:
 
 @define
 class _Replay:
-    """The log so far, while segments are read."""
+    """Accumulates the log's entries and hard state while recovery reads the segments in order."""
 
     shape: LogShape = field(factory=LogShape)
     segments: deque[SegmentInfo] = field(factory=deque)
@@ -234,7 +238,7 @@ class _Replay:
     _notes: list[tuple[str, dict[str, Any]]] = field(factory=list)
 
     def add(self, contents: Contents) -> None:
-        """Add the next segment."""
+        """Replay the batches of the next segment. Raises `DamageError` if they do not continue the log."""
         header = contents.header
         log_end = (header.last_index, header.last_term)
         if not self.segments:
@@ -264,8 +268,9 @@ class _Replay:
                 self._start_at(batch.snapshot.index, batch.snapshot.term)
         entries = batch.entries
         if entries and entries[0][0] <= self.shape.start_index:
-            # The entries replace some of a released segment. The term of the entry before them is gone with it, so the
-            # first of them becomes the start. The store has synced all of this.
+            # These entries overwrite entries of a segment that has been released, so the term of the entry before them
+            # is unknown. Use the first of them as the log's starting point instead. Dropping its data is safe, because
+            # the store had synced it before the segment was released.
             self._start_at(*entries[0][:2])
             entries = entries[1:]
         if entries:
@@ -278,7 +283,7 @@ class _Replay:
         self._entries.clear()
 
     def note_tail(self, last: Contents) -> None:
-        """Add a log event if the end is torn."""
+        """Add a `wal.tail.torn` log event if the last segment ends in a partly written batch."""
         if last.is_torn:
             fields = {"file": str(last.path), "offset": last.end, "bytes": last.dirty_end - last.end}
             self._notes.append(("wal.tail.torn", fields))

@@ -85,7 +85,7 @@ class Header:
     last_term: int
 
     def encode(self) -> bytes:
-        """Return the block."""
+        """Encode the header as one block, including the magic bytes and the checksum."""
         state = self.hard_state
         fields = _FIELDS.pack(
             self.number,
@@ -137,22 +137,27 @@ class Contents:
     batches: list[Batch]
     end: int
     dirty_end: int
-    """All bytes from here on are zero. It is `end` if nothing follows the last batch."""
+    """The offset from which the rest of the file is all zeros. It equals `end` if nothing follows the last valid
+    batch."""
     later: int | None
     """The offset of a valid batch after an invalid one, if there is one."""
     is_torn: bool
-    """True if the bytes at `end` look like the start of a batch of this segment."""
+    """True if the bytes at `end` look like the start of a batch of this segment, which means that a write was
+    interrupted."""
 
     @property
     def last_batch(self) -> tuple[int, int]:
-        """Number and CRC of the last batch, in this segment or before it."""
+        """The number and CRC of this segment's last batch or, if it has none, of the last batch before this segment."""
         if self.batches:
             return self.batches[-1].number, self.batches[-1].crc
         return self.header.previous_batch, self.header.previous_crc
 
 
 def read_header(path: object, block: bytes, size_bytes: int) -> Header:
-    """Return the header of a file that begins with `block`. Raises `DamageError` if it, or the size, is wrong."""
+    """Decode the segment header in `block`.
+
+    Raises `DamageError` if it is invalid, or disagrees with the file's size.
+    """
     header = Header.decode(block, path)
     if size_bytes != header.segment_bytes:
         raise damage(path, 0, f"the file has {size_bytes} bytes, but its header says {header.segment_bytes}")
@@ -206,7 +211,8 @@ def _read(path: object, view: memoryview, offset: int, header: Header) -> Batch 
 
 
 def _find_later(path: object, view: memoryview, header: Header, end: int, dirty_end: int) -> int | None:
-    # A batch begins with a length and a segment number. So none can begin in the zeros that fill most of a segment.
+    # Search only up to `dirty_end`. A batch starts with a nonzero length and segment number, so none can start in the
+    # trailing zeros that fill most of a segment.
     last = min(dirty_end, len(view) - WAL_BLOCK_BYTES + 1)
     for offset in range(end + WAL_BLOCK_BYTES, last, WAL_BLOCK_BYTES):
         if names_segment(view, offset, header.number) and _read(path, view, offset, header) is not None:

@@ -70,10 +70,10 @@ class LogShape:
         self.last_index = entries[-1][0]
 
     def install(self, snapshot: SnapshotMark) -> bool:
-        """Add a snapshot. Return False if it replaces the log.
+        """Account for an installed snapshot. Return True if the log is kept, and False if the snapshot replaces it.
 
-        S6: the log is kept only if it holds the snapshot's index at the snapshot's term, or starts after it. What lies
-        before the start was committed, so any later snapshot has it.
+        S6: the log is kept only if it holds the snapshot's index at the snapshot's term, or starts after that index.
+        Entries before the log's start were committed, so they cannot conflict with a snapshot.
         """
         if snapshot.index < self.start_index or self.term(snapshot.index) == snapshot.term:
             return True
@@ -83,7 +83,7 @@ class LogShape:
         return False
 
     def release(self, index: int) -> None:
-        """Move the start up to `index`, or to the end of the log if that comes first."""
+        """Forget the entries up to `index`, by moving the log's start there, but not beyond its last entry."""
         index = min(index, self.last_index)
         term = self.term(index)
         if term is None:

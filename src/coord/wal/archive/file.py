@@ -34,7 +34,8 @@ ARCHIVE_FORMAT: Final = 1
 MAGIC: Final = b"coord-archive\r\n"
 _FRAME: Final = Struct(">II")
 _CHUNK_BYTES_MAX: Final = 2 * (ARCHIVE_CHUNK_BYTES + WAL_BATCH_BYTES_MAX)
-"""The last entry of a chunk can exceed its size. The rest is for lengths and terms."""
+"""The largest chunk length that a reader accepts. A chunk's last entry can take it beyond `ARCHIVE_CHUNK_BYTES`, and
+the factor of 2 leaves room for the lists of lengths and terms."""
 
 Fingerprint = tuple[int, int]
 """Term of an entry, and the CRC32C of its data or 0 if that is not known."""
@@ -44,7 +45,7 @@ Read = Callable[[int], bytes]
 
 @frozen
 class Origin:
-    """Where the entries of a file are from."""
+    """Identifies the cluster and the member that wrote an archive file."""
 
     cluster_id: int
     member: int
@@ -52,10 +53,11 @@ class Origin:
 
 @frozen
 class EntryChunk:
-    """Consecutive entries, at least one.
+    """One or more consecutive log entries, as stored together in an archive file.
 
-    `time_ms` is the Unix time at which the node archived them, so none was proposed later. `revision` is that of the
-    store after the last one, or 0 if the node did not know it. `before` is the `fingerprint` of the entry before them.
+    `time_ms` is the Unix time at which the node archived them, so none was proposed later. `revision` is the store's
+    revision after the last entry, or 0 if the node did not know it. `before` is the `fingerprint` of the entry that
+    precedes the chunk.
     """
 
     time_ms: int
@@ -75,33 +77,33 @@ class EntryChunk:
 
 
 def fingerprint(entry: Entry) -> Fingerprint:
-    """Return what the next chunk says of an entry, so that parts of different logs are not put together."""
+    """Return the entry's term and checksum. The next chunk stores them, so that diverged logs are never joined."""
     return entry[1], crc32c(entry[2])
 
 
 def fingerprints_match(one: Fingerprint, other: Fingerprint) -> bool:
-    """Return True if both can be of the same entry, at the same index.
+    """Return True if two fingerprints for the same index can belong to the same entry. A checksum of 0 matches any.
 
-    The term alone would do (Log Matching, thesis §3.5), but for a single node whose data directory was rolled back to
-    an older copy: it can use a term again.
+    Comparing terms is normally enough (Log Matching, thesis §3.5). The checksum covers a single node whose data
+    directory was rolled back to an older copy, because such a node can reuse a term.
     """
     return one[0] == other[0] and (one[1] == other[1] or not one[1] or not other[1])
 
 
 def encode_head(origin: Origin) -> bytes:
-    """Return the beginning of a file."""
+    """Return the bytes that start an archive file: the magic string and the header chunk."""
     return MAGIC + _frame(encode(["head", ARCHIVE_FORMAT, origin.cluster_id, origin.member]))
 
 
 def encode_chunk(chunk: EntryChunk) -> bytes:
-    """Return a chunk as it stands in a file."""
+    """Encode a chunk for an archive file, including its length and checksum."""
     entries = chunk.entries
     terms = [[term, len(list(group))] for term, group in groupby(entries, itemgetter(1))]
     sizes = [len(data) for _, _, data in entries]
     facts = (chunk.time_ms, chunk.revision, chunk.first_index, chunk.before, terms)
     head = [encode(fact) for fact in facts]
     lengths = encode(struct_pack(f">{len(sizes)}I", *sizes))
-    # The same bytes as from `encode`, but the entries are copied only once.
+    # Assemble the CBOR array by hand. The result is what `encode` would produce, but the entries are copied only once.
     return _frame(array_head(7), *head, lengths, bytes_head(sum(sizes)), *[data for _, _, data in entries])
 
 
@@ -114,17 +116,21 @@ def _frame(*payload: bytes) -> bytes:
 
 @define
 class ArchiveFile:
-    """Reads a file from its beginning. `name` is for errors. Call `origin` first, then `chunks`."""
+    """Parses an archive file from its beginning. Call `origin` first, then `chunks`.
+
+    `name` is used only in error messages.
+    """
 
     read: Read
     name: str
     offset: int = 0
-    """The end of what was read and is good."""
+    """The file offset up to which everything has been read and found valid."""
 
     def origin(self) -> Origin:
-        """Return where the file is from.
+        """Read the file's header, and return the cluster and member that wrote it.
 
-        Raises `DamageError` if it is cut off, damaged or no archive, and `DataDirError` if a newer release wrote it.
+        Raises `DamageError` if the file is truncated, damaged or not an archive, and `DataDirError` if a newer release
+        wrote it.
         """
         magic = self.read(len(MAGIC))
         if magic != MAGIC:

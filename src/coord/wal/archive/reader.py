@@ -1,4 +1,4 @@
-"""Reads the entries after a backup from an archive. What one member's files lack, those of another can have."""
+"""Reads the archived entries that follow a backup. Gaps in one member's files are filled from other members' files."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from coord.wal.archive.writer import FileName, list_files
 
 @define
 class ArchiveReader:
-    """The files of one cluster in a directory. They are only read."""
+    """Gives read-only access to the archive files of one cluster in a directory."""
 
     directory: Path
     cluster_id: int
@@ -32,11 +32,11 @@ class ArchiveReader:
 
     @property
     def is_empty(self) -> bool:
-        """True if there is nothing of this cluster."""
+        """True if the directory has no archive file of this cluster."""
         return not any(map(self._belongs, self._files))
 
     def after(self, index: int, term: int) -> Iterator[EntryChunk]:
-        """Yield what follows an entry, without gaps, as far as any member has it."""
+        """Yield the entries after `(index, term)` in chunks, without gaps, as far as any member has archived them."""
         before = (term, 0)
         has_more = True
         while has_more:
@@ -57,7 +57,7 @@ class ArchiveReader:
                     break
 
     def before(self, index: int) -> Iterator[EntryChunk]:
-        """Yield chunks that a member has shortly before an entry, up to the one with the entry."""
+        """Yield the chunks of one file that may contain `index`, up to the chunk that holds that entry."""
         for name in self._candidates(index)[:1]:
             for chunk in self._read(name):
                 if chunk.first_index > index:
@@ -65,7 +65,7 @@ class ArchiveReader:
                 yield chunk
 
     def first_after(self, index: int) -> int:
-        """Return the first entry after a missing one, or 0 if there is none."""
+        """Return the index at which the archive resumes after the missing entry `index`, or 0 if it does not."""
         found = [
             next((name.first_index for name in self._files if name.first_index > index and self._belongs(name)), 0)
         ]
@@ -75,11 +75,11 @@ class ArchiveReader:
         return min(filter(None, found), default=0)
 
     def _candidates(self, index: int) -> list[FileName]:
-        """Return the files that can have this entry: two of each member at most, the best ones first."""
+        """Return the files that may contain the entry `index`: at most two per member, the most recent ones first."""
         files = [name for name in self._files if name.first_index <= index]
         found: dict[str, FileName] = {}
-        # After a data directory was rolled back to an older copy, indexes come again, and the newest file counts. But a
-        # clock can go back too.
+        # For each member, take the newest file by timestamp, because indexes repeat after its data directory was rolled
+        # back to an older copy. Also take the file with the highest first index, because the clock may have gone back.
         for order in (attrgetter("name"), attrgetter("first_index")):
             members: set[int] = set()
             for name in sorted(files, key=order, reverse=True):
@@ -117,7 +117,7 @@ class ArchiveReader:
 
 
 def _entries_after(chunk: EntryChunk, index: int, before: Fingerprint) -> EntryChunk | None:
-    """Return the entries of a chunk that follow an entry, or None if they do not."""
+    """Return the part of `chunk` after `index`, or None after a gap or if `before` does not match."""
     known = index + 1 - chunk.first_index
     if known < 0 or not fingerprints_match(before, fingerprint(chunk.entries[known - 1]) if known else chunk.before):
         return None

@@ -38,14 +38,14 @@ def file_name(time_ms: int, first_index: int, member: int) -> str:
 
 
 def list_files(disk: Disk, directory: Path) -> list[FileName]:
-    """Return the files of an archive by their first entries. Other files are left out."""
+    """Return the archive files in `directory`, sorted by their first index. Files with other names are ignored."""
     matches = map(_NAME.fullmatch, disk.list(directory))
     files = [FileName(match[0], int(match[1]), int(match[2], 16)) for match in matches if match]
     return sorted(files, key=lambda file: (file.first_index, file.name))
 
 
 def open_file(disk: Disk, path: Path) -> tuple[File, ArchiveFile]:
-    """Open a file for reading. The caller closes the first of the two."""
+    """Open an archive file, and return the raw file and a parser for it. The caller must close the raw file."""
     file = disk.open(path)
     return file, ArchiveFile(sequential_reader(file), str(path))
 
@@ -68,7 +68,7 @@ def _end_of(disk: Disk, path: Path, origin: Origin) -> tuple[int, int] | None:
             for chunk in archive.chunks():
                 end = chunk.entries[-1][:2]
     except (DamageError, DataDirError):
-        pass  # a torn end, or a file of a later release; the node goes on in a new file
+        pass  # The file has a torn end, or is from a later release. The node will continue in a new file.
     finally:
         file.close()
     return end
@@ -90,7 +90,8 @@ class ArchiveWriter:
     def write(self, origin: Origin, chunk: EntryChunk) -> None:
         """Write a chunk and sync it. After a `DiskError`, it may be written again, and then begins a new file."""
         if self._file is not None and (self._is_full(origin, chunk.time_ms) or not self.disk.exists(self._file.path)):
-            # Somebody may have removed the file. What is written to it then would be lost.
+            # Start a new file if this one is full, or if somebody has deleted it, since further writes to it would be
+            # lost.
             self.close()
         data = encode_chunk(chunk)
         try:
@@ -124,7 +125,8 @@ class ArchiveWriter:
         file = self.disk.create(path)
         try:
             file.write_synced(0, (head, data))
-            # S4: the log drops these entries when this returns, so the name must last too.
+            # S4: the WAL may drop these entries once this returns, so the new file's directory entry must be durable
+            # too.
             self.disk.sync_directory(self.directory)
         except DiskError:
             file.close()
