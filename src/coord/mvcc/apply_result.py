@@ -1,4 +1,4 @@
-"""The result of applying an entry: answers, events, and what other actors must learn."""
+"""The result of applying a log entry: answers for clients, watch events, and changes that the node must react to."""
 
 from __future__ import annotations
 
@@ -17,34 +17,33 @@ from coord.types import EventType
 _PUT = int(EventType.PUT)
 
 Answer = tuple[int, bool, bytes]
-"""`(revision, ok, payload)`, as it is recorded (S18) and sent.
+"""The answer to a write, as `(revision, ok, payload)`. It is sent to the client, and recorded for retries (S18).
 
-`payload` is the encoded result, or the encoded `null, error` of coord.cddl's `reply`. So a reply is `head + id +
-revision + payload`.
-"""
+`payload` is the encoded result, or the encoded `null, error` of coord.cddl's `reply`. So a reply can be built by
+concatenating `head + id + revision + payload`."""
 
 Note = tuple[str, dict[str, Any]]
 """A log event, as `(name, fields)`."""
 
 RawEvent = tuple[bytes, int, bytes, Position | None]
-"""`(key, type, record, previous)`: the `EventType`, the encoded key-value, and the position of the key's last record,
-if the key existed."""
+"""A watch event, as `(key, type, record, previous)`: the key, the `EventType`, the encoded key-value, and the position
+of the key's previous record, or None if the key did not exist."""
 
 
 @define
 class PutRun:
-    """Plain puts that were applied together, each with its own revision, from `first` on.
+    """A batch of plain puts that were applied together. Each has its own revision, counting up from `first`.
 
-    Answers and events are made on demand. Most members never need them.
+    Answers and events are built on demand, because most members never need them.
     """
 
     first: int
     keys: Sequence[bytes]
     values: Sequence[bytes]
-    """The values to put. There can be more than were applied."""
+    """The values to put. If a put failed, this is longer than `records`, which has only the applied puts."""
     records: list[bytes]
     old_states: list[bytes | None]
-    """What the index held for each key before."""
+    """For each put, the key's packed state in the index before the put, or None if the index did not have the key."""
 
     def answers(self) -> list[Answer]:
         """Return the answer to each put."""
@@ -60,10 +59,10 @@ class PutRun:
 
 
 class Changes(Sequence[RawEvent]):
-    """The events of one write, which share a revision. They too are made on demand.
+    """The watch events of one write, which share a revision. They are built on demand.
 
-    One write can delete millions of keys. So it has one flat list, and no tuple for each key: that would take three
-    times the memory, and the event loop would stall while they are freed (S39).
+    One write can delete millions of keys. So the changes are kept in one flat list, and not as a tuple per key. Tuples
+    would take three times the memory, and the event loop would stall while they are freed (S39).
     """
 
     __slots__ = ("items", "revision")
@@ -71,11 +70,11 @@ class Changes(Sequence[RawEvent]):
     def __init__(self, revision: int, items: list[Any]) -> None:
         self.revision = revision
         self.items = items
-        """Four items for each change: key, type, record, and what the index held for the key before.
+        """A flat list with four items per change: the key, the event type, the record, and the key's previous packed
+        state in the index.
 
-        For a copied value, a function stands in for the record and reads it (`Writer.put_copy`). So take the events
-        before compaction removes their revision.
-        """
+        For a put with `ignore_value`, the record may be a function that reads it from the store (`Writer.put_copy`). So
+        the events must be read before compaction removes their revision."""
 
     def __len__(self) -> int:
         return len(self.items) >> 2
@@ -102,7 +101,8 @@ class Changes(Sequence[RawEvent]):
         key, kind, record, old = self.items[4 * sub : 4 * sub + 4]
         previous = _previous(old)
         if previous is not None and previous[0] == self.revision:
-            # As in etcd, `prev_kv` is the pair before the revision, not before the change.
+            # The key changed more than once in this revision. As in etcd, `prev_kv` is its value before the whole
+            # revision, so follow the chain back.
             previous = self._event(previous[1])[3]
         return key, kind, record if type(record) is bytes else record(), previous
 
@@ -121,42 +121,49 @@ class ApplyResult:
     index: int
     kind: int
     is_awaited: bool = True
-    """A client of this member waits for the answers."""
+    """True if a client connected to this member is waiting for the answers."""
     origin: int = 0
     number: int = 0
-    """How the origin recognizes the entry."""
+    """The number that the proposing member (`origin`) gave this entry, by which it finds the waiting requests."""
     time_ms: int = 0
-    """The Unix time of the member that took the writes."""
+    """The Unix time in the entry, from the clock of the member that received the writes."""
     outcomes: list[Answer | PutRun] = field(factory=list)
-    """A result above `ANSWER_BYTES_KEPT` is here only on the member that answers. The others have `AnswerGone`."""
+    """The outcome of each write, or of each batch of puts. A result larger than `ANSWER_BYTES_KEPT` is kept only on the
+    member that replies to the client. Other members have an `AnswerGone` error in its place."""
     changes: list[Changes | PutRun] = field(factory=list)
     leases_granted: list[tuple[int, int]] = field(factory=list)
-    """`(lease, ttl_s)`."""
+    """`(lease id, TTL in seconds)` of each lease that the entry granted."""
     leases_revoked: list[int] = field(factory=list)
     leases_kept: list[int] = field(factory=list)
-    """Leases that expired, but stay while the CORRUPT alarm is on."""
+    """Leases that expired but were not revoked, because the CORRUPT alarm is on."""
     leases_checkpointed: list[tuple[int, int]] = field(factory=list)
-    """`(lease, remaining_ms)`, or 0 for a checkpoint that was cleared."""
+    """`(lease id, remaining_ms)` of each lease checkpoint in the entry. A `remaining_ms` of 0 means that the checkpoint
+    was cleared."""
     compacted: int = 0
     """The new compacted revision, or 0. Physical compaction up to it may begin."""
     physical: list[int] = field(factory=list)
-    """Positions in `answers` of compactions that are answered only after the records are gone."""
+    """The positions in `answers` of compaction requests with the `physical` flag. Their replies are held back until the
+    compacted records have been removed."""
     alarms_changed: bool = False
     members_changed: bool = False
     auth_changed: bool = False
-    """A user may have lost a permission, so open watches must be checked again."""
+    """True if the entry changed users or roles. A user may have lost a permission, so open watches must be checked
+    again."""
     is_denied: bool = False
-    """A write was refused for lack of a permission."""
+    """True if a write in this entry was refused with "permission denied"."""
     importer: str = ""
-    """The user whose import has made these changes."""
+    """If the entry applied a part of an import, the user who started that import."""
     hash_request: HashRequest | None = None
-    """The leader asks all members to hash their state after this entry."""
+    """Set if the entry is the leader's request that all members hash their state at this point, to check for
+    corruption."""
     notes: list[Note] = field(factory=list)
-    """Every member logs these."""
+    """Log events from applying the entry, which every member logs."""
     notable: dict[int, list[Note]] | None = None
-    """By the position of a write's answer. Only the member that knows its client logs these."""
+    """Log events about individual writes, keyed by the write's position in `answers`. Only the member that received the
+    write logs them, because only it knows the client."""
     deletions: dict[int, list[Deletion]] = field(factory=dict)
-    """The same for deletes that may concern other clients."""
+    """Descriptions of deletes that may affect other clients, keyed by the write's position in `answers`. Only the
+    member that received the write logs them."""
 
     @property
     def answers(self) -> list[Answer]:
@@ -171,7 +178,10 @@ class ApplyResult:
 
     @property
     def events(self) -> list[tuple[int, Sequence[RawEvent]]]:
-        """The events of each revision, as `(revision, events)`. Those of one revision can be too many for a turn."""
+        """The watch events, as `(revision, events)` for each revision.
+
+        One revision can have too many events to handle without yielding to the event loop.
+        """
         events: list[tuple[int, Sequence[RawEvent]]] = []
         for change in self.changes:
             if isinstance(change, PutRun):

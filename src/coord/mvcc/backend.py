@@ -15,7 +15,7 @@ Position = tuple[int, int]
 
 
 class Table(StrEnum):
-    """Replicated state besides records, in small rows that are rewritten in place."""
+    """The tables for replicated state other than key-value records. Their rows are small, and rewritten in place."""
 
     META = "meta"
     LEASES = "leases"
@@ -30,7 +30,7 @@ class Table(StrEnum):
 
 
 def join_ends(records: Sequence[bytes | memoryview], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-    """See `Backend.join_ends`."""
+    """Concatenate each of `heads` with the last `size` bytes of its record. Backends use this for `join_ends`."""
     parts: list[bytes | memoryview] = [b""] * (2 * len(heads))
     parts[0::2] = heads
     parts[1::2] = [record[-size:] if size else b"" for record, size in zip(records, sizes, strict=True)]
@@ -38,7 +38,7 @@ def join_ends(records: Sequence[bytes | memoryview], heads: Sequence[bytes], siz
 
 
 class Backend(Protocol):
-    """Records by position, and rows by table.
+    """The state machine's storage: key-value records addressed by `(revision, sub)`, and tables of rows.
 
     A record is the CBOR of coord.cddl's `key-value`. It never changes, and only `remove` deletes it. Reads see all
     earlier writes, flushed or not.
@@ -57,9 +57,10 @@ class Backend(Protocol):
         """Return records that exist. This is faster than `read` for each."""
 
     def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-        """Return each head, followed by so many last bytes of a record that exists. They are copied only once.
+        """Concatenate each of `heads` with the last `size` bytes of the record at the matching position.
 
-        The positions are packed as in the key index, which is how the store spells them too.
+        The records must exist, and their bytes are copied only once. The positions are in the packed form of the key
+        index, which the store uses for its own keys too.
         """
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:
@@ -68,11 +69,11 @@ class Backend(Protocol):
     def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
         """Yield `(revision, sub, record)` from the position `(first, sub)` to the end of revision `last`, in order.
 
-        Take what is needed at once, without an await in between. The rest costs nothing.
+        Do not await while iterating. The scan is lazy, so stopping early costs nothing.
         """
 
     def check_record_count(self, found: int) -> None:
-        """Raise `DamageError` if a scan of all records, which found so many, has missed some."""
+        """Raise `DamageError` if the store should hold more records than the `found` that a full scan returned."""
 
     def put_row(self, table: Table, key: bytes, value: bytes | None) -> None:
         """Set a row, or delete it with None."""

@@ -21,12 +21,17 @@ ID_KEY: Final = Struct(">Q")
 """Ids as row keys. They are big-endian, so that rows sort by id."""
 _ALARM_KEY: Final = Struct(">QB")
 _IDS_KEY: Final = ID_KEY.pack(0)
-"""The row with the outgoing and the removed ids, and `requires_keys`. No member has id 0."""
+"""The key of the row in the members table that holds the outgoing ids, the removed ids and `requires_keys`. It cannot
+collide with a member's row, because no member has id 0."""
 
 
 @define
 class ClusterState:
-    """Members and alarms are written when they change, and the rest with the meta row at a flush."""
+    """The cluster's id, version, members, alarms and compacted revision.
+
+    Members and alarms are written to the backend when they change. The other fields are saved in the meta row at each
+    flush.
+    """
 
     cluster_id: int = 0
     version: int = 1
@@ -49,7 +54,7 @@ class ClusterState:
 
     @property
     def membership(self) -> Membership:
-        """All that an entry of members sets."""
+        """The complete membership, in the form in which a membership entry of the log sets it."""
         return Membership(tuple(self.members.values()), self.outgoing, self.removed, self.requires_keys)
 
     def set_membership(self, membership: Membership, backend: Backend) -> None:
@@ -64,7 +69,7 @@ class ClusterState:
             backend.put_row(Table.MEMBERS, key, row)
 
     def change_alarm(self, backend: Backend, action: int, member: int, alarm: int) -> list[Alarm]:
-        """Raise or clear alarms, and return those that changed. Member 0 and alarm NONE mean all."""
+        """Raise or clear alarms, and return those affected. When clearing, member 0 and alarm NONE match all."""
         if action == AlarmAction.ACTIVATE:
             if (member, alarm) in self.alarms:
                 return [(member, alarm)]
@@ -103,12 +108,12 @@ class ClusterState:
 
 
 def members_in(rows: Iterable[tuple[bytes, bytes]]) -> list[Member]:
-    """Return the members in rows of their table."""
+    """Decode the members from the rows of the members table."""
     return [Member.from_wire(decode_trusted(row)) for key, row in rows if key != _IDS_KEY]
 
 
 def requires_keys_in(rows: Iterable[tuple[bytes, bytes]]) -> bool:
-    """Return whether rows of the members' table say that only registered keys count."""
+    """Return the `requires_keys` flag from the members table: whether certificates need a registered key."""
     return any(Membership.from_wire([(), *decode_trusted(row)]).requires_keys for key, row in rows if key == _IDS_KEY)
 
 

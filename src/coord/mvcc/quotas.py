@@ -1,8 +1,12 @@
-"""Quotas on prefixes (S53): each counts the current keys below its prefix, with their bytes and those of their values.
+"""Quotas on key prefixes (S53). Each limits the number of live keys under a prefix, and their size with values.
 
-A new quota counts the keys that exist in steps, one for each entry, so that other requests come in between (S39). Its
-`cursor` is replicated state. A change below the cursor is counted when it is made, and any other when a step gets
-there. So all members have the same count after each entry, and it is never above the true use.
+A new quota counts the existing keys in steps, one per log entry, so that other requests are served in between (S39).
+Its `cursor` marks the progress, and is replicated state. A change to a key below the cursor is counted when it is made,
+and any other when the count reaches that key. So all members have the same count after each entry, and it never exceeds
+the true usage.
+
+Writes for locks, queues and jobs may exceed a full quota by a bounded "allowance", so that workers can still drain a
+queue.
 """
 
 from __future__ import annotations
@@ -36,30 +40,35 @@ from coord.protocol.features import LASTING_BYTES
 from coord.protocol.intervals import prefix_interval
 
 COUNT_KEYS = 4_096
-"""How many keys a step counts, in about 4 ms. A change needs a cluster version. Simulators lower it."""
+"""How many existing keys a new quota counts per log entry, which takes about 4 ms. All members must agree on this, so
+changing it needs a new cluster version. Simulators lower it."""
 _ABOVE_PREFIXES: Final = b"\xff" * 256
 
 
 @define
 class Measure:
-    """The bytes of a quota, or its keys."""
+    """The limit and usage of one dimension of a quota: either bytes or the number of keys."""
 
     limit: int = 0
-    """0 is none."""
+    """The most that may be used, or 0 for no limit."""
     used: int = 0
     borrowed: int = 0
-    """How much of the allowance is taken. `used - limit` would not do: a quota can be set far below the use."""
+    """How much of the allowance, the headroom above the limit for locks and queue workers, is in use. It cannot be
+    computed as `used - limit`, because a quota can be set far below the current usage."""
 
     def exceeds(self, added: int) -> bool:
-        """Return True if this is growth that ends above the limit."""
+        """Return True if `added` is positive and would take the usage above the limit."""
         return added > 0 and 0 < self.limit < self.used + added
 
     def can_borrow(self, added: int, allowance_min: int, share: float) -> bool:
-        """Return True if what is left of a share of the allowance is enough."""
+        """Return True if `added` fits into the fraction `share` of the allowance, the headroom above the limit."""
         return self._borrowed_with(added) <= share * max(self.limit * ALLOWANCE_RATIO, allowance_min)
 
     def add(self, added: int, *, borrows: bool) -> None:
-        """Count a change. What shrinks gives the allowance back first."""
+        """Add `added` to the usage. With `borrows`, growth above the limit is charged to the allowance.
+
+        A negative change pays back the allowance first.
+        """
         if self.limit and (borrows or added < 0):
             self.borrowed = self._borrowed_with(added)
         self.used += added
@@ -70,16 +79,19 @@ class Measure:
 
 @define(eq=False)
 class Quota:
-    """The limits of a prefix, and its use."""
+    """The limits of one key prefix, and its current usage."""
 
     prefix: bytes
     size: Measure = field(factory=Measure)
     keys: Measure = field(factory=Measure)
     cursor: bytes | None = b""
-    """The keys from here on are not counted yet. None if all are."""
+    """The key at which the initial count of existing keys continues, or None once that count is complete."""
 
     def check(self, added_bytes: int, added_keys: int, share: float = 0.0) -> None:
-        """Raise `QuotaExceeded` if a write may not add so much. It may use that `share` of the allowance."""
+        """Raise `QuotaExceeded` if a write may not add this many bytes and keys.
+
+        `share` is the fraction of the allowance, the headroom above the limit, that the write may use.
+        """
         may_borrow = share and added_bytes <= ALLOWANCE_WRITE_BYTES
         for unit, measure, added, least in (
             ("bytes", self.size, added_bytes, QUOTA_ALLOWANCE_BYTES_MIN),
@@ -97,31 +109,31 @@ class Quota:
                 )
 
     def to_row(self) -> list[Any]:
-        """Return all its state but the prefix."""
+        """Return the quota's limits, usage and cursor, as they are stored. The prefix is the row's key."""
         size = self.size
         keys = self.keys
         return [[size.limit, size.used, size.borrowed], [keys.limit, keys.used, keys.borrowed], self.cursor]
 
     def to_wire(self) -> list[Any]:
-        """Return `quota` of coord.cddl."""
+        """Return the quota in the wire format, which is `quota` in coord.cddl."""
         return [self.prefix, self.size.used, self.keys.used, self.size.limit, self.keys.limit, self.cursor is not None]
 
 
 @define
 class Quotas:
-    """All quotas. Prefixes can be nested, and a key counts for each quota above it."""
+    """All quotas. Prefixes can be nested, and a key counts towards every quota whose prefix it starts with."""
 
     backend: Backend
     index: KeyIndex
     budget: SliceBudget
     by_prefix: dict[bytes, Quota] = field(factory=dict)
     counting: set[bytes] = field(factory=set)
-    """The prefixes whose count is not finished."""
+    """The prefixes of the quotas that are still counting their existing keys."""
     refusals: int = 0
     """How many writes were refused since the start. This is for metrics only."""
     _bounds: list[bytes] = field(factory=list)
     _above: list[tuple[Quota, ...]] = field(factory=lambda: [()])
-    """The quotas of a key are `_above[bisect(_bounds, key)]`, the outermost first."""
+    """A lookup table: `_above[bisect(_bounds, key)]` gives the quotas that apply to `key`, shortest prefix first."""
     _dirty: dict[bytes, Quota] = field(factory=dict)
     _reserved_bytes: int = 0
     _reserved_keys: int = 0
@@ -141,11 +153,11 @@ class Quotas:
         self._dirty = {}
 
     def copy(self) -> list[Any]:
-        """Return all state, equally on all members."""
+        """Return the state of all quotas, sorted so that it is identical on all members, for the hash check."""
         return [[prefix, *self.by_prefix[prefix].to_row()] for prefix in sorted(self.by_prefix)]
 
     def change(self, prefix: bytes, bytes_max: int, keys_max: int) -> None:
-        """Set the limits of a prefix. Without any, remove its quota. Raises `ApiError`, and then changes nothing."""
+        """Set the limits of a prefix, or remove its quota if both are 0. On `ApiError`, nothing has changed."""
         quota = self.by_prefix.get(prefix)
         if not bytes_max and not keys_max:
             if quota is None:
@@ -172,7 +184,7 @@ class Quotas:
         self._sort()
 
     def count_step(self) -> None:
-        """Count the next keys of the first quota that needs it."""
+        """Count the next batch of existing keys for the first quota whose initial count is incomplete."""
         if self.counting:
             self._count_step(self.by_prefix[min(self.counting)])
 
@@ -187,7 +199,7 @@ class Quotas:
         self.budget.work += len(keys) >> 2
 
     def _sort(self) -> None:
-        """Divide all keys into intervals with the same quotas."""
+        """Rebuild the lookup table, which divides the key space into intervals that have the same quotas."""
         bounds: list[bytes] = []
         above: list[tuple[Quota, ...]] = [()]
         for prefix in (*sorted(self.by_prefix), _ABOVE_PREFIXES):
@@ -195,7 +207,8 @@ class Quotas:
             while outer and not prefix.startswith(outer[-1].prefix):
                 end = prefix_interval(outer[-1].prefix)[1]
                 outer = outer[:-1]
-                assert end is not None  # or this prefix would begin with that one
+                # Only an all-0xff prefix has no end, and `prefix` would then have started with it.
+                assert end is not None
                 bounds.append(end)
                 above.append(outer)
             if prefix in self.by_prefix:
@@ -206,7 +219,10 @@ class Quotas:
         self.budget.work += len(bounds) >> 2
 
     def charge(self, writer: Writer, write: list[Any] | None, version: int) -> Steps[None]:
-        """Count the draft of a write. Raises `QuotaExceeded`, and then counts nothing. Without `write`, all fits."""
+        """Charge the writer's uncommitted changes to their quotas. On `QuotaExceeded`, nothing is charged.
+
+        If `write` is None, as for a part of an import, the limits are not enforced.
+        """
         sums = yield from self._sum(writer.growth())
         for quota, (added_bytes, added_keys, _, _) in sums.items():
             if write is not None and (quota.size.exceeds(added_bytes) or quota.keys.exceeds(added_keys)):
@@ -218,7 +234,10 @@ class Quotas:
                 self._dirty[quota.prefix] = quota
 
     def check_import(self, puts: Iterable[Sequence[Any]]) -> Steps[None]:
-        """Raise `QuotaExceeded` unless these puts fit. They are applied in parts, so what some free does not count."""
+        """Raise `QuotaExceeded` unless all puts of an import fit into the quotas.
+
+        An import is applied in parts, so space that some of its puts free is not credited to the others.
+        """
         for quota, (added_bytes, added_keys, _, _) in (yield from self._sum(map(self._most_growth, puts))).items():
             quota.check(added_bytes, added_keys)
 
@@ -228,7 +247,7 @@ class Quotas:
         return key, max(0, len(key) + len(value) - old_size), int(not old_size)
 
     def _sum(self, changes: Iterable[Growth]) -> Steps[dict[Quota, list[int]]]:
-        """Return the bytes and the keys that these add to each quota, and then the part that is below its cursor."""
+        """Total the changes per quota, as `[bytes, keys, bytes below its cursor, keys below its cursor]`."""
         sums: dict[Quota, list[int]] = {}
         for key, added_bytes, added_keys in changes:
             work = 1
@@ -244,10 +263,14 @@ class Quotas:
                 yield
         return sums
 
-    # Runs of plain puts. They are most writes, so these two make no call for a put.
+    # The fast path for batches of plain puts. These are most writes, so `reserve` and `count_run` avoid a Python
+    # function call per put.
 
     def reserve(self, run: Sequence[Any]) -> bool:
-        """Return True if a run of puts (coord.cddl) certainly fits, after all that were reserved since `count_run`."""
+        """Reserve quota for a batch of plain puts, and return True, if it certainly fits.
+
+        The estimate is conservative, and includes everything reserved since the last `count_run`.
+        """
         keys = run[1::2]
         added_bytes = self._reserved_bytes + sum(map(len, run[1:]))
         added_keys = self._reserved_keys + len(keys)
@@ -262,7 +285,7 @@ class Quotas:
         return True
 
     def count_run(self, puts: PutRun) -> None:
-        """Count puts that were reserved. Their quotas are below the limits, so nothing is borrowed."""
+        """Charge applied puts that `reserve` accepted. They fit within the limits, so no allowance is used."""
         self._reserved_bytes = self._reserved_keys = 0
         keys = puts.keys
         above = self._above
@@ -278,10 +301,11 @@ class Quotas:
 
 
 def _share_of_allowance(writer: Writer, write: list[Any], version: int) -> Steps[float]:
-    """Return how much of the allowance may be taken after a write.
+    """Return the fraction of the allowance, the headroom above a full quota, that this write may use.
 
-    A claim adds to the record of its item, which stays if the work fails. With all of the allowance, such records would
-    leave none for locks, for jobs, and for the claims that could drain the queue.
+    Only writes for locks, jobs and queues get any. Claiming a queue item enlarges the item's record, and that growth
+    stays if the work fails. So such writes get only a part of the allowance. Otherwise they could use it up, and leave
+    none for locks, for jobs, and for the claims that could drain the queue.
     """
     if not is_of_worker(write):
         return 0.0

@@ -1,6 +1,7 @@
-"""Records: the CBOR of coord.cddl's `key-value`, as it is stored and sent.
+"""Encodes and decodes records. A record is one version of one key, as the CBOR of coord.cddl's `key-value`.
 
-The record of a delete has version, create revision and lease 0, and an empty value.
+The same bytes are stored and sent to clients. The record of a delete has 0 as its version, create revision and lease,
+and an empty value.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from coord.codec import bytes_head, decode_trusted, uint
 _REVISIONS: Final = Struct(">BIBI")
 _REVISIONS_EARLY: Final = Struct(">BHBI")
 _VERSIONS: Final = tuple(uint(version) + b"\0" for version in range(1024))
-"""Encoded versions, followed by lease 0."""
+"""A lookup table with the CBOR of each small version number, followed by that of lease 0."""
 _HEADS: Final = tuple(b"\x86" + bytes_head(length) for length in range(256))
 
 Fields = tuple[bytes, int, int, int, int, bytes]
@@ -23,8 +24,9 @@ VALUE: Final = 5
 
 
 def encode_record(key: bytes, create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:
-    """Return the record. It equals the result of `codec.encode`, and takes a fifth of the time."""
-    # Most revisions of a store are in this range, where they are encoded as one byte and four bytes.
+    """Encode a key-value record. The result equals that of `codec.encode`, but takes a fifth of the time."""
+    # Most revisions are between 2¹⁶ and 2³², where CBOR uses a marker byte and four bytes. The later branches pack that
+    # case directly.
     if not 0x10000 <= mod < 0x100000000 or create < 0x100:
         revisions = uint(create) + uint(mod)
     elif create < 0x10000:
@@ -50,6 +52,6 @@ def encode_tombstone(key: bytes, mod: int) -> bytes:
 
 
 def decode_record(record: bytes) -> Fields:
-    """Return the fields of a record that a node encoded."""
+    """Decode a record into its fields. The bytes are trusted, so they must have been encoded by a node."""
     fields: Fields = tuple(decode_trusted(record))
     return fields

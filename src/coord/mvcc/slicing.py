@@ -1,6 +1,6 @@
-"""Divides the work of one entry into slices, so that the event loop can run in between (S39).
+"""Divides long work, such as applying a large entry, into slices between which the event loop can run (S39).
 
-Work is counted, not timed: the state machine has no clock. Where a slice ends changes no result.
+Work is counted, not timed, because the state machine has no clock. Where a slice ends never affects a result.
 """
 
 from __future__ import annotations
@@ -10,17 +10,18 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""Work that yields at the end of each slice, and returns its result."""
+"""A generator that does long work in slices. It yields after each slice so that the event loop can run, and returns the
+result."""
 
 SLICE_WORK = 1_000
-"""The work of a slice, which takes about 5 ms. To change or read a key counts 1, and so does each KiB. Simulators lower
-it, so that small entries are sliced too."""
+"""The work units in one slice, which takes about 5 ms. Changing or reading a key costs 1 unit, and so does each KiB of
+data. Simulators lower this, so that small entries are sliced too."""
 WRITE_WORK: Final = 2
-"""What a write costs besides its keys."""
+"""The fixed cost of one write in work units, on top of the cost of its keys."""
 
 
 class SliceBudget:
-    """Counts the work of the current slice."""
+    """Counts the work done since the last yield to the event loop, to decide when to yield again."""
 
     __slots__ = ("work",)
 
@@ -28,7 +29,7 @@ class SliceBudget:
         self.work = 0
 
     def should_yield(self, work: int = 0) -> bool:
-        """Count work. Return True if the slice is full, and begin the next."""
+        """Add `work` units. If the slice's budget is used up, reset it and return True: the caller should yield."""
         self.work += work
         if self.work < SLICE_WORK:
             return False

@@ -1,8 +1,8 @@
-"""Hashes of the replicated state besides the records: cluster, leases and client records.
+"""Hashes the replicated state other than key-value records: cluster state, leases, client records and users.
 
-The hash check compares them at one index, together with the hash of the records. A false alarm stops the whole cluster.
-So the hashes must depend neither on a member's history nor on its release. The hashed items are listed one by one. New
-state of a later release needs a hash of its own, after these.
+The corruption check compares these hashes between members at one log index, together with the hash of the records. A
+false alarm stops the whole cluster, so the hashes must depend neither on a member's history nor on its release. That is
+why the hashed fields are listed explicitly. State that a later release adds needs a hash of its own, after these.
 """
 
 from __future__ import annotations
@@ -26,29 +26,36 @@ from coord.mvcc.writes.exactly_once import ClientTable
 from coord.types import Holder
 
 PARTS: Final = ("cluster", "leases", "clients", "keys", "users")
-"""What the hashes of a member cover, in order. That of the keys is `StateMachine.hash_kv`, the last is `hash_users`."""
+"""The names of the hashes that a member reports, in order. "keys" is computed by `StateMachine.hash_kv`, "users" by
+`hash_users`, and the others by `digest_steps`."""
 _SLICE_ROWS: Final = 1_000
 _MODULUS: Final = 1 << 64
 _HASHER: Final = blake2b(digest_size=8)
-"""Copying it takes a third of the time of making a new one."""
+"""An empty hasher to copy, because copying takes a third of the time of constructing a new one."""
 _LEASE: Final = Struct(">4Q")
 _CLIENT: Final = Struct(">5Q")
 
 
 @frozen
 class StateCopy:
-    """The input of `digest_steps`. To copy 100 000 leases takes 3 ms."""
+    """A copy of the state at one moment, so that it can be hashed in steps while entries are applied.
+
+    Copying 100 000 leases takes 3 ms.
+    """
 
     cluster: bytes
     leases: Iterable[tuple[int, int, int, int]]
     clients: Iterable[tuple[int, int, int, int, int]]
     users: StoredAuth
     holders: dict[int, Holder]
-    """There are none below cluster version 3, so the hash of leases is then that of older releases."""
+    """The client that holds each lease. This is empty below cluster version 3, so the hash of leases then matches that
+    of older releases."""
     sessions: dict[int, str]
-    """The same holds below version 4."""
+    """The user of each lease that is a client session. This is empty below cluster version 4, so the hash then matches
+    that of older releases."""
     spilled: dict[bytes, LockNote]
-    """The same holds below version 6."""
+    """The lock notes that did not fit into their lease's row, by key. This is empty below cluster version 6, so the
+    hash then matches that of older releases."""
 
 
 def copy_state(
@@ -80,7 +87,7 @@ def copy_state(
         sorted(cluster.outgoing),
         sorted(cluster.removed),
     ]
-    # There are none below cluster version 4, so the hash is then that of older releases.
+    # Members have no registered keys below cluster version 4, so the hash then matches that of older releases.
     if keys := [[member.id, member.key] for _, member in sorted(cluster.members.items()) if member.key]:
         hashed += keys, cluster.requires_keys
     hashed += quotas.copy()

@@ -1,7 +1,8 @@
 """The permissions of all roles of one user, merged into intervals of keys.
 
-Each member checks each write, so the most frequent ones have a fast path of a few comparisons. What this does not allow
-is checked interval by interval, which costs ten times as much, and names the missing permission.
+Every member checks every write, so the most frequent requests have a fast path of a few comparisons. A request that the
+fast path does not allow is checked interval by interval in `store.py`. That costs ten times as much, and can name the
+missing permission.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ _DELETE: Final = int(Op.DELETE_RANGE)
 _RANGE: Final = int(Op.RANGE)
 _TXNS: Final = (int(Op.TXN), int(Method.TXN))
 _FEW: Final = 8
-"""In a longer branch, the puts are checked together."""
+"""In a transaction branch with more operations than this, the plain puts are checked together, by their lowest and
+highest key."""
 EVERYTHING: Final[Interval] = (b"", None)
 NOTHING: Final[Interval] = (b"", b"")
 
@@ -39,11 +41,14 @@ class MergedPermissions:
     is_root: bool = False
     gets: Interval = NOTHING
     puts: Interval = NOTHING
-    """The first interval of each. Most users have no other, so this is the fast path."""
+    """The first key interval that the user may write, just as `gets` is the first that the user may read. Most users
+    have only one, so the fast path checks just these."""
     _verified: dict[int, LeaseVersion] = field(factory=dict)
-    """Leases of which the user may write all keys up to a version."""
+    """A cache: for each lease, the `LeaseVersion` up to which the user was found to have write permission on all
+    attached keys."""
     _denied: tuple[int, bytes] = (0, b"")
-    """A lease, and a key that it had and that the user may not write. A repeated refusal then costs nothing."""
+    """The last refusal: a lease, and a key of it that the user may not write. While the key stays attached, repeating
+    the refusal needs no scan."""
 
     def add(self, kind: int, start: bytes, end: bytes | None) -> None:
         """Add a permission."""
@@ -54,26 +59,26 @@ class MergedPermissions:
             self.writes.add(start, end)
 
     def finish(self) -> MergedPermissions:
-        """Set up the fast path."""
+        """Prepare the fast path after the last `add`, and return `self`."""
         self.gets, self.puts = (EVERYTHING, EVERYTHING) if self.is_root else (self.reads.first, self.writes.first)
         return self
 
     def has(self, access: Access, start: bytes, end: bytes | None) -> bool:
-        """Return True if the user may do this with all keys of an interval."""
+        """Return True if the user has the permission `access` on all keys in `[start, end)`."""
         return self.is_root or (self.reads if access is Access.READ else self.writes).covers(start, end)
 
     def may_get(self, key: bytes) -> bool:
-        """Return True if the user may certainly read a key."""
+        """Return True if the fast path allows reading `key`. False means that the full check must decide."""
         start, end = self.gets
         return start <= key and (end is None or key < end)
 
     def may_put(self, least: bytes, most: bytes) -> bool:
-        """Return True if the user may certainly write all keys from `least` to `most`."""
+        """Return True if the fast path allows writing all keys from `least` to `most`. False is inconclusive."""
         start, end = self.puts
         return start <= least and (end is None or most < end)
 
     def may_write_lease(self, lease: int) -> bool:
-        """Return True if the user may write all keys of a lease. Only those that are new to it are checked."""
+        """Return True if the user may write all keys of a lease. Keys verified by earlier calls are skipped."""
         verified = self._verified.get(lease, NEVER)
         version = self.leases.version(lease)
         if verified == version:
@@ -111,12 +116,12 @@ class MergedPermissions:
         self._verified[lease] = version
 
     def allows(self, op: int, arguments: Sequence[Any]) -> bool:
-        """Return True if the user may certainly make this checked write or read."""
+        """Return True if the fast path allows this validated request. False means that the full check must decide."""
         count = len(arguments)
         if op == _PUT:
             if count > 2 and arguments[2] and not self.may_write_lease(arguments[2]):
                 return False
-            # `prev_kv` and `ignore_value` reveal the old value.
+            # `prev_kv` and `ignore_value` reveal the old value, so they need read permission too.
             if count > 3 and any(arguments[3:5]) and not self.may_get(arguments[0]):
                 return False
             return self.may_put(arguments[0], arguments[0])

@@ -23,7 +23,8 @@ _ROLE: Final = b"role/"
 _ISSUED: Final = b"issued/"
 _FEW_ITEMS: Final = 16
 _DEFERRED_ITEMS_MAX: Final = 64_000
-"""A flush encodes this many permissions in about 80 ms."""
+"""The most permissions or other items that may wait in deferred rows. It bounds the time of a flush, which encodes this
+many in about 80 ms."""
 
 
 @frozen
@@ -32,25 +33,26 @@ class User:
 
     generation: int
     password: str
-    """The hash, or empty for a user who can only log in by certificate."""
+    """The password's hash, or empty for a user who can only log in by certificate."""
     roles: tuple[str, ...] = ()
     old_generation: int = 0
-    """That of the old password, which is valid beside the new one; or 0 if there is none."""
+    """The generation of the previous password, which stays valid beside the new one during a rotation, or 0 if there is
+    none."""
     old_password: str = ""
     keys: frozenset[bytes] = frozenset()
-    """The registered keys of its certificates, as in `Member.key` (S52)."""
+    """The public keys of the certificates registered for this user, in the same form as `Member.key` (S52)."""
     limits: Limits = NO_LIMITS
 
     @property
     def passwords(self) -> dict[int, str]:
-        """The valid hashes, by generation."""
+        """The hashes of the user's valid passwords, by generation."""
         now = {self.generation: self.password}
         return {**now, self.old_generation: self.old_password} if self.old_generation else now
 
 
 @define
 class StoredAuth:
-    """All that the rows hold."""
+    """The complete state of authentication, as it is stored in the auth table."""
 
     is_enabled: bool = False
     revision: int = 1
@@ -61,7 +63,7 @@ class StoredAuth:
 
     @property
     def is_empty(self) -> bool:
-        """True if there is nothing that a release without users would have to know."""
+        """True if authentication is off and has no users or roles, so a release without users can take over."""
         return not (self.is_enabled or self.users or self.roles)
 
     def load(self, rows: Iterable[Row]) -> None:
@@ -81,13 +83,13 @@ class StoredAuth:
                 self.roles[name] = {(start, end): kind for start, end, kind in value}
 
     def rows(self) -> list[Row]:
-        """Return the rows in key order, without those of tokens."""
+        """Return the rows in key order, except those that record issued login tokens."""
         users = [(user_key(name), user_row(user)) for name, user in self.users.items()]
         roles = [(role_key(name), role_row(role)) for name, role in self.roles.items()]
         return sorted([state_row(self.is_enabled, self.revision, self.token_key), *users, *roles])
 
     def parts(self) -> Iterator[bytes]:
-        """Yield all state in parts. Together they are equal on all members."""
+        """Yield the whole auth state as chunks of bytes for hashing. All members produce the same bytes."""
         yield array_head(5) + b"".join(map(encode, (self.is_enabled, self.revision, self.token_key)))
         yield array_head(len(self.users))
         for name in sorted(self.users):
@@ -101,10 +103,10 @@ class StoredAuth:
 
 @define
 class RowWriter:
-    """Writes the rows of users and roles. A long one waits for the next flush.
+    """Writes the rows of users and roles to the backend. Large rows are deferred until the next flush.
 
-    S39: a row holds all permissions of a role, or all roles of a user. To encode it for each grant would take quadratic
-    time.
+    S39: a row holds all permissions of a role, or all roles of a user. Encoding it again for each grant would take
+    quadratic time.
     """
 
     backend: Backend
@@ -113,7 +115,7 @@ class RowWriter:
     _deferred_items: int = 0
 
     def put(self, key: bytes, items: int, make: Callable[[], bytes]) -> None:
-        """Set a row of so many items to what `make` returns, now or by the next `flush`."""
+        """Set a row to the result of `make`. If it has many `items`, defer that until the next `flush` at most."""
         self._cancel(key)
         self._deferred[key] = items, make
         self._deferred_items += items
@@ -129,7 +131,7 @@ class RowWriter:
         self.backend.put_row(Table.AUTH, key, None)
 
     def flush(self) -> None:
-        """Write the deferred rows."""
+        """Write the large rows whose encoding `put` has deferred."""
         for key in list(self._deferred):
             self._write(key)
 
@@ -183,13 +185,16 @@ def permission_list(role: Permissions) -> list[list[Any]]:
 
 
 def outlasts_restore(key: bytes) -> bool:
-    """Return False for the rows of logins and of join tokens. S52: hosts that are lost may know these."""
+    """Return True if an auth row is kept by a restore. Those of login tokens and join tokens are not.
+
+    S52: hosts of the old cluster may know these tokens.
+    """
     name = key.partition(b"/")[2].decode(errors="replace")
     return not key.startswith(_ISSUED) and parse_record(name) is None
 
 
 def with_token_key(key: bytes, row: bytes, token_key: bytes) -> bytes:
-    """Return a stored row with another key for tokens. Users, roles and `is_enabled` stay as they are."""
+    """Replace the token signing key in the auth state row, and return any other row unchanged."""
     if key != _STATE:
         return row
     is_enabled, revision, _ = decode_trusted(row)

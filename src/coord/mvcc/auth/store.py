@@ -1,7 +1,8 @@
-"""The auth store: users, roles and permissions. They are replicated rows, and every check depends on these alone (S15).
+"""The auth store: users, roles and permissions. Every check depends only on these replicated rows (S15).
 
-etcd's members once checked against caches of their own, and so came to hold different keys. Here, a user's permissions
-are merged from the rows when they are first needed, and follow each change that concerns the user.
+etcd once had a bug in which members checked writes against their own stale caches, and their data diverged. Here, a
+user's permissions are merged from the rows when they are first needed, and the result is updated or dropped with each
+change that affects the user.
 """
 
 from __future__ import annotations
@@ -50,34 +51,38 @@ from coord.protocol.user_limits import NO_LIMITS, Limits
 from coord.types import PermissionType
 
 ROOT: Final = "root"
-"""The user that must exist, and the role that may do everything."""
+"""The name of both the user that must exist before authentication is enabled, and the role that may do everything."""
 BACKUP: Final = "backup"
-"""The role that may read and save everything, and change nothing. A role that users have made under this name wins."""
+"""The built-in role that may read all keys and take snapshots, but change nothing. If users have created a role with
+this name, theirs is used instead."""
 _HIGH_KEY: Final = b"\xff" * 8
 _KEY_BYTES_SHOWN: Final = 64
 _FOR_ANY_NAME: Final = (Method.MEMBER_LIST, Method.ALARM_LIST)
-"""As in etcd, the name in a certificate need not be that of a user for these. Health checks have such certificates."""
+"""As in etcd, these requests are allowed for any certificate, even if its name is not that of a user. Health checks use
+such certificates."""
 _WIDENED_MAX: Final = 1_000
-"""A new permission is added to the merged permissions of this many users. Those of more users are dropped instead."""
+"""When a role gains a permission, the cached permissions of its users are updated in place, if there are at most this
+many. Otherwise the caches are dropped."""
 
 
 @frozen
 class Login:
-    """Who makes a request. `name` is empty for somebody who has not logged in.
+    """The identity behind a request. `name` is empty for a client that has not logged in.
 
-    `generation` is that of the password, or 0 if a certificate or another member vouches for the user.
+    `generation` identifies the password that was used. It is 0 if a certificate or another member vouches for the user.
     """
 
     name: str = ""
     generation: int = 0
     address: str = ""
     key: bytes = field(default=b"", eq=False)
-    """That of the certificate which vouches for the user. The login ends with it (S52)."""
+    """The public key of the certificate that authenticated the user. The login ends when that key is no longer
+    registered (S52)."""
 
 
 ANONYMOUS: Final = Login()
 SYSTEM: Final = Login("\0")
-"""The node itself. No user can have this name."""
+"""The identity of the node's own requests. No user can have this name."""
 
 
 def _failed(text: str) -> ApiError:
@@ -95,12 +100,12 @@ def is_auth_error(error: ApiError) -> bool:
 
 
 def invalid_token() -> ApiError:
-    """Return the error for a login that has ended."""
+    """Return the error for a login token that is no longer valid."""
     return Unauthenticated("etcdserver: invalid auth token: log in again, with the present password")
 
 
 def unregistered_key(name: str) -> ApiError:
-    """Return the error for a certificate whose key does not count. Clients know it by "takes no certificate"."""
+    """Return the error for a certificate with an unregistered key. Clients match on "takes no certificate"."""
     return Unauthenticated(
         f"coord: the cluster takes no certificate with an unregistered key, like this of {name!r}: "
         "run 'coord cert register FILE'; a removed host must join anew"
@@ -108,7 +113,10 @@ def unregistered_key(name: str) -> ApiError:
 
 
 def check_permission_range(key: bytes, range_end: bytes = b"") -> None:
-    """Refuse a permission that allows nothing (S42). Apply does not, because old logs can have such grants."""
+    """Raise `InvalidArgument` for a permission whose key range is empty (S42).
+
+    This is checked only before a grant is proposed. Apply accepts such grants, because old logs can contain them.
+    """
     start, end = interval(key, range_end)
     if not (key or range_end) or (end is not None and end <= start):
         raise InvalidArgument("etcdserver: invalid auth management: the range has no keys; its end must follow its key")
@@ -124,22 +132,25 @@ class AuthStore:
     accepts_key: Callable[[str, bytes], bool] = field(default=lambda name, key: True, kw_only=True)
     is_enabled: bool = False
     revision: int = 1
-    """Rises with each change, as in etcd."""
+    """The auth revision, which rises with each change of users or roles, as in etcd."""
     token_key: bytes = field(default=b"", repr=False)
-    """Signs the tokens of logins. Each member can check them."""
+    """The secret that signs login tokens. It is replicated, so that every member can verify them."""
     users: dict[str, User] = field(factory=dict)
     roles: dict[str, Permissions] = field(factory=dict)
     issued: dict[bytes, int] = field(factory=dict)
-    """By hash, the expiries of tokens that members have issued. These are valid whichever key has signed them."""
+    """Maps the hash of each recorded login token to its expiry time. A recorded token stays valid when the signing key
+    is replaced."""
     limits: dict[str, Limits] = field(factory=dict)
-    """Those of the users that have any."""
+    """The resource limits by user name, for the users that have any."""
     last_valid_login: Login | None = None
-    """The last login that has passed `check_login`. Requests come in frames, so most are of this one."""
+    """A cache of the last login that passed `check_login`. Requests arrive in batches from one client, so most have
+    this same login."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
-    """By user, keys that it may certainly get, as `start <= key < end`. For other keys, `check` decides."""
+    """For each user, one interval `start <= key < end` that the user may read, as a fast path for gets. For other keys,
+    `check` decides."""
     rows: RowWriter = field(init=False)
     merged: dict[str, MergedPermissions] = field(factory=dict)
-    """By user, a cache of its permissions."""
+    """A cache of each user's permissions, merged from all of the user's roles."""
     _merging: dict[str, Steps[None]] = field(factory=dict)
     _holders: dict[str, dict[str, None]] = field(factory=dict)
     """By role, the users that have it."""
@@ -149,7 +160,7 @@ class AuthStore:
 
     @property
     def is_empty(self) -> bool:
-        """True if there is nothing that a release without users would have to know."""
+        """True if authentication is off and has no users or roles, so a release without users can take over."""
         return not (self.is_enabled or self.users or self.roles)
 
     def load(self) -> None:
@@ -178,7 +189,7 @@ class AuthStore:
         roles = {name: role.copy() for name, role in self.roles.items()}
         return StoredAuth(self.is_enabled, self.revision, self.token_key, self.users.copy(), roles, self.issued.copy())
 
-    # Checks.
+    # Checks of logins and permissions.
 
     def check_login(self, login: Login) -> None:
         """Check that a login is still valid. Raises `ApiError`."""
@@ -202,7 +213,7 @@ class AuthStore:
         if known is not None and (guard is None or known.may_get(guard[0])) and known.allows(code, arguments):
             return
         shape = SHAPES.get(code)
-        # An unknown request is for root.
+        # Only root may make a request of an unknown type.
         privilege = Privilege.ROOT if shape is None else shape.privilege
         if privilege is Privilege.KEYS:
             self._check_access(name, code, arguments, guard)
@@ -235,9 +246,10 @@ class AuthStore:
                 raise _lease_denied(name, access, lease)
 
     def check_sessions(self, name: str, op: int, arguments: list[Any]) -> None:
-        """Check that a write ends no session of another user that has no keys, and attaches no first key to one.
+        """Refuse a write that revokes, or attaches a key to, another user's session lease that has no keys.
 
-        etcd guards a lease only by its keys. Between two locks, a session has none.
+        etcd protects a lease only through the permissions on its keys. But a session has no keys while it holds no
+        lock. Root is exempt.
         """
         leases = self.leases
         for _, lease in leased(op, arguments) if leases.sessions else ():
@@ -245,7 +257,7 @@ class AuthStore:
                 raise _denied(name, f"lease {lease:x} is a session of another user")
 
     def prepare(self, name: str, code: int, arguments: list[Any], budget: SliceBudget) -> Steps[None]:
-        """Merge the user's permissions and verify the leases of a request in slices, so that `check` is quick (S39)."""
+        """Do the slow parts of `check` in slices beforehand: merge permissions and verify leases (S39)."""
         while not self.merge_slice(name):
             yield
         if (permissions := self.merged.get(name)) is not None:
@@ -254,14 +266,15 @@ class AuthStore:
                     return
 
     def is_prepared(self, name: str, leases: Iterable[int]) -> bool:
-        """Return True if the `check` of a renewal takes no longer than a slice."""
+        """Return True if `check` for a keep-alive of `leases` is cheap enough to run without `prepare`."""
         permissions = self.merged.get(name)
         return permissions is not None and sum(map(permissions.unverified_keys, leases)) <= slice_keys()
 
     def merge_slice(self, name: str) -> bool:
         """Merge one more slice of a user's permissions. Return True if nothing is left to merge.
 
-        S39: a user can have millions of permissions. `check` merges at once what is left.
+        S39: a user can have millions of permissions. If `check` runs before the merge is complete, it finishes the rest
+        without yielding.
         """
         if name in self.merged or name not in self.users:
             return True
@@ -282,7 +295,7 @@ class AuthStore:
             raise _denied(name, f"{what} needs the role {ROOT}")
 
     def check_reading(self, name: str, lease: int, keys: Sequence[bytes], budget: SliceBudget) -> Steps[None]:
-        """Check in slices that a user may read `keys`, a copy of those of a lease. Raises `PermissionDenied`."""
+        """Check in slices that a user may read `keys`, the keys of `lease`. Raises `PermissionDenied`."""
         while not self.merge_slice(name):
             yield
         permissions = self._permissions_of(name)
@@ -305,7 +318,10 @@ class AuthStore:
         return IntervalSet([b""], [None])
 
     def may_put(self, name: str, puts: Sequence[Any]) -> bool:
-        """Return True if a user may certainly make all puts of a run (coord.cddl). Otherwise, `check` each."""
+        """Return True if the user's cached permissions allow a whole batch of plain puts.
+
+        If not, the caller must `check` each put.
+        """
         permissions = self.merged.get(name)
         if permissions is None:
             return False
@@ -337,7 +353,10 @@ class AuthStore:
         return self.merged[name]
 
     def _merge(self, name: str) -> Steps[None]:
-        """Merge the roles of a user. They are added in key order, because to insert would take quadratic time."""
+        """Merge the permissions of a user's roles, and cache the result.
+
+        They are added in key order, because inserting them in random order would take quadratic time.
+        """
         permissions = MergedPermissions(self.leases, is_root=self._is_root(name))
         if not permissions.is_root:
             if self._has_builtin_backup(name):
@@ -369,7 +388,7 @@ class AuthStore:
             for cache in (self.merged, self._merging, self.gets):
                 cache.pop(name, None)
 
-    # Changes.
+    # Changes of users, roles and tokens.
 
     def change(self, op: int, arguments: list[Any], token_key: bytes = b"") -> Steps[None]:
         """Apply a write that has passed `check_write`. Raises `ApiError` if the state forbids it; nothing changes then.
@@ -390,18 +409,22 @@ class AuthStore:
             self.revision += 1
         self.last_valid_login = None
         self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
-        # S47: a request waits for each of these merges. Under a stream of changes, they would start again for ever.
+        # S47: finish the merges of permissions that this change invalidated, because a request is waiting for each.
+        # Under a steady stream of changes, they would otherwise restart forever.
         for name in [one for one in awaited if one not in self._merging]:
             while not self.merge_slice(name):
                 yield
 
     def reset(self, revision: int) -> None:
-        """Reset the state that deleted users have left. Logins name a revision, so this must be above all earlier."""
+        """Set the auth revision and clear the signing key, when an upgrade turns the users feature on.
+
+        Logins refer to an auth revision, so `revision` must be above any that was used before an earlier downgrade.
+        """
         self.revision = revision
         self.set_token_key(b"")
 
     def set_token_key(self, token_key: bytes) -> None:
-        """Replace the key for tokens. An empty one signs nothing."""
+        """Replace the key that signs login tokens. While it is empty, no tokens are signed."""
         self.token_key = token_key
         self.backend.put_row(Table.AUTH, *state_row(self.is_enabled, self.revision, self.token_key))
 
@@ -412,11 +435,11 @@ class AuthStore:
                 self.issued[digest] = expires_at
                 self.backend.put_row(Table.AUTH, issued_key(digest), encode(expires_at))
         if len(self.issued) > TOKENS_RECORDED_MAX:
-            # Many go at once, because this sorts all.
+            # Evict an eighth of the tokens at once, because each eviction sorts all of them.
             self.forget_tokens(kept=TOKENS_RECORDED_MAX * 7 // 8)
 
     def forget_tokens(self, kept: int = 0) -> None:
-        """Drop the records of tokens, except for so many that expire last."""
+        """Drop the records of issued tokens, except for the `kept` tokens that expire last."""
         for _, digest in sorted(zip(self.issued.values(), self.issued, strict=True), reverse=True)[kept:]:
             del self.issued[digest]
             self.backend.put_row(Table.AUTH, issued_key(digest), None)
@@ -460,7 +483,7 @@ class AuthStore:
             return True
         kept = (user.generation, user.password) if old == OldPassword.STAYS and user.password else (0, "")
         if kept[0] and user.old_generation:
-            # Some programs may still use the old password.
+            # Only one old password can be kept. Refuse instead of replacing it, because some programs may still use it.
             remedy = f"end it with 'coord user passwd {name} --end-old'"
             raise FailedPrecondition(f"coord: user {name!r} has an old password already: {remedy}")
         self._set_user(name, User(self.revision + 1, password, user.roles, *kept, user.keys, user.limits))
@@ -478,7 +501,7 @@ class AuthStore:
         return True
 
     def forget_keys(self) -> Steps[None]:
-        """Drop the keys of all users, because an older release cannot read them."""
+        """Drop all users' registered certificate keys, for a downgrade to a release that cannot read them."""
         for name in [name for name, user in self.users.items() if user.keys]:
             self._set_key(name, b"", False)
             if self.budget.should_yield(1):
@@ -535,13 +558,14 @@ class AuthStore:
         _check_limit(self.roles, USERS_MAX, "roles")
         self.roles[name] = {}
         self._save_role(name)
-        self._invalidate(self._cached_holders(name))  # it may replace the role `backup`
+        self._invalidate(self._cached_holders(name))  # A new role named `backup` replaces the built-in one.
         return True
 
     def _delete_role(self, name: str) -> Steps[None]:
         self._protect_root(name == ROOT)
         self._role(name)
-        # The users come first. Between two slices, those of a deleted role `backup` would have the built-in one.
+        # Remove the role from its users before deleting it. If a custom role `backup` were deleted first, its remaining
+        # users would have the built-in role between two slices.
         for holder in list(self._holders.get(name, ())):
             self._remove_role(holder, self.users[holder], name)
             if self.budget.should_yield(2):
@@ -563,7 +587,8 @@ class AuthStore:
         if before is not None or len(holders) > _WIDENED_MAX or not holders.isdisjoint(self._merging):
             self._invalidate(holders)
             return True
-        # S39: to merge a large role again after each grant would take quadratic time.
+        # S39: add the permission to the cached permissions in place. Merging a large role again after each grant would
+        # take quadratic time.
         for holder in holders:
             permissions = self.merged[holder]
             permissions.add(kind, *interval(key, range_end))
@@ -614,7 +639,10 @@ class AuthStore:
         return list(self._user(name).roles)
 
     def details_of(self, name: str) -> list[Any]:
-        """Return coord.cddl's `user-details-result`. Raises `ApiError`."""
+        """Return a user's roles, password hash and limits as coord.cddl's `user-details-result`.
+
+        Raises `ApiError` if there is no such user.
+        """
         user = self._user(name)
         return [list(user.roles), user.password, bool(user.old_generation), list(user.limits)]
 
@@ -631,7 +659,7 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.ROLE_GRANT: AuthStore._grant_permission,
     Op.ROLE_REVOKE: AuthStore._revoke_permission,
 }
-"""Each returns whether it changed anything."""
+"""The handler of each op that changes users or roles. A handler returns True if it changed anything."""
 
 
 def _check_limit(rows: Sized, limit: int, what: str) -> None:
@@ -652,7 +680,8 @@ def _denied(name: str, reason: str) -> ApiError:
 
 
 def _lease_denied(name: str, access: Access, lease: int) -> ApiError:
-    # S15: the order of the keys differs between members, so none is named.
+    # S15: the error names no key, because the order of a lease's keys differs between members, and all must give the
+    # same answer.
     return _denied(name, f"lease {lease:x} has keys that this user may not {access.name.lower()}")
 
 

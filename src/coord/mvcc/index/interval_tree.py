@@ -1,7 +1,8 @@
-"""A balanced tree of key intervals. It finds those that hold a key.
+"""A balanced tree of key intervals, for finding all intervals that contain a given key.
 
-It is an AVL tree, sorted by start. Each node knows the highest end below it, so a search skips subtrees that end before
-the key. Clients choose the intervals, so the balance must not depend on luck or on their choice.
+It is an AVL tree, sorted by the start of the interval. Each node stores the highest end in its subtree, so a search
+skips subtrees that end before the key. Clients choose the intervals, so the balance must depend neither on luck nor on
+their choice.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from typing import Final
 from coord.protocol.intervals import FROM_KEY
 
 End = tuple[int, bytes]
-"""An end that can be compared. `(1, b"")`, the end of the keyspace, is above all keys."""
+"""The end of an interval, in a form that sorts correctly: `(0, key)` for an ordinary end, and `(1, b"")` for the end of
+the keyspace, which is above all keys."""
 
 _INFINITE: Final = (1, b"")
 

@@ -1,14 +1,14 @@
-"""The key index: the positions of each key's records.
+"""The key index, which maps each key to the positions `(revision, sub)` of its records.
 
-The state of a key is packed into bytes, in dicts of bytes. The garbage collector skips these. With a million keys in
-tuples or lists, a full collection would stop the event loop for 0.1 s. There are many small dicts, because growing one
-dict of a million keys takes 70 ms.
+The state of a key is packed into bytes, and kept in dicts of bytes, which the garbage collector skips. With a million
+keys in tuples or lists, a full collection would stop the event loop for 0.1 s. The index is sharded into many small
+dicts, because resizing one dict of a million keys takes 70 ms.
 
-The last older positions of a key are in the same bytes, before its state. Cache misses are most of the cost of a
-put among many keys, and so everything it needs is in one place.
+A key's most recent older positions are stored in the same bytes, in front of its state. In a large index, CPU cache
+misses are most of the cost of a put, so everything that a put needs is in one place.
 
-A packed state ends with the size of the key and its value, or 0 for a delete. So a quota reads no record (S53),
-and neither does a list that has to send its size first.
+A packed state ends with the size of the key and its value, or 0 for a delete. So quotas need not read records (S53),
+and neither does a listing that has to send its size first.
 """
 
 from __future__ import annotations
@@ -33,47 +33,52 @@ _MASK: Final = SHARDS - 1
 _TWO_BLOCKS_KEYS: Final = 2 * BLOCK_KEYS_MAX
 
 State = tuple[int, int, int, int, int]
-"""`(mod, sub, create, version, lease)` of a key's newest record. Version 0 means deleted."""
+"""`(mod revision, sub-revision, create revision, version, lease)` of a key's newest record. Version 0 means that the
+key is deleted."""
 MOD, SUB, CREATE, VERSION, LEASE = range(5)
-"""The places in a `State`. A named tuple would cost each lookup a call."""
+"""The indexes of the fields in a `State` tuple. A named tuple would add a call to each lookup."""
 
 Found = tuple[bytes, Position, int, int]
-"""`(key, position, create, version)` of a record. The last two are 0 if only the record has them."""
+"""`(key, position, create revision, version)` of a record. The last two are 0 for an older version of a key, because
+the index has them only for the newest."""
 
 _STATE: Final = Struct(">QIQQQ4x")
-"""A packed state. It is big-endian, so that the bytes sort by position. The top bit of `sub` marks a delete."""
+"""The layout of a packed `State`, with the trailing size skipped. It is big-endian, so that the bytes sort by position.
+The top bit of `sub` marks a delete."""
 _SIZED: Final = Struct(">QIQQQI")
-"""The same with its size."""
+"""The layout of a packed `State`, including the last field, which is the size of the key and its value."""
 _STATE_BYTES: Final = _STATE.size
 POSITION: Final = Struct(">QI")
-"""An older position. A state begins with the same fields."""
+"""The layout of a packed `(revision, sub)`, as kept for the older versions of a key. A packed state begins with the
+same fields."""
 _POSITION_BYTES: Final = POSITION.size
 _REST: Final = Struct(">QQQ4x")
-"""The rest of a state: `(create, version, lease)`."""
+"""The layout of a packed state after its position: `(create, version, lease)`."""
 _REST_BYTES: Final = _REST.size
 _PAST: Final = slice(None, -_STATE_BYTES)
 _NEWEST: Final = slice(-_STATE_BYTES, None)
 _POSITIONS: Final = slice(None, -_REST_BYTES)
 _FULL_BYTES: Final = _STATE_BYTES + 8 * _POSITION_BYTES
-"""The size of a state with as many older positions as stay with it, oldest first."""
+"""The size at which a key's packed entry is full: its state, preceded by 8 older positions. Further positions go to
+`_history`."""
 DELETED: Final = 1 << 31
 """The bit of a packed `sub` that marks a delete."""
 _MODS: Final = [Struct(">" + "Q4x" * count) for count in range(33)]
-"""Unpacks the revisions of many packed positions in one call, which is much faster."""
+"""`_MODS[n]` unpacks the revisions of `n` packed positions in one call, which is much faster than one call each."""
 _MOD: Final = slice(-40, -32)
 _CREATE: Final = slice(-28, -20)
 _VERSION: Final = slice(-20, -12)
 _SIZE: Final = slice(-4, None)
 _NO_VERSION: Final = bytes(8)
 _OFFSETS: Final = {"mod": 0, "create": 12, "version": 20, "lease": 28}
-"""Where the numbers of eight bytes begin in a packed state."""
+"""The byte offset of each 8-byte field within a packed state."""
 
 
 @frozen
 class KeyStates:
-    """Live keys with their packed states: all that a keys-only range returns.
+    """Live keys with their packed index states, which is all that a keys-only range returns.
 
-    It stands for a list of records with empty values. These are encoded only if somebody iterates over it.
+    It stands in for a list of records with empty values. Those records are encoded only when it is iterated.
     """
 
     keys: list[bytes]
@@ -101,7 +106,7 @@ class KeyStates:
         return list(map(len, self.keys))
 
     def with_states(self, states: Mapping[int, bytes]) -> KeyStates:
-        """Return the same keys, with other packed states at some places."""
+        """Return a copy with some packed states replaced. `states` maps an index in `keys` to the new state."""
         joined = bytearray(self.states)
         for place, state in states.items():
             joined[place * _STATE_BYTES : (place + 1) * _STATE_BYTES] = state
@@ -112,11 +117,14 @@ class KeyStates:
         return unpack(f"{_POSITION_BYTES}s{_REST_BYTES}x" * len(self.keys), self.states)
 
     def sizes(self) -> Sequence[int]:
-        """Return the bytes of each key and its value."""
+        """Return for each key the size in bytes of the key plus its value."""
         return unpack(">" + f"{_STATE_BYTES - 4}xI" * len(self.keys), self.states)
 
     def columns(self, name: str) -> list[bytes]:
-        """Return the number `name` of all keys as eight columns. Column `n` has byte `n` of each, the lowest first."""
+        """Return the 8-byte field `name` of all keys, transposed into eight byte strings.
+
+        String `n` holds byte `n` of every key's field, where byte 0 is the least significant.
+        """
         return [self.states[_OFFSETS[name] + place :: _STATE_BYTES] for place in reversed(range(8))]
 
 
@@ -127,21 +135,25 @@ class KeyIndex:
 
     def __init__(self) -> None:
         self._states: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
-        """The newest state of each key, after its last older positions."""
+        """For each key, its packed newest state, preceded by its most recent older positions. The dicts are shards,
+        chosen by the key's hash."""
         self._history: list[dict[bytes, bytearray]] = [{} for _ in range(SHARDS)]
-        """The positions before those, for keys with many."""
+        """For keys with many versions, the oldest packed positions, which did not fit into `_states`. It is sharded in
+        the same way."""
         self.keys = SortedKeys(markers=SortedKeys())
-        """The live keys. Locks and queues leave many deleted keys until the next compaction, and these must not slow
-        them down."""
+        """The live keys, in order. Deleted keys are kept apart, because locks and queues leave many of them until the
+        next compaction, and they would slow down scans."""
         self._dead = SortedKeys()
-        """Deleted keys that older revisions still have."""
+        """The deleted keys whose history is not compacted yet, for reads at older revisions."""
         self._cache = ListCache(_STATE_BYTES)
         self._keys_changed_at = 0
         """No key was created or deleted after this revision."""
         self.restores = 0
-        """How many changes were undone."""
+        """Counts the calls of `restore`, so that a read in several steps can detect that a write was rolled back
+        meanwhile."""
         self.past_counts: dict[tuple[int, bytes | None], tuple[bytes, int]] = {}
-        """`(start, count)` by `(revision, end)`, of the intervals that `counts.py` has counted last."""
+        """A cache for `reads/counts.py`. It maps `(revision, end)` to `(start, count)`, the number of keys in `[start,
+        end)` at that revision."""
 
     def __len__(self) -> int:
         return sum(map(len, self._states))
@@ -165,21 +177,21 @@ class KeyIndex:
         return None if state is None else (state[MOD], state[SUB])
 
     def size(self, key: bytes) -> int:
-        """Return the bytes of a key and its value, or 0 if it is absent."""
+        """Return the size in bytes of a key plus its value, or 0 if the key is absent."""
         return size_of(self._states[hash(key) & _MASK].get(key))
 
     def total_size(self, keys: Sequence[bytes]) -> int:
-        """Return the bytes of live keys and their values."""
+        """Return the total size in bytes of `keys` and their values. The keys must be in the index."""
         shards = self._states
         return sum(sizes_of(map(getitem, [shards[one & _MASK] for one in map(hash, keys)], keys)))
 
     def put(
         self, key: bytes, mod: int, sub: int = 0, lease: int = 0, size: int = 0
     ) -> tuple[int, int, int, bytes | None]:
-        """Set the state of a key that was put at `(mod, sub)`. The old one becomes history.
+        """Record a put of `key` at `(mod, sub)`. The key's previous position is kept as history.
 
-        Returns `(create, version, old_lease, packed)`: the new revision and version, the lease that the key had, and
-        its old state for `unpack_state`. If this raises, the key has not changed.
+        Returns `(create, version, old_lease, packed)`: the key's create revision and new version, the lease that it had
+        before, and its previous state for `unpack_state`. If this raises, the key has not changed.
         """
         if self._cache.starts:
             self._cache.drop(key)
@@ -217,7 +229,7 @@ class KeyIndex:
         return _REST.unpack_from(old, -_REST_BYTES)[2], old
 
     def _push_state(self, shard: int, key: bytes, packed: bytes) -> None:
-        """Set a packed state. The old one becomes history."""
+        """Make `packed` the newest state of `key`, and keep the position of its previous state as history."""
         states = self._states[shard]
         old = states.get(key)
         if old is None:
@@ -249,7 +261,8 @@ class KeyIndex:
         if past:
             past = past[:-_POSITION_BYTES]
         else:
-            # There were too many positions, and they moved to the history with the last one.
+            # The entry was full when the undone change was made, so all older positions were moved to `_history`.
+            # Remove the last one from there.
             older = self._history[shard][key]
             del older[-_POSITION_BYTES:]
             if not older:
@@ -267,7 +280,7 @@ class KeyIndex:
     def finish_load(self, newest: int) -> None:
         """Sort the keys after the last `load`. This takes a third of the time of adding them one by one.
 
-        `newest` is the revision of the last record.
+        `newest` is the store's current revision.
         """
         self.keys, self._dead = self._ordered(are_dead=False), self._ordered(are_dead=True)
         self._keys_changed_at = newest
@@ -278,19 +291,24 @@ class KeyIndex:
         return SortedKeys.of(keys, partial(self._bounds, _MOD if are_dead else _CREATE), with_markers=not are_dead)
 
     def _bounds(self, part: slice, keys: Iterable[bytes]) -> tuple[int, int]:
-        """Return the lowest and the highest number in that part of the keys' states."""
+        """Return the minimum and maximum, over `keys`, of the field that `part` selects from their packed states."""
         shards = self._states
         numbers = [shards[hash(key) & _MASK][key][part] for key in keys]
         return int.from_bytes(min(numbers), "big"), int.from_bytes(max(numbers), "big")
 
     def has_same_keys(self, revision: int) -> bool:
-        """Return True if the keys that lived at `revision` are known to be those that live now."""
+        """Return True if no key was created or deleted after `revision`, so the set of keys is still the same."""
         return revision >= self._keys_changed_at
 
     def may_have_other_keys(self, start: bytes, end: bytes | None, revision: int) -> bool:
-        """Return False if no key of `[start, end)` was created or deleted after a revision that is not compacted."""
+        """Return True if a key in `[start, end)` may have been created or deleted after `revision`.
+
+        False is certain. `revision` must not be compacted.
+        """
         for among in (self.keys, self._dead):
-            # The first and the last block may have changed by keys outside. Any other has changed by keys inside.
+            # This returns the keys of all blocks that gained a key after `revision`. The two edge blocks may have
+            # gained one outside the range, so keys are checked one by one. More than two blocks of keys prove a change
+            # inside the range.
             keys = among.slice(start, end, _TWO_BLOCKS_KEYS + 1, revision)
             if len(keys) > _TWO_BLOCKS_KEYS or any(self.is_written_after(key, revision) for key in keys):
                 return True
@@ -302,20 +320,24 @@ class KeyIndex:
         return state is not None and state[MOD] > revision
 
     def slice(self, start: bytes, end: bytes | None, count: int, revision: int) -> list[bytes]:
-        """Return up to `count` keys of `[start, end)` in order, with all that existed at `revision` or later."""
+        """Return up to `count` keys of `[start, end)` in order, including those deleted after `revision`.
+
+        The result may also contain keys that did not exist at `revision`.
+        """
         live = self.keys.slice(start, end, count)
         if self.has_same_keys(revision):
             return live
-        # Keys that were deleted later may have existed then.
+        # Add the keys that were deleted after `revision`, because they may have existed at that revision.
         dead = self._dead.slice(start, live[-1] if len(live) == count else end, count, revision)
         return sorted([*live, *dead])[:count] if dead else live
 
     def list_at(
         self, start: bytes, end: bytes | None, count: int, revision: int
     ) -> tuple[KeyStates, list[int], bytes | None]:
-        """Return what `states_at` does for the keys of `[start, stop)` that lived at `revision`, and `stop`.
+        """List the keys from `start` on that existed at `revision`, as `(states, changed, stop)`.
 
-        `stop` is below `end` if more than `count` keys would have to be looked at.
+        `states` has the keys' newest states, and `changed` the indexes of those that are newer than `revision`. The
+        result covers `[start, stop)`. `stop` is below `end` if more than `count` keys would have to be examined.
         """
         keys: list[bytes] = []
         parts: list[bytes] = []
@@ -340,7 +362,10 @@ class KeyIndex:
     def _living(
         self, start: bytes, end: bytes | None, count: int, revision: int
     ) -> tuple[list[bytes], bytes | None, int]:
-        """Return the keys of `[start, stop)` that lived at `revision`, `stop`, and how many were near later changes."""
+        """Return `(keys, stop, work)`, with the up to `count` keys of `[start, stop)` that existed at `revision`.
+
+        `work` is the number of keys that had to be checked because they may have been created or deleted since.
+        """
         keys = self.keys.slice(start, end, count)
         stop = keys[-1] + b"\0" if len(keys) == count else end
         if self.has_same_keys(revision):
@@ -357,7 +382,7 @@ class KeyIndex:
         return self.slice(start, end, count, -1)
 
     def positions_kept(self, key: bytes, compacted: int, revision: int) -> bytes:
-        """Return a key's positions up to `revision` that a `prune` at `compacted` keeps, packed, the oldest first."""
+        """Return a key's packed positions up to `revision`, oldest first, without those compacted by `compacted`."""
         shard = hash(key) & _MASK
         packed = self._states[shard].get(key, b"")
         if key in self._history[shard]:
@@ -367,9 +392,10 @@ class KeyIndex:
         return packed[_count_unreachable(packed, end, compacted) * _POSITION_BYTES : end * _POSITION_BYTES]
 
     def count_part(self, start: bytes, end: bytes | None, revision: int, keys_max: int) -> tuple[int, bytes | None]:
-        """Return `(count, stop)`: so many keys of `[start, stop)` lived at `revision`.
+        """Return `(count, stop)`, where `count` is the number of keys in `[start, stop)` at `revision`.
 
-        Only the keys near later changes are looked at. `stop` is below `end` if those are more than `keys_max`.
+        Only keys that may have been created or deleted since are examined. If there are more than `keys_max` of those,
+        counting stops early, and `stop` is below `end`.
         """
         created, near, stop = self.near_changes(start, end, revision, keys_max)
         return self.keys.count(start, stop) - len(created) + len(self.keys_at(near, revision)), stop
@@ -377,9 +403,10 @@ class KeyIndex:
     def near_changes(
         self, start: bytes, end: bytes | None, revision: int, keys_max: int
     ) -> tuple[list[bytes], list[bytes], bytes | None]:
-        """Return `(live, all, stop)`: keys of `[start, stop)`, with each that was created or deleted after `revision`.
+        """Return the keys in `[start, stop)` that may have been created or deleted after `revision`.
 
-        `stop` is below `end` if there are more than `keys_max`.
+        The result is `(live ones, all of them, stop)`. Changes are tracked per block of keys, so unchanged neighbors
+        are included. `stop` is below `end` if there are more than `keys_max`.
         """
         created = self.keys.slice(start, end, keys_max, revision)
         near = sorted(created + self._dead.slice(start, end, keys_max, revision))[:keys_max]
@@ -394,12 +421,12 @@ class KeyIndex:
         return create
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """Remove the keys that `prune` has dropped."""
+        """Remove keys from the sorted set of deleted keys, after `prune` has dropped all their history."""
         for key in keys:
             self._dead.remove(key)
 
     def found_at(self, keys: Iterable[bytes], revision: int) -> list[Found]:
-        """Return the keys that exist at `revision`, with their positions and what else is known."""
+        """Return `(key, position, create revision, version)` for those of `keys` that exist at `revision`."""
         states = self._states
         unpack = _STATE.unpack_from
         found: list[Found] = []
@@ -416,7 +443,7 @@ class KeyIndex:
         return found
 
     def positions_at(self, keys: Iterable[bytes], revision: int) -> list[Position]:
-        """Return only the positions of what `found_at` finds. Most ranges need no more."""
+        """Return the record positions of those `keys` that exist at `revision`. Most ranges need nothing else."""
         states = self._states
         unpack = POSITION.unpack_from
         positions: list[Position] = []
@@ -434,7 +461,7 @@ class KeyIndex:
         return positions
 
     def keys_at(self, keys: Iterable[bytes], revision: int) -> list[bytes]:
-        """Return only the keys of what `found_at` finds."""
+        """Return those of `keys` that exist at `revision`."""
         states = self._states
         later = POSITION.pack(revision + 1, 0)
         living: list[bytes] = []
@@ -448,9 +475,12 @@ class KeyIndex:
         return living
 
     def states_at(self, keys: list[bytes], revision: int) -> tuple[KeyStates, list[int]]:
-        """Return known keys with their newest states, and the places of those that are newer than `revision`."""
+        """Return `keys` with their newest states, and the indexes of the keys that changed after `revision`.
+
+        All keys must be in the index.
+        """
         shards = self._states
-        # In short loops the processor overlaps the cache misses.
+        # Two tight loops are faster than one with a longer body, because the CPU can overlap their cache misses.
         states = list(map(getitem, [shards[one & _MASK] for one in map(hash, keys)], keys))
         if len(joined := b"".join(states)) > len(states) * _STATE_BYTES:
             states = [state[_NEWEST] for state in states]
@@ -490,7 +520,7 @@ class KeyIndex:
         return self._keys_changed_at
 
     def deletes_after(self, key: bytes, revisions: Sequence[int]) -> Iterator[int]:
-        """Yield the revision of the key's first delete after each of the sorted `revisions`, each once."""
+        """Yield the revision of the key's first delete after each of the sorted `revisions`, without duplicates."""
         shard = hash(key) & _MASK
         packed = self._states[shard].get(key)
         if packed is None or POSITION.unpack_from(packed, -_STATE_BYTES)[0] <= revisions[0]:
@@ -518,11 +548,11 @@ class KeyIndex:
             ]
 
     def prune(self, keys: Iterable[bytes], revision: int) -> tuple[bytearray, list[bytes]]:
-        """Remove the history of these keys that a compaction at `revision` makes unreachable.
+        """Remove the history of `keys` that a compaction at `revision` makes unreachable.
 
-        Returns its positions, packed as `POSITION`, and the keys that it dropped, for `forget`. The newest position at
-        or below `revision` stays, unless it is a delete below it. So a watch from the compacted revision still finds a
-        delete there.
+        Returns the removed positions, packed as `POSITION`, and the keys that are now gone entirely, which the caller
+        passes to `forget`. The newest position at or below `revision` is kept, unless it is a delete from before
+        `revision`. So a watch from the compacted revision still sees a delete made at that revision.
         """
         dead = bytearray()
         gone = list[bytes]()
@@ -554,24 +584,24 @@ class KeyIndex:
 
 
 def unpack_state(packed: bytes) -> State:
-    """Return the state in packed bytes."""
+    """Unpack a key's newest `State` from the bytes that the index keeps for it."""
     mod, sub, create, version, lease = _STATE.unpack_from(packed, -_STATE_BYTES)
     return mod, sub & ~DELETED, create, version, lease
 
 
 def pack_state(state: State, size: int = 0) -> bytes:
-    """Return a state as the index keeps it."""
+    """Pack a `State`, and the size of the key and its value, into the bytes that the index keeps."""
     mod, sub, create, version, lease = state
     return _SIZED.pack(mod, sub, create, version, lease, size) if version else _STATE.pack(mod, sub | DELETED, 0, 0, 0)
 
 
 def size_of(packed: bytes | None) -> int:
-    """Return the bytes of the key and the value of a packed state, or 0 if the key is absent."""
+    """Return the size of the key plus its value that a packed state records, or 0 if the key is absent."""
     return 0 if packed is None else int.from_bytes(packed[_SIZE])
 
 
 def sizes_of(states: Iterable[bytes | None]) -> Iterator[int]:
-    """Return `size_of` for each, with no call in Python."""
+    """Return `size_of` for each packed state, without the cost of a Python function call per item."""
     return map(int.from_bytes, [b"" if packed is None else packed[_SIZE] for packed in states])
 
 

@@ -1,10 +1,10 @@
-"""Copies of the keys that were listed, with their packed states, in runs of neighbours.
+"""A cache that speeds up repeated keys-only listings. It holds "runs" of adjacent keys with their packed states.
 
-The keys and states of the index lie all over the memory, and the cache misses are most of the time of a list of keys. A
-run is two strings of bytes.
+The index's keys and states are scattered over memory, so CPU cache misses take most of the time of a listing. A run
+stores them compactly, in two byte strings.
 
-A run has all keys of an interval, as they are now. So each write drops the run of its key. No result depends on what is
-cached, which differs between members (S15).
+A run holds all current keys of an interval, so each write evicts the run that covers its key. The contents of the cache
+differ between members, and no result depends on them (S15).
 """
 
 from __future__ import annotations
@@ -15,16 +15,19 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 RUN_KEYS: Final = 128
-"""A write makes the next list look up so many keys again."""
+"""The most keys in one cached run. A write evicts a whole run, so the next listing must look up this many keys
+again."""
 RUN_KEY_BYTES_MAX: Final = 256 * RUN_KEYS
-"""Longer keys are not cached, because a step would copy too much."""
+"""A run whose keys total more bytes than this is not cached, because one step of a read would copy too much."""
 CACHE_BYTES_MAX: Final = 3 << 20
-"""That is 35 000 keys of 42 bytes."""
+"""The size limit of the cache, which is enough for about 35 000 keys of 42 bytes."""
 WRITES_MAX: Final = 20_000
-"""After so many writes without a list, all runs are dropped. Else one list would slow writes down for ever."""
+"""The cache is cleared after this many writes without a listing. Every write must check a non-empty cache, so one
+listing would otherwise slow down writes forever."""
 _RUN_OVERHEAD_BYTES: Final = 300
 _PLAIN_FORMAT: Final = 2
-"""Later formats of `marshal` look for objects that occur twice, which takes longer than the copy."""
+"""The `marshal` format version to use. Later versions look for objects that occur twice, which takes longer than the
+copying itself."""
 
 
 class _Run(NamedTuple):
@@ -32,18 +35,18 @@ class _Run(NamedTuple):
     keys: bytes
     states: bytes
     revision: int
-    """From this revision on, nothing has changed in the interval."""
+    """The run is valid for reads at this revision or later, because no key in its interval has changed since."""
     size_bytes: int
 
 
 class ListCache:
-    """Runs that do not overlap, in order. A stop or an end of None is the end of the keyspace."""
+    """Caches sorted, non-overlapping runs of adjacent keys. A `stop` or `end` of None is the end of the keyspace."""
 
     __slots__ = ("_runs", "_size_bytes", "_state_bytes", "_writes_left", "starts")
 
     def __init__(self, state_bytes: int) -> None:
         self.starts: list[bytes] = []
-        """Where each run begins. While there is none, a write need not call `drop`."""
+        """The start key of each cached run, in order. While this is empty, writes can skip calling `drop`."""
         self._runs: list[_Run] = []
         self._state_bytes = state_bytes
         self._size_bytes = self._writes_left = 0
@@ -51,9 +54,10 @@ class ListCache:
     def get(
         self, start: bytes, end: bytes | None, count: int, revision: int
     ) -> tuple[list[bytes] | None, bytes, bytes | None]:
-        """Return `(keys, states, stop)` for up to `count` keys of `[start, stop)`, which ends at `end` or before.
+        """Return `(keys, states, stop)`, with up to `count` cached keys that cover `[start, stop)`.
 
-        The keys are None if no run has a part of that interval.
+        `stop` is at most `end`. On a cache miss, `keys` is None, and `stop` is where the next cached run begins, or
+        `end`.
         """
         self._writes_left = WRITES_MAX
         if (number := self._find(start)) is not None and self._runs[number].revision > revision:
@@ -73,9 +77,11 @@ class ListCache:
         return keys[first:last], run.states[first * self._state_bytes : last * self._state_bytes], stop
 
     def add(self, start: bytes, stop: bytes | None, keys: list[bytes], states: bytes, revision: int) -> None:
-        """Keep all keys of an interval that `get` has just missed. Nothing in it has changed after `revision`."""
+        """Cache all keys of `[start, stop)` after a miss in `get`. None may have changed after `revision`."""
         if len(keys) < RUN_KEYS // 4:
-            return  # the short ranges of locks and queues would make every write pay
+            # Do not cache short listings. Locks and queues make them constantly, and every write would then have to
+            # check the cache.
+            return
         count = -(-len(keys) // RUN_KEYS)
         for first, last in pairwise(len(keys) * number // count for number in range(count + 1)):
             some = keys[first:last]
@@ -87,7 +93,7 @@ class ListCache:
                 self._insert(begins, _Run(ends, marshal.dumps(some, _PLAIN_FORMAT), part, revision, size_bytes))
 
     def drop(self, key: bytes) -> None:
-        """Forget the run of a key, because that is created, changed or deleted."""
+        """Evict the cached run that covers `key`, because that key is being created, changed or deleted."""
         if (number := self._find(key)) is not None:
             self._remove(number)
         self._writes_left -= 1

@@ -1,13 +1,14 @@
-"""A sorted set of all keys, in blocks that are sorted only when a range reads them.
+"""A sorted set of keys, divided into blocks that are sorted lazily, when a range reads them.
 
-A put adds a key to its block, and a range sorts the blocks that it reads. So neither pays for many other keys. A block
-is a dict used as a list, because the garbage collector skips a dict of bytes. With lists or tuples, a million keys
-would stop the event loop for 50 ms.
+A put appends a key to its block, and a range sorts only the blocks that it reads. So the cost of neither grows with the
+number of other keys. A block is a dict used as a list, because the garbage collector skips a dict of bytes. With lists
+or tuples, a million keys would stop the event loop for 50 ms.
 
-Each block has bounds for the revisions at which its keys were added. So a read of the past skips the blocks that have
-not changed since, and a search for the oldest keys skips those with newer ones. A search sorts a block by age, which
-puts and deletes keep. Groups of blocks have a summary, so that no read visits every block. Writes only drop summaries
-and leave bounds loose: the read that needs them pays.
+Each block has a lower and an upper bound for the revisions at which its keys were added. So a read of the past skips
+the blocks that have not changed since, and a search for the oldest keys skips blocks that have only newer ones. Such a
+search sorts a block by age, and later puts and deletes preserve that order. Groups of blocks have a cached summary, so
+that no read visits every block. Writes only invalidate summaries and leave the bounds loose. The next read that needs
+them recomputes them.
 """
 
 from __future__ import annotations
@@ -22,20 +23,22 @@ from coord.mvcc.slicing import Steps
 from coord.protocol.markers import MARKER
 
 BLOCK_KEYS_MAX: Final = 170
-"""The most that fit into a dict of 256 slots."""
+"""The most keys in one block. It is the most that a CPython dict of 256 slots holds without being resized."""
 GROUP_BLOCKS: Final = 128
 SPARE_BLOCKS: Final = 64
-"""How many blocks one step of a search may read in vain. They take about 3 ms."""
+"""How many extra blocks one step of a search may read without finding results, before it yields or gives up. They take
+about 3 ms."""
 _BLOCK_WORK: Final = 8
-"""What it costs to read a block, if it costs 1 to look at its first key."""
+"""The cost of reading a whole block during a search, in units of the cost of checking only its first key."""
 _TILDE: Final = MARKER[0]
-"""A search for one byte takes a fifth of the time of a search for several."""
+"""The first byte of `MARKER`. Keys are tested for it first, because searching for one byte takes a fifth of the time of
+searching for the whole marker."""
 
 Block = dict[bytes, None]
 
 
 class Summary(NamedTuple):
-    """What the blocks from `begin` to before `stop` hold."""
+    """A summary of the blocks `[begin, stop)`: their number of keys, and bounds on when those were added."""
 
     begin: int
     stop: int
@@ -61,7 +64,8 @@ class SortedKeys:
 
     def __init__(self, markers: SortedKeys | None = None) -> None:
         self.markers = markers
-        """If given, it gets the keys that have `MARKER` too. So queues and jobs are found without a scan."""
+        """An optional second set, which also receives every key that contains `MARKER`. It lets queues and jobs be
+        found without scanning all keys."""
         self._firsts: list[bytes] = [b""]
         """For each block, a bound that is at or below its keys, and above those of the block before."""
         self._blocks: list[Block] = [{}]
@@ -73,13 +77,17 @@ class SortedKeys:
         self._added_from: list[int] = [0]
         """For each block, a revision before which none of its keys was added."""
         self._summaries: dict[int, Summary | None] = {}
-        """By the number of a group."""
+        """The cached summary of each group of `GROUP_BLOCKS` blocks, by group number. It is None after a write to the
+        group."""
 
     @classmethod
     def of(
         cls, names: Sequence[bytes], bounds_of: Callable[[Block], tuple[int, int]], *, with_markers: bool = False
     ) -> SortedKeys:
-        """Return a set of these keys, which must be sorted and distinct. `bounds_of` returns a block's revisions."""
+        """Build a set from `names`, which must be sorted and distinct.
+
+        `bounds_of` returns the lowest and the highest revision at which the keys of a block were added.
+        """
         keys = cls()
         if with_markers:
             keys.markers = cls.of([key for key in names if _TILDE in key and MARKER in key], bounds_of)
@@ -97,7 +105,7 @@ class SortedKeys:
         return sum(map(len, self._blocks))
 
     def add(self, key: bytes, revision: int) -> None:
-        """Add a key. No earlier call had a higher revision."""
+        """Add a key at `revision`, which must not be lower than in any earlier call."""
         number = bisect_right(self._firsts, key) - 1
         self._added_at[number] = revision
         self._summaries[number // GROUP_BLOCKS] = None
@@ -111,13 +119,13 @@ class SortedKeys:
             self.markers.add(key, revision)
 
     def backdate(self, key: bytes, revision: int) -> None:
-        """Let a key that was just added count as added at an earlier revision."""
+        """Treat a key that was just added as added at the earlier `revision`. This is used to undo a delete."""
         number = bisect_right(self._firsts, key) - 1
         self._added_from[number] = min(self._added_from[number], revision)
         self._is_by_age[number] = False
 
     def remove(self, key: bytes) -> None:
-        """Remove a key that it has."""
+        """Remove a key, which must be in the set."""
         number = bisect_right(self._firsts, key) - 1
         block = self._blocks[number]
         del block[key]
@@ -146,7 +154,7 @@ class SortedKeys:
         return (len(self._blocks) if end is None else bisect_left(self._firsts, end)) - bisect_left(self._firsts, start)
 
     def _place(self, key: bytes) -> tuple[int, int]:
-        """Return the block of `key`, and how many of its keys are lower."""
+        """Return the index of the block that `key` belongs in, and how many keys of that block are below `key`."""
         number = bisect_right(self._firsts, key) - 1
         return number, sum([other < key for other in self._blocks[number]])
 
@@ -173,12 +181,13 @@ class SortedKeys:
                 self._is_sorted[number] = True
                 self._is_by_age[number] = False
             if number == first and block and next(reversed(block)) < start:
-                # Skip the block without reading its keys, which would cost cache misses.
+                # All keys of this block are below `start`. Skip it without reading them, which would cost CPU cache
+                # misses.
                 continue
             found += block
             if number == first:
-                # Only the first block can hold keys below `start`. They must not count, or the caller would take the
-                # answer for full.
+                # Only the first block can hold keys below `start`. Remove them now, so that they do not count towards
+                # `count` and end the scan too early.
                 del found[: bisect_left(found, start)]
         # Only the last block can hold keys from `end` on.
         if end is not None:
@@ -187,11 +196,13 @@ class SortedKeys:
         return found
 
     def search(self, search: Search, revision_of: Callable[[bytes], int]) -> Steps[list[bytes] | None]:
-        """Return the keys that `search` asks for, as they are at the last step, or None if the bounds are of no help.
+        """Return the oldest or newest keys that `search` asks for, or None if the caller should scan instead.
 
-        `revision_of` tells when a key was added. Among equals, the lower key comes first.
+        That happens if the blocks' revision bounds do not narrow the search enough. The result reflects the set at the
+        last step. `revision_of` returns the revision at which a key was added. Ties go to the lower key.
         """
-        # Each step begins anew, because the blocks may have changed. It gains from the bounds that the last one left.
+        # Each step restarts the search, because the blocks may have changed while it yielded. It still makes progress,
+        # since the previous step tightened the blocks' revision bounds.
         for _ in range(len(self._blocks)):
             found, has_tightened = self._search(search, revision_of)
             if found is not None or not has_tightened:
@@ -200,12 +211,16 @@ class SortedKeys:
         return None
 
     def _search(self, search: Search, revision_of: Callable[[bytes], int]) -> tuple[list[bytes] | None, bool]:
-        """Read blocks, the best bound first, until no other one can have a better key."""
+        """Run one step of a best-first search over the blocks, ordered by their revision bounds.
+
+        Return the keys, or None if the step's work limit was reached, and whether any bound was tightened.
+        """
         firsts = self._firsts
         is_descending = search.is_descending
         sign, best, bounds = (-1, max, self._added_at) if is_descending else (1, min, self._added_from)
         last = len(firsts) if search.end is None else bisect_left(firsts, search.end)
-        # An item is a run of blocks that were not read, or with an empty run, a key.
+        # A heap item is `(rank, key, begin, stop)`. It stands for the unread blocks `[begin, stop)` or, if `begin ==
+        # stop`, for the single key `key`.
         heap = [
             (-added_at if is_descending else added_from, firsts[begin], begin, stop)
             for begin, stop, _, added_from, added_at in self._groups(bisect_right(firsts, search.start) - 1, last)
@@ -261,10 +276,11 @@ class SortedKeys:
 
     def _split(self, number: int, added: bytes) -> None:
         block = self._blocks[number]
-        # If keys come in order, leave a full block behind. Otherwise, leave free slots in both halves.
+        # If keys are added in ascending order, split at the new key, which leaves a full block behind. Otherwise split
+        # near the median, so that both halves have room.
         sample = sorted(islice(block, 0, None, 4))
         cut = added if added >= sample[-1] and added == max(block) else sample[len(sample) // 2]
-        # Both halves keep the order of the keys, so that a search finds the oldest one at once.
+        # Both halves keep the keys in their current order, so that a block sorted by age stays sorted.
         self._blocks[number : number + 1] = [
             {key: None for key in block if key < cut},
             {key: None for key in block if key >= cut},
@@ -294,7 +310,10 @@ class SortedKeys:
 
 
 def _best_of(block: Block, search: Search, count: int, revision_of: Callable[[bytes], int]) -> list[tuple[int, bytes]]:
-    """Return `(rank, key)` of the best `count` keys in a block that is in the order of age, and of their equals."""
+    """Return `(rank, key)` for the `count` oldest or newest matching keys of a block, plus any ties.
+
+    The block must be sorted by age.
+    """
     start, end, _, revision, is_descending = search
     found: list[tuple[int, bytes]] = []
     for key in reversed(block) if is_descending else block:

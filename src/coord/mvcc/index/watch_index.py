@@ -18,18 +18,18 @@ T = TypeVar("T")
 
 
 class _Bucket(dict[Hashable, T]):
-    """Several watchers of the same interval, by name.
+    """Holds the watchers of one interval by name, if there are several.
 
-    A single watcher is stored without this dict, which takes 200 bytes.
+    A single watcher is stored directly, because this dict takes 200 bytes.
     """
 
     __slots__ = ()
 
 
 class WatchIndex(Generic[T]):
-    """Watchers by interval.
+    """Finds watchers by the key interval that they watch.
 
-    `name_of` distinguishes those of the same interval. By default, a watcher is its own name.
+    `name_of` returns a name that distinguishes watchers of the same interval. By default, a watcher is its own name.
     """
 
     __slots__ = ("_intervals", "_keys", "_name_of", "_prefixes", "_tree")

@@ -1,7 +1,8 @@
 """Counts the keys that an interval had at a revision.
 
-As in etcd, each page of a list counts all keys behind it. To walk them would make a list quadratic. So a first count
-looks only at what has changed since, and the count of the next page follows from it.
+As in etcd, each page of a paginated range reports the count of all remaining keys. Walking them for every page would
+take quadratic time. So the first count takes the current count and examines only what has changed since the revision,
+and the counts of later pages are derived from it.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ from coord.mvcc.slicing import Steps, slice_keys
 
 
 def count_keys(index: KeyIndex, start: bytes, end: bytes | None, revision: int) -> Steps[int]:
-    """Return how many keys of `[start, end)` lived at `revision`. No step may run once that revision is pruned."""
-    # This includes the revision of a transaction under way. Its count must not be kept, since it may be rolled back.
+    """Return how many keys `[start, end)` had at `revision`. The caller must stop if that gets compacted."""
+    # If no key was created or deleted since `revision`, the current count is right. This also covers the revision of a
+    # running transaction, whose count must not be cached because it may be rolled back.
     if index.has_same_keys(revision) or (end is not None and end <= start):
         return index.keys.count(start, end)
     known = index.past_counts

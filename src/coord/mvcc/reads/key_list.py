@@ -1,6 +1,7 @@
-"""Lists the names of living keys in pages: one level of a tree, or those that have a text.
+"""Lists the names of live keys in pages: either one level of the `/` hierarchy, or the keys that contain a text.
 
-A page is no snapshot. Each item is as the store has it when the page reaches it, so no compaction can fail a page.
+A page is not a snapshot. Each item shows the state at the moment the scan reaches it, so a compaction cannot make a
+page fail.
 """
 
 from __future__ import annotations
@@ -25,7 +26,10 @@ _SEEK_WORK: Final = 4
 
 @define(eq=False)
 class KeyPage:
-    """`key-list-result` of coord.cddl, for the keys below `prefix` that are `readable`. Run one of its two methods."""
+    """Builds one page of the `readable` keys under `prefix`, as coord.cddl's `key-list-result`.
+
+    Run either `list_level` or `search` to fill it.
+    """
 
     index: KeyIndex
     backend: Backend
@@ -34,12 +38,13 @@ class KeyPage:
     limit: int
     items: list[list[bytes | int]] = field(factory=list)
     next: bytes = b""
-    """Always a readable key: even a place in the order would tell of another one."""
+    """The key at which the next page starts, or empty on the last page. It is always a key that the user may read,
+    because any other cursor could reveal a hidden key."""
     _size_bytes: int = 0
     _budget: SliceBudget = field(factory=SliceBudget)
 
     def list_level(self, start: bytes) -> Steps[None]:
-        """Add the folders and keys right below the prefix. One search in the index skips all keys of a folder."""
+        """Add the folders and keys directly under the prefix. Each folder's contents are skipped with one seek."""
         cursor: bytes | None = max(start, self.prefix)
         end = prefix_interval(self.prefix)[1]
         while cursor is not None and (keys := (yield from self._first_keys(cursor, end, 1))):
@@ -55,9 +60,10 @@ class KeyPage:
                 cursor = key + b"\0"
 
     def search(self, start: bytes, text: bytes) -> Steps[None]:
-        """Add the keys at any depth whose names have `text`, whatever the case of ASCII letters.
+        """Add the keys at any depth whose names contain `text`, ignoring the case of ASCII letters.
 
-        A search for `MARKER` is exact, and costs what it finds.
+        A search for `MARKER` is case-sensitive and uses a separate index, so its cost depends only on the number of
+        matches.
         """
         cursor = max(start, self.prefix)
         end = prefix_interval(self.prefix)[1]
@@ -67,7 +73,8 @@ class KeyPage:
             if searched >= SEARCHED_KEYS_MAX:
                 self.next = keys[0]
                 return
-            # Most slices have no match, and one search in all their keys is several times faster than one in each.
+            # Search the joined keys first. Most slices have no match, and one search is several times faster than one
+            # per key.
             for key in keys if text in b"".join(keys).lower() else ():
                 if text in key.lower():
                     if self._is_full:
@@ -85,7 +92,10 @@ class KeyPage:
     def _first_keys(
         self, start: bytes, end: bytes | None, count: int, only_markers: bool = False
     ) -> Steps[list[bytes]]:
-        """Return up to `count` of the first readable keys. They live until the next step."""
+        """Return up to `count` keys from the first readable part of `[start, end)` that has any.
+
+        They are guaranteed to exist only until the caller next yields.
+        """
         for allowed in self.readable.within(start, end):
             if self._budget.should_yield(_SEEK_WORK):
                 yield

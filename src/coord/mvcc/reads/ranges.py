@@ -23,22 +23,25 @@ from coord.protocol.ranges import RangeRequest
 from coord.types import SortOrder, SortTarget
 
 Read = Callable[[Sequence[Position]], list[bytes]]
-"""Returns records that exist."""
+"""A function that returns the records at the given positions, which must exist."""
 RangeResult = tuple[list[bytes], bool, int]
 """`(records, more, count)`. As in etcd, `count` ignores the limit and the filters."""
 _READ_RECORDS: Final = 32
 """The most records that are read at once. Their size is not known in advance, so they are few."""
 SEARCH_LIMIT_MAX: Final = 100
 SEARCH_BLOCKS_MIN: Final = 3
-"""A smaller interval is scanned faster than searched, because a search reads whole blocks."""
+"""A range that spans fewer index blocks than this is scanned instead of searched for its oldest or newest keys. That is
+faster, because a search reads whole blocks."""
 RangeSteps = Steps[RangeResult]
 Batch = list[bytes] | KeyStates
 RangeSlices = Generator[Batch, None, tuple[bool, int]]
-"""Yields the records of a range in order, some at a time, and returns `(more, count)`. An empty list is a pause."""
+"""A generator that yields the records of a range in batches, in order, and returns `(more, count)`. An empty batch
+tells the caller to let the event loop run."""
 _Result = TypeVar("_Result")
 _Pause = TypeVar("_Pause")
 _Pauses = Generator[list[bytes], None, _Result]
-"""A part of `RangeSlices` that yields no records."""
+"""A helper generator for `RangeSlices`. It yields only empty batches, which let the event loop run, and returns a
+result."""
 
 
 def is_in_key_order(request: RangeRequest) -> bool:
@@ -54,8 +57,11 @@ def encode_range(result: RangeResult) -> bytes:
 
 
 def _slice_sizes(wanted: int) -> Iterator[int]:
-    """Yield how many keys to take from the index at each step, for a range that expects to need `wanted`, or all."""
-    # A few more make up for keys that were created later.
+    """Yield the number of keys to fetch from the index in each step, doubling up to `RANGE_SLICE_KEYS`.
+
+    `wanted` is how many keys the range expects to need, or 0 for all.
+    """
+    # Fetch a few more than wanted, because keys created after the read's revision will be filtered out.
     count = wanted + wanted // 8 + 8 if wanted > 0 else RANGE_SLICE_KEYS
     while True:
         yield (count := min(count, RANGE_SLICE_KEYS))
@@ -73,7 +79,10 @@ class RangeReader:
         self._compacted = compacted
 
     def pin(self, request: RangeRequest, revision: int) -> int:
-        """Return the revision to read at. `revision` is that of the store. Raises `compacted` and `future_revision`."""
+        """Return the revision at which to serve `request`, given the store's current `revision`.
+
+        Raises `compacted` and `future_revision`.
+        """
         wanted = request.revision
         if wanted > revision:
             raise errors.future_revision()
@@ -83,11 +92,11 @@ class RangeReader:
         return wanted
 
     def slices(self, request: RangeRequest, revision: int) -> RangeSlices:
-        """Read a range of any size at a fixed revision.
+        """Read a range of any size at a fixed revision, in batches.
 
-        A step reads up to `RANGE_SLICE_KEYS` keys, and stops at the record that passes `RANGE_SLICE_BYTES`. Entries
-        may be applied between steps without a change of the result. If compaction passes the revision, the range
-        raises `compacted`, and never ends as if it were whole (S7).
+        A step reads up to `RANGE_SLICE_KEYS` keys, and stops at the record that exceeds `RANGE_SLICE_BYTES`. Entries
+        may be applied between steps without changing the result. If the revision is compacted meanwhile, this raises
+        `compacted`, and never returns a partial result as if it were complete (S7).
         """
         if request.count_only:
             return self._only_count(request, revision)
@@ -117,13 +126,14 @@ class RangeReader:
                 yield
 
     def page(self, request: RangeRequest, revision: int) -> RangeSteps:
-        """Collect the first slices of a range in key order. `more` is True if the page or the limit left keys out."""
+        """Read one page of a range in key order. `more` is True if the page size or the limit left keys out."""
         count = yield from self._count(request, revision, None)
         limit = max(request.limit, 0)
         records: list[bytes] = []
         size_bytes = 0
         more = False
-        # One more key shows whether there are more. The slices are left there, before they count the rest.
+        # Ask for one key more than the limit, to learn whether there are more. The loop then abandons the generator,
+        # before it would count the remaining keys again.
         for batch in map(list, self.slices(evolve(request, limit=limit and limit + 1), revision)):
             if not batch:
                 yield
@@ -141,7 +151,10 @@ class RangeReader:
             raise errors.compacted(self._compacted())
 
     def _keys(self, request: RangeRequest, revision: int, wanted: int = 0) -> Iterator[list[bytes]]:
-        """Yield slices of keys, with all that exist at the revision. The caller expects to need `wanted`, or all."""
+        """Yield the range's keys in batches. They include all that exist at `revision`, and possibly others.
+
+        `wanted` is how many keys the caller expects to need, or 0 for all.
+        """
         if not request.range_end:
             yield [request.key]
             return
@@ -159,12 +172,12 @@ class RangeReader:
         return self._index.found_at(keys, revision)
 
     def _positions(self, keys: list[bytes], revision: int) -> list[Position]:
-        """Return only the positions of what `_found` finds."""
+        """Return the record positions of those `keys` that exist at `revision`. Raises `compacted`."""
         self._check_compacted(revision)
         return self._index.positions_at(keys, revision)
 
     def _living(self, keys: list[bytes], revision: int) -> list[bytes]:
-        """Return only the keys of what `_found` finds."""
+        """Return those of `keys` that exist at `revision`. Raises `compacted`."""
         self._check_compacted(revision)
         return self._index.keys_at(keys, revision)
 
@@ -206,7 +219,8 @@ class RangeReader:
 
     def _in_key_order(self, request: RangeRequest, revision: int) -> RangeSlices:
         count = taken = 0
-        # The chosen items are keys if only those are wanted, or else positions.
+        # A keys-only range is answered from the index, so `read` takes keys. Otherwise it takes record positions, and
+        # reads the records.
         read: Callable[[list[Any], int], Iterator[Batch]] = self._states if request.keys_only else self._records
         for number, keys in enumerate(self._keys(request, revision, 0 if request.has_filter else request.limit)):
             if number:
@@ -229,10 +243,12 @@ class RangeReader:
     def _sorted(self, request: RangeRequest, revision: int) -> RangeSlices:
         count = passed = 0
         limit = request.limit if request.limit > 0 else None
-        # As in etcd, without an order, a target other than the key sorts only the first `limit + 1` keys.
+        # As in etcd, a request with a sort target other than the key, but no sort order, sorts only the first `limit +
+        # 1` keys.
         cut_first = request.sort_order == SortOrder.NONE and limit is not None and not request.has_filter
         runs = Runs(request.sort_order == SortOrder.DESCEND, limit, lambda position: self._value(position, revision))
-        # A run has no room for a key. So if only keys are wanted, it gets their places in this list as its positions.
+        # The sorter stores only positions, not keys. For a keys-only range, collect the keys in this list, and give the
+        # sorter their list indexes in place of positions.
         names: list[bytes] | None = [] if request.keys_only and request.sort_target != SortTarget.VALUE else None
         candidates = None if cut_first else (yield from self._candidates(request, revision))
         for number, keys in enumerate(candidates or self._keys(request, revision)):
@@ -267,9 +283,10 @@ class RangeReader:
         return limit is not None and passed > limit, count
 
     def _candidates(self, request: RangeRequest, revision: int) -> _Pauses[Iterator[list[bytes]] | None]:
-        """Return slices of a few keys that include the answer to a sorted range, or None if all must be read.
+        """Find a few candidate keys that include the result of a limited range sorted by create revision.
 
-        A queue asks for its oldest keys again and again. A scan would make it slower the more it is behind.
+        Return them in batches, or None if the whole range must be scanned. A queue asks for its oldest keys again and
+        again, and scanning would make it slower the larger its backlog is.
         """
         if request.sort_target != SortTarget.CREATE or not 0 < request.limit <= SEARCH_LIMIT_MAX or request.has_filter:
             return None
@@ -281,12 +298,13 @@ class RangeReader:
         return None if found is None else self._with_deleted(request, sorted(found), search)
 
     def _with_deleted(self, request: RangeRequest, found: list[bytes], search: Search) -> Iterator[list[bytes]]:
-        """Yield slices with `found`, and with the keys that the search missed because they were deleted since."""
+        """Yield `found` in batches, plus the keys that the search missed because they were deleted since."""
         start = search.start
         restores = self._index.restores
         while not self._index.has_same_keys(search.revision):
             if self._index.restores != restores:
-                # A half-applied delete hid keys from the search. Now it is undone, so they are not among the deleted.
+                # A write was rolled back meanwhile. Its deletes may have hidden keys from the search, and those keys
+                # are no longer among the deleted ones either. So scan the rest of the range.
                 yield from self._keys(evolve(request, key=start), search.revision)
                 return
             _, near, stop = self._index.near_changes(start, search.end, search.revision, RANGE_SLICE_KEYS)
@@ -302,7 +320,7 @@ class RangeReader:
     def _add_runs(
         self, runs: Runs, target: int, found: list[Found], positions: list[Position], first: int, revision: int
     ) -> _Pauses[None]:
-        """Sort the keys of one step. `first` is the number of keys before them."""
+        """Add the keys of one step to `runs` as sorted runs. `first` is the number of keys in earlier steps."""
         if target == SortTarget.VALUE:
             begin = 0
             for batch in self._records(positions, revision):
@@ -325,9 +343,10 @@ class RangeReader:
         return self._batches(*self._index.states_at(keys, revision), revision)
 
     def _batches(self, found: KeyStates, changed: list[int], revision: int) -> Iterator[Batch]:
-        """Yield keys with their states at the revision, and a pause after each `RANGE_SLICE_BYTES`.
+        """Yield keys with their states at `revision`, with an empty batch (a pause) after each `RANGE_SLICE_BYTES`.
 
-        The index has the newest state of a key. A record is read only if its key has `changed` since the revision.
+        The index has only the newest state of a key. `changed` lists the indexes of the keys modified since `revision`,
+        whose older state must be read from their records.
         """
         if changed:
             older = yield from self._older_states([found.keys[place] for place in changed], revision)
@@ -351,7 +370,7 @@ class RangeReader:
         return states
 
     def _records(self, positions: Sequence[Position], revision: int) -> Iterator[list[bytes]]:
-        """Yield the records at `positions`, with a pause after each `RANGE_SLICE_BYTES`."""
+        """Yield the records at `positions` in batches, with an empty batch (a pause) per `RANGE_SLICE_BYTES`."""
         begin = 0
         at_once = _READ_RECORDS // 8
         while begin < len(positions):
@@ -363,7 +382,8 @@ class RangeReader:
                 size = sum(map(len, read))
                 at_once = max(1, min(_READ_RECORDS, RANGE_SLICE_BYTES * len(read) // size))
                 while size - len(read[-1]) >= left:
-                    # These are read again, so that a client that reads slowly keeps little in memory.
+                    # Drop the records beyond this slice's byte limit, and read them again in the next slice. This keeps
+                    # little in memory while a slow client reads.
                     size -= len(read.pop())
                 batch += read
                 begin += len(read)
@@ -386,10 +406,10 @@ class RangeReader:
         return found
 
     def _with_versions(self, found: list[Found], revision: int) -> _Pauses[list[Found]]:
-        """Return `found` with all create revisions and versions.
+        """Return `found` with the missing create revisions and versions filled in from the records.
 
-        They come from the index if possible. Each waiter for a lock filters by its create revision, and reading a queue
-        of a thousand records would take 10 ms.
+        Records are read only where the index lacks these fields. Every waiter for a lock filters by create revision,
+        and reading a queue of a thousand records would take 10 ms.
         """
         known: dict[bytes, tuple[int, int]] = {}
         for batch in self._records([position for _, position, create, _ in found if not create], revision):

@@ -1,7 +1,7 @@
-"""Sorts the positions of a range in short steps: a merge sort, with one run for each step.
+"""Sorts the results of a range in short steps. It is a merge sort, in which each step adds one sorted run.
 
 A run is packed into bytes, 20 for each key. Values are not kept, because a range can hold more of them than fit into
-memory. Equal items stay in the order in which they were added, as in a stable sort, also when it descends.
+memory. The sort is stable, also in descending order.
 """
 
 from __future__ import annotations
@@ -19,15 +19,19 @@ from coord.limits import KIB, RANGE_SLICE_KEYS
 from coord.mvcc.backend import Position
 
 _ITEM: Final = Struct(">QQI")
-"""The number to sort by, and the position."""
+"""The layout of one item in a sorted run: the number to sort by, and the record's position `(revision, sub)`."""
 _PREFIX_BYTES: Final = 1 * KIB
-"""How much of its next value a run keeps. If that does not decide, both values are read again."""
+"""While merging by value, only this many leading bytes of each run's next value are kept in memory. If two such
+prefixes are equal, both values are read again in full."""
 _FIRST: Final = itemgetter(0)
 
 
 @define(eq=False)
 class Runs:
-    """The sorted runs of one range. Add either numbers or values. `read` returns the value at a position."""
+    """The sorted runs of a merge sort over one range. Use either `add_numbers` or `add_values`, not both.
+
+    `read` returns the value of the record at a position.
+    """
 
     is_descending: bool
     limit: int | None
@@ -35,19 +39,19 @@ class Runs:
     _runs: list[bytes] = field(factory=list)
     _has_values: bool = False
     _work: int = 0
-    """The items and KiB of values that were handled since the last pause."""
+    """The work done since the last pause for the event loop, counted in items and in KiB of values."""
 
     def add_numbers(self, numbers: Iterable[int], positions: Sequence[Position]) -> None:
-        """Add a run that is sorted by one number for each position."""
+        """Sort `positions` by the corresponding `numbers`, and add them as one run of the merge sort."""
         self._add((number, *position) for number, position in self._sorted(numbers, positions))
 
     def add_values(self, values: Iterable[bytes], positions: Sequence[Position]) -> None:
-        """Add a run that is sorted by the values at its positions."""
+        """Sort `positions` by the corresponding `values`, and add them as one run of the merge sort."""
         self._has_values = True
         self._add((0, *position) for _, position in self._sorted(values, positions))
 
     def merged(self) -> Iterator[list[Position]]:
-        """Yield the positions in order, up to the limit. An empty list is a pause."""
+        """Merge the runs, and yield batches of positions up to the limit. An empty batch asks for a pause."""
         if len(self._runs) == 1:
             yield [(mod, sub) for _, mod, sub in _ITEM.iter_unpack(self._runs[0])]
             return
@@ -104,7 +108,7 @@ class Runs:
 
 @define(eq=False)
 class _Value:  # noqa: PLW1641  # it is only in a heap
-    """The next value of a run. The lesser of two comes first in the answer."""
+    """The heap key for a run's next value. It compares as less if it comes first in the requested order."""
 
     runs: Runs
     position: Position

@@ -1,7 +1,8 @@
-"""Sums up keys and bytes by prefix, living and history apart.
+"""Reports space usage by key prefix, with live data and history counted separately.
 
-The keys come in order, so a row is complete when the first key without its name comes. Only the largest complete rows
-are kept, and the memory does not depend on the number of keys.
+The report has one row per folder or group of keys. The keys are scanned in order, so a row is complete at the first key
+that does not start with the row's name. Only the largest complete rows are kept, so memory use does not depend on the
+number of keys.
 """
 
 from __future__ import annotations
@@ -21,22 +22,27 @@ from coord.protocol.intervals import Interval
 from coord.types import UsageKind
 
 NAME_BYTES_MAX: Final = 1_024
-"""Only this much of a key behind the prefix decides on its row. A key can have more than a megabyte."""
+"""Only this many bytes of a key after the prefix determine its row in the report, because a key can be longer than a
+megabyte."""
 _STEM: Final = re.compile(rb".+?[-:._|#]|[^0-9]++(?=[0-9])", re.DOTALL)
-"""What keys without `/` have in common: `user:` of `user:17`, or else `job` of `job17`."""
+"""Matches the stem by which keys without `/` are grouped: up to the first separator, as `user:` in `user:17`, or else
+up to the first digit, as `job` in `job17`."""
 _FOLDER: Final = rb"/*+[^/]++/"
-"""Leading slashes are no folder of their own. All keys of Kubernetes would be in that one."""
+"""Matches one folder level of a key. Leading slashes belong to the first folder and are not a level of their own, or
+all keys of Kubernetes would fall into the single folder `/`."""
 _RECORDS_AT_ONCE: Final = 32
-"""They are few, because LMDB's binding touches each page of a value, and its size is not known in advance."""
+"""How many record sizes are read in one call. The number is small, because LMDB's binding touches every page of a
+value, whose size is not known in advance."""
 _KEY, _FOLDER_KIND, _GROUP = map(int, (UsageKind.KEY, UsageKind.FOLDER, UsageKind.GROUP))
 
 _Version = tuple[bytes, Position, bool]
-"""`(key, position, is_living)` of a record."""
+"""`(key, position, is_living)` of a record. `is_living` is True for the key's current version, and False for
+history."""
 
 
 @define(eq=False)
 class Usage:
-    """One row: `usage` of coord.cddl."""
+    """One row of the usage report: the totals of a key, folder or group of keys (`usage` in coord.cddl)."""
 
     name: bytes
     kind: int
@@ -45,27 +51,29 @@ class Usage:
     old_versions: int = 0
     history_bytes: int = 0
     only_key: bytes | None = None
-    """Of a group, while it has one key."""
+    """For a group that so far has exactly one key, that key. If no second one comes, the row is reported under that key
+    instead of as a group."""
 
     def to_wire(self) -> list[bytes | int]:
-        """Return the row as coord.cddl has it."""
+        """Return the row in the wire format, which is `usage` in coord.cddl."""
         return [self.name, self.kind, self.keys, self.size_bytes, self.old_versions, self.history_bytes]
 
 
 @define(eq=False)
 class Usages:
-    """The rows for the keys below `prefix`. After `finish`, `largest` has at most `limit` of them."""
+    """Collects the usage report for the keys under `prefix`. After `finish`, `largest` has the top `limit` rows."""
 
     prefix: bytes
     depth: int
     limit: int
     largest: list[Usage] = field(factory=list)
     count: int = 0
-    """All rows, with those that are not among the largest."""
+    """The total number of rows, including those that were dropped from `largest`."""
     total: Usage = field(init=False)
     _folders: re.Pattern[bytes] = field(init=False)
     _open: dict[tuple[bytes, int], Usage] = field(factory=dict)
-    """The rows that can get more keys. A group stays open across a folder: `a:1`, `a:2/x`, `a:3`."""
+    """The rows that may still get more keys. There can be several, because a group stays open while a folder comes in
+    between: `a:1`, `a:2/x`, `a:3`."""
     _too_small_bytes: int = 0
 
     def __attrs_post_init__(self) -> None:
@@ -74,7 +82,10 @@ class Usages:
         self._folders = re.compile(b"(?:%b){0,%d}+(%b)?" % (_FOLDER, above, _FOLDER))
 
     def row_of(self, key: bytes) -> Usage:
-        """Return the row of a key. Each key comes once, in order, and after all records of the one before."""
+        """Return the report row that `key` counts towards.
+
+        Call this once per key, in key order, after adding all records of the previous key to their row.
+        """
         rows = self._open
         while rows:
             row = next(reversed(rows.values()))
@@ -132,9 +143,9 @@ class Usages:
 def sum_usage(
     index: KeyIndex, backend: Backend, intervals: Iterable[Interval], compacted: int, revision: int, rows: Usages
 ) -> Steps[None]:
-    """Add the records of `intervals` to `rows`, as the store had them at `revision` after the compaction `compacted`.
+    """Add the sizes of the records in `intervals` to `rows`, for the history from `compacted` to `revision`.
 
-    Entries may be applied between two steps. The caller sees to it that no later compaction removes records.
+    Entries may be applied between two steps. The caller must ensure that no later compaction removes records meanwhile.
     """
     versions = _versions(index, intervals, compacted, revision)
     last = None
@@ -161,7 +172,10 @@ def sum_usage(
 def _versions(
     index: KeyIndex, intervals: Iterable[Interval], compacted: int, revision: int
 ) -> Iterator[_Version | None]:
-    """Yield each record by key. None stands for work without a result, so that any slice of these is short."""
+    """Yield `(key, position, is_living)` for each record, in key order.
+
+    None is yielded for work that found no record, so that taking a fixed number of items always takes a short time.
+    """
     for start, end in intervals:
         yield None
         while keys := index.stored_keys(start, end, slicing.slice_keys()):

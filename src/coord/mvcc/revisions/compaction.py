@@ -21,18 +21,18 @@ from coord.mvcc.slicing import Steps
 HASH_SLICE_RECORDS = 2_000
 _GROUP_BITS: Final = 12
 _GROUP_MAX: Final = 1 << _GROUP_BITS
-"""How many positions are sorted at once."""
+"""The most positions that are sorted in one step, so that sorting does not block the event loop."""
 _SUB_BITS: Final = 32
 
 
 def dead_positions(index: KeyIndex, revision: int) -> Generator[Sequence[Position], None, None]:
-    """Remove history from the index up to a compacted revision, and yield the positions of its records in slices.
+    """Prune the index up to a compacted revision, and yield the positions of the obsolete records in batches.
 
-    Reads at or above `revision` see no difference, so entries can be applied between slices. The caller passes each
-    slice to `Backend.remove`. If a node stops halfway, it runs this again at its next start.
+    Reads at or above `revision` see no difference, so entries can be applied between batches. The caller passes each
+    batch to `Backend.remove`. If a node stops halfway, it runs this again at its next start.
 
-    The positions come in the order of the writes. A node can crash, or a snapshot be taken, between any two flushes. If
-    a delete were removed before the put that it deleted, the key would be back permanently.
+    The positions come in the order in which they were written, because a crash or a snapshot can happen between any two
+    flushes. If a tombstone were removed before the put that it deleted, the key would come back permanently.
     """
     found: dict[int, array[int]] = defaultdict(partial(array, "Q"))
     for keys in index.keys_with_history():
@@ -50,11 +50,11 @@ def dead_positions(index: KeyIndex, revision: int) -> Generator[Sequence[Positio
 
 
 def _in_order(numbers: array[int]) -> Iterator[Sequence[int]]:
-    """Yield numbers in sorted slices, and an empty slice after each other step of work."""
+    """Yield `numbers` in ascending order, in batches. Empty batches only give the caller a chance to pause."""
     parts = {0: numbers}
     if len(numbers) > _GROUP_MAX:
-        # Large transactions can change many keys in one revision. To sort all of them at once would block the event
-        # loop.
+        # A large transaction can change many keys in one revision, and sorting them all at once would block the event
+        # loop. So split them into buckets first.
         parts = defaultdict(partial(array, "Q"))
         for begin in range(0, len(numbers), _GROUP_MAX):
             for number in numbers[begin : begin + _GROUP_MAX]:
@@ -69,11 +69,11 @@ def _in_order(numbers: array[int]) -> Iterator[Sequence[int]]:
 def hash_steps(
     index: KeyIndex, backend: Backend, revision: int, compacted: Callable[[], int], count: int = HASH_SLICE_RECORDS
 ) -> Steps[tuple[int, int]]:
-    """Return `(hash, compact_revision)`: a CRC32C over the records up to `revision` that compaction keeps.
+    """Return `(hash, compact_revision)`, with a CRC32C over the records up to `revision` that survive compaction.
 
-    All members get the same hash at the same revision and compacted revision, however much each has removed. It yields
-    after each `count` records. If a compaction comes in between, it starts again, or raises `compacted` if that passes
-    `revision`.
+    All members get the same hash for the same revision and compacted revision, however far their physical compaction
+    has progressed. It yields after every `count` records. If a compaction happens in between, it starts again, or
+    raises `compacted` if the compaction went beyond `revision`.
     """
     while True:
         compact_revision = compacted()

@@ -46,7 +46,7 @@ def slices(backend: Backend, first: int, last: int, count: int) -> Iterator[list
 
 
 def load_records(backend: Backend, index: KeyIndex, leases: LeaseTable, revision: int) -> Steps[None]:
-    """Rebuild the index and the keys of leases from all records. Yields every few thousand."""
+    """Rebuild the key index and each lease's set of keys from all records. Yields every few thousand records."""
     attached: dict[bytes, int] = {}
     count = 0
     for found in slices(backend, 0, revision, LOAD_SLICE_RECORDS):

@@ -1,7 +1,7 @@
-"""Finds the newest writes to an interval of keys, including the keys that no longer exist.
+"""Finds the most recent writes to a range of keys, including keys that no longer exist.
 
-The index is ordered by key and not by revision. So the search goes over all keys of the interval in slices, and keeps
-the newest revisions that it has met so far. A page ends after some slices, and the client merges the pages.
+The index is ordered by key and not by revision. So the search scans all keys of the range in slices, and keeps the
+newest revisions seen so far. One response (a page) covers a limited number of slices, and the client merges the pages.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from coord.protocol.intervals import interval
 
 @define
 class _Write:
-    """What one revision did within the interval."""
+    """The puts and deletes that one revision made within the searched range of keys."""
 
     puts: int = 0
     deletes: int = 0
@@ -37,20 +37,22 @@ class _Search:
 
     machine: StateMachine
     after: int
-    """Rises as older writes are pushed out, so that most keys need only one comparison."""
+    """Only revisions above this one are considered. It rises as older writes are evicted from the results, so that most
+    keys are ruled out by one comparison."""
     until: int
     limit: int
     keys_max: int
     budget: SliceBudget = field(factory=SliceBudget)
     writes: dict[int, _Write] = field(factory=dict)
     older: int = 0
-    """The newest revision that was pushed out, or 0."""
+    """The newest revision that did not fit into the results, or 0 if all did."""
     _revisions: list[int] = field(factory=list)
-    """A heap."""
+    """The keys of `writes` as a min-heap, so that the oldest revision can be evicted quickly."""
 
     def add_keys(self, keys: list[bytes]) -> Steps[None]:
         latest = self.machine.index.latest
-        # With the newest keys first, `after` rises at once, and the other keys of the batch are not looked at.
+        # Sort the most recently modified keys first. `after` then rises quickly, and the rest of the batch can be
+        # skipped.
         changed = [(-state[MOD], key) for key in keys if (state := latest(key)) and state[MOD] > self.after]
         self.budget.work += 1 + (len(keys) >> 2)
         for negated, key in sorted(changed):
@@ -92,7 +94,10 @@ def newest_writes(
     keys_max: int = 0,
     with_values: bool = False,
 ) -> Steps[bytes]:
-    """Return coord.cddl's `newest-writes-result`. Raises `ApiError`."""
+    """Return one page of the newest writes to a range, as coord.cddl's `newest-writes-result`.
+
+    Raises `ApiError` for an empty key or a future revision.
+    """
     if not key:
         raise errors.empty_key()
     if until > machine.revision:

@@ -16,7 +16,7 @@ from coord.protocol.intervals import interval
 
 
 def key_history(machine: StateMachine, key: bytes, revision: int = 0, limit: int = 0) -> Steps[bytes]:
-    """Return coord.cddl's `history-result`. Raises `ApiError`."""
+    """Return one page of a key's versions, newest first, as coord.cddl's `history-result`. Raises `ApiError`."""
     if not key:
         raise errors.empty_key()
     if revision > machine.revision:
@@ -30,14 +30,15 @@ def key_history(machine: StateMachine, key: bytes, revision: int = 0, limit: int
         versions.append(b"\x82" + machine.backend.read(*position) + uint(machine.times.time_ms(position[0])))
         size_bytes += len(versions[-1])
     result = b"".join((b"\x83", array_head(len(versions)), *versions, uint(older), _compacted(machine)))
-    yield  # as a read in slices, it waits for a client that has not read its earlier pages
+    yield  # Yielding makes this a sliced read, which is held back while the client has unread pages.
     return result
 
 
 def _positions(machine: StateMachine, key: bytes, revision: int) -> Iterator[Position]:
-    """Yield the positions of a key from a revision backwards.
+    """Yield the positions of a key's records, from `revision` backwards.
 
-    The index can still have what a compaction has discarded. That is left out, or members would answer differently.
+    The index may still hold versions that are compacted but not yet physically removed. They are skipped, so that all
+    members give the same answer.
     """
     compacted = machine.compact_revision
     while (position := machine.index.newest_at(key, revision)[0]) is not None:
@@ -54,7 +55,7 @@ def was_written_at(machine: StateMachine, key: bytes, revision: int) -> bool:
 
 
 def revisions_at(machine: StateMachine, time_ms: int) -> bytes:
-    """Return coord.cddl's `revision-at-result`."""
+    """Return the range of revisions that were current at `time_ms`, as coord.cddl's `revision-at-result`."""
     low, high = machine.times.revisions_at(time_ms, machine.revision)
     return b"\x83" + uint(low) + uint(high) + _compacted(machine)
 
@@ -64,7 +65,10 @@ def _compacted(machine: StateMachine) -> bytes:
 
 
 def diff(machine: StateMachine, key: bytes, range_end: bytes, before: int, after: int = 0) -> Steps[bytes]:
-    """Return coord.cddl's `diff-result`. Raises `ApiError`, also in a later step if a compaction comes between."""
+    """Return one page of the keys that differ between two revisions, as coord.cddl's `diff-result`.
+
+    Raises `ApiError`, which can also happen in a later step if a compaction intervenes.
+    """
     if not key:
         raise errors.empty_key()
     if not before:
@@ -98,9 +102,10 @@ def diff(machine: StateMachine, key: bytes, range_end: bytes, before: int, after
 
 
 def _changed_keys(machine: StateMachine, key: bytes, range_end: bytes, revision: int) -> Iterator[tuple[bytes, int]]:
-    """Yield the keys that were written after a revision, each with the work to find it.
+    """Yield the keys that were written after `revision`, each with the work units that finding it cost.
 
-    The last key of each batch comes in any case, so that a slice or a page can end where nothing has changed.
+    The last key of each batch is always yielded, even if unchanged, so that the caller can pause or end its page within
+    a long stretch of unchanged keys.
     """
     start, end = interval(key, range_end)
     while keys := machine.index.slice(start, end, slice_keys(), revision):
@@ -112,4 +117,4 @@ def _changed_keys(machine: StateMachine, key: bytes, range_end: bytes, revision:
 
 def _check_compacted(machine: StateMachine, revision: int) -> None:
     if revision < machine.compact_revision:
-        raise errors.compacted(machine.compact_revision)  # S7
+        raise errors.compacted(machine.compact_revision)  # S7: fail the whole read, and never return a partial result.

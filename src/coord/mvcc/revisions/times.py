@@ -1,8 +1,9 @@
-"""The table from time to revision. It has one span of revisions for each second in which keys changed.
+"""Maps between times and revisions. The table has one span of revisions for each second in which keys changed.
 
-The times are those in the entries, so all members have the same table (S15). They come from the clocks of many members.
-A time that is behind the table is not moved forward, because that would be a guess. Its revisions get no time.
-Nobody knows which of the two clocks is right. So a time between them names no single revision.
+The times come from the log entries, so all members build the same table (S15). But different members stamp the entries,
+and their clocks can disagree. If an entry's time is earlier than the newest span, it is not adjusted, because that
+would be a guess. Its revisions get no time. Since nobody knows which of the two clocks is right, a query for a time
+between them returns a range of revisions.
 """
 
 from __future__ import annotations
@@ -19,21 +20,25 @@ from coord.limits import SPANS_MAX
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY
 
-# These decide what apply records. So they are part of the format, and no limits that one could change.
+# These constants determine what is stored when entries are applied. They are part of the replicated format, and must
+# not be tuned.
 BEHIND_MS_MAX: Final = 600_000
-"""If all entries are behind the table for so long, an earlier clock was ahead, and its times are dropped."""
+"""If the times of new entries stay behind the newest span for this long, an earlier clock must have been fast, and the
+spans that lie in the future are dropped."""
 _SECOND_MS: Final = 1000
 _ROW_SPANS: Final = 128
 _SPANS_SEARCHED: Final = 4096
-"""How far a search looks for later entries that were behind. It takes a millisecond, and covers more than an hour."""
+"""How many later spans a lookup by time checks for entries from a lagging clock. This takes a millisecond, and covers
+more than an hour."""
 _SPAN: Final = Struct(">4Q")
 _STATE_KEY: Final = ID_KEY.pack(0)
 
 
 class Span(NamedTuple):
-    """The revisions `first … last` were made within a second of the Unix time `time_ms`.
+    """The revisions `first … last`, which were created within a second of the Unix time `time_ms`.
 
-    `behind_ms` is the lowest time of the entries that came before the next span and were behind this one, or 0.
+    `behind_ms` records clock skew. It is the lowest time among the entries that followed this span, before the next
+    one, but had an earlier time. It is 0 if there were none.
     """
 
     first: int
@@ -44,10 +49,10 @@ class Span(NamedTuple):
 
 @define
 class RevisionTimes:
-    """Spans whose revisions and times both rise. Revisions between two spans have no known time.
+    """A list of spans, ascending in both revision and time. Revisions between two spans have no known time.
 
-    Most entries belong to the newest span. For a time in `from_ms <= time < until_ms`, the caller may set `last` in
-    place of calling `add`.
+    Most entries belong to the newest span. So as a fast path, for a time in `from_ms <= time < until_ms`, the caller
+    may set `last` instead of calling `add`.
     """
 
     backend: Backend
@@ -56,7 +61,8 @@ class RevisionTimes:
     last: int = 0
     _spans: bytearray = field(factory=bytearray)
     _dropped: int = 0
-    """How many spans came before the oldest one. Span number `n` is in the row `n // _ROW_SPANS + 1`."""
+    """How many spans have been dropped from the front, which is also the number of the oldest remaining span. Span
+    number `n` is stored in row `n // _ROW_SPANS + 1`."""
 
     def __len__(self) -> int:
         return len(self._spans) // _SPAN.size
@@ -79,15 +85,19 @@ class RevisionTimes:
         return time_ms if revision <= (self.last if place * size == len(spans) else last) else 0
 
     def newest_second(self, revision: int) -> int:
-        """Return `time_ms` in whole seconds for the store's newest revision, without a search."""
+        """Return the Unix time in seconds of `revision`, without a search, or 0 unless it is the newest recorded."""
         return self.until_ms // _SECOND_MS - 1 if revision == self.last else 0
 
     def revisions_at(self, time_ms: int, newest: int) -> tuple[int, int]:
-        """Return the lowest and the highest revision that the store can have had at a time. `newest` is its own."""
+        """Return the lowest and highest revision that the store may have had at `time_ms`.
+
+        `newest` is the store's current revision.
+        """
         place = bisect_right(self, time_ms, key=lambda span: span.time_ms)
         low, begin = (self[place - 1].last, place - 1) if place else (1, 0)
         later = _SPAN.iter_unpack(self._spans[begin * _SPAN.size : (begin + _SPANS_SEARCHED) * _SPAN.size])
-        # By the clock that was behind, all revisions up to its entry were made before this time.
+        # Find later spans that were followed by an entry from a lagging clock. By that clock, all revisions up to that
+        # entry were created before `time_ms`, so the upper bound must include them.
         disputed = [end for end, (_, _, _, behind_ms) in enumerate(later, begin + 1) if 0 < behind_ms <= time_ms]
         if disputed:
             place = disputed[-1]
@@ -96,7 +106,7 @@ class RevisionTimes:
         return low, self[place].first - 1 if place < len(self) else newest
 
     def add(self, first: int, last: int, time_ms: int) -> None:
-        """Record that an entry with this time has made the revisions `first … last`. Time 0 is none."""
+        """Record that an entry stamped `time_ms` created the revisions `first … last`. A time of 0 is ignored."""
         if time_ms <= 0:
             return
         self.flush()
@@ -115,7 +125,7 @@ class RevisionTimes:
             self._keep(1, len(self))
 
     def compact(self, revision: int) -> None:
-        """Forget the times of the revisions before this one."""
+        """Forget the times of the revisions before `revision`."""
         self.flush()
         self._keep(bisect_left(self, revision, key=lambda span: span.last), len(self))
         if self._spans and self[0].first < revision:
@@ -123,7 +133,7 @@ class RevisionTimes:
             self._save(self._dropped, self._dropped + 1)
 
     def clear(self) -> None:
-        """Remove all rows, which older releases do not know."""
+        """Remove all spans and their rows, for a downgrade to a release that does not know this table."""
         self._keep(0, 0)
 
     def flush(self) -> None:

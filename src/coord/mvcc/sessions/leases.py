@@ -1,7 +1,8 @@
-"""Leases: their TTL, their keys and their checkpoints.
+"""The replicated table of leases: their TTLs, their keys and their checkpoints.
 
-This module has no clock. Only the leader's lessor knows deadlines, and it ends a lease by an entry (S22). A checkpoint
-comes by an entry too. It is the remaining time of a lease that missed a renewal (S23).
+This module has no clock. Only the leader's lessor tracks deadlines, and it expires a lease by proposing a log entry
+(S22). Checkpoints also arrive as log entries. A checkpoint is the remaining time of a lease that missed a renewal
+(S23).
 """
 
 from __future__ import annotations
@@ -17,30 +18,35 @@ from coord.protocol.locks import prefix_of
 from coord.types import Holder
 
 LeaseVersion = tuple[int, int]
-"""The index that granted a lease, and how many keys were attached since."""
+"""`(log index of the grant, number of key attachments since)`. It changes whenever a lease gains a key, so it can
+validate cached permission checks."""
 NEVER: Final[LeaseVersion] = (0, 0)
 _RUN_KEYS: Final = 4_096
 _NOTE_BYTES: Final = 24
 
 
 class LockNote(NamedTuple):
-    """What a lease's row says of one of its contenders, beyond the key (`mvcc/sessions/locks.py`)."""
+    """Metadata about one key in a lock's queue, stored in the row of the key's lease (see `locks.py`).
+
+    `fence` is the key's create revision, which ties the note to one life of that key.
+    """
 
     fence: int
     permits: int = 0
-    """How many may hold it, or 0 if its client has not said that."""
+    """How many clients may hold the lock at once, or 0 if the client did not say."""
     since_ms: int = 0
     is_held: bool = False
-    """True if `since_ms` is when it got the lock, and not when it began to wait."""
+    """True if `since_ms` is the time at which the lock was acquired, and False if it is when waiting began."""
     is_election: bool = False
 
 
 LiveNotes = dict[int, tuple[dict[bytes, LockNote], int]]
-"""By lease: the notes of the keys that it still has, and their size."""
+"""A cache for `LeaseTable.note`. It maps a lease to the notes of the keys that it still has, and their total size in
+bytes."""
 
 
 class LeaseTable:
-    """All leases. The keys of a lease are found in the records, and not stored again."""
+    """All leases. The keys attached to a lease are not stored with it, but rebuilt from the records at startup."""
 
     __slots__ = (
         "_attachments",
@@ -65,23 +71,28 @@ class LeaseTable:
         self._remaining: dict[int, int] = {}
         self._keys: dict[int, dict[bytes, None]] = {}
         self._attachments: dict[int, int] = {}
-        """How often a key was attached to a lease."""
+        """For each lease, how many times a key has been attached to it. It never decreases."""
         self.large: set[int] = set()
-        """Leases that have, or once had, too many keys to check in one step. It can differ between members."""
+        """Leases that have, or once had, too many keys to check permissions without yielding. The set can differ
+        between members."""
         self.holders: dict[int, Holder] = {}
         self.granted_to: dict[int, int] = {}
-        """The ids of the clients that have asked for leases. It only serves the log, and no row or snapshot has it."""
+        """Maps each lease to the id of the client that requested it. It is used only for log events, and is not stored
+        in rows or snapshots."""
         self.by_user: dict[str, dict[int, None]] = {}
-        """The leases whose holder has a user. That user may have been deleted."""
+        """For each user name, the set of leases granted to that user. The user may have been deleted since."""
         self.sessions: dict[int, str] = {}
-        """Those among them that are sessions of coord's client, with their users."""
+        """Maps each lease that is a session of coord's own client, and was granted to a user, to that user's name."""
         self._notes: dict[int, dict[bytes, LockNote]] = {}
         self.spilled: dict[bytes, LockNote] = {}
-        """The kinds of living contenders that found their lease's row full, by key (`spilled_kinds.py`)."""
+        """The notes of existing lock keys that did not fit into their lease's row, by key. `spilled_kinds.py` stores
+        them."""
         self.named: dict[bytes, dict[bytes, None]] = {}
-        """The keys that are named after their lease, by their prefix. So locks are found among any number of keys."""
+        """The keys of the form `<prefix>/<lease id>` that are attached to that lease, grouped by prefix. This finds all
+        locks without scanning the key space."""
         self.saved: set[bytes] = set()
-        """Prefixes in `named` whose notes a compaction found complete. The next skips them, which changes no result."""
+        """The prefixes in `named` whose lock times a compaction found to be saved already. The next compaction skips
+        them, which is only an optimization."""
 
     def __len__(self) -> int:
         return len(self._ttl)
@@ -98,7 +109,7 @@ class LeaseTable:
         self._granted[lease] = index
 
     def set_holder(self, lease: int, holder: Holder, *, is_session: bool) -> None:
-        """Note who has asked for a new lease."""
+        """Record which client requested a new lease, and whether the lease is a session."""
         self.holders[lease] = holder
         if holder.user:
             self.by_user.setdefault(holder.user, {})[lease] = None
@@ -117,7 +128,7 @@ class LeaseTable:
     def row(self, lease: int) -> list[Any]:
         """Return the stored form of a lease: its TTL, the index that granted it, its checkpoint, holder and notes.
 
-        That of a session ends with True.
+        The row of a session has an extra last item, True.
         """
         row: list[Any] = [self._ttl[lease], self._granted[lease], self.remaining_ms(lease)]
         holder = self.holders.get(lease)
@@ -140,21 +151,22 @@ class LeaseTable:
                 self._notes[lease] = {key: LockNote(*note) for key, *note in rest[2]}
 
     def note_of(self, lease: int, key: bytes, fence: int) -> LockNote:
-        """Return the note of a contender, or an empty one."""
+        """Return the note of the lock key with the create revision `fence`, or an empty note if it has none."""
         note = self._notes.get(lease, {}).get(key)
-        # If both places have a note of this contender, that in the row is the later one.
+        # If both the lease's row and `spilled` have a note for this key, the one in the row is newer and wins.
         if key in self.spilled and (note is None or note.fence != fence):
             note = self.spilled[key]
         return note if note is not None and note.fence == fence else LockNote(fence)
 
     def notes_of(self, lease: int) -> dict[bytes, LockNote]:
-        """Return the notes in a lease's row, also those of keys that are gone."""
+        """Return the lock notes in a lease's row by key, including those of keys that have been deleted."""
         return self._notes.get(lease, {})
 
     def note(self, lease: int, key: bytes, note: LockNote, live: LiveNotes) -> bool:
-        """Keep a note, and drop those of deleted keys. Return False if the row is full: then nothing changes.
+        """Store a lock note in a lease's row, and drop the notes of deleted keys. Return False if the row is full.
 
-        Calls may share `live` while no key changes. Then only the first for a lease goes through all its notes.
+        In that case nothing changes. `live` is a cache that calls may share as long as no key changes, so that only the
+        first call for a lease scans all its notes.
         """
         if lease in live:
             notes, size_bytes = live[lease]
@@ -177,11 +189,11 @@ class LeaseTable:
         return True
 
     def notes(self) -> list[dict[bytes, LockNote]]:
-        """Return the notes in the row of each lease by key. Some may be of deleted keys."""
+        """Return the lock notes of all leases, as one dict per lease. Some notes may be for deleted keys."""
         return list(self._notes.values())
 
     def forget_holders(self) -> list[int]:
-        """Drop all holders and notes, for a lower cluster version. Return the leases that had any."""
+        """Drop all lease holders and lock notes, for a downgrade. Return the leases whose rows must be rewritten."""
         leases = sorted(self.holders.keys() | self._notes.keys())
         self.holders = {}
         self._notes = {}
@@ -190,13 +202,13 @@ class LeaseTable:
         return leases
 
     def forget_sessions(self) -> list[int]:
-        """Make all sessions plain leases, for a lower cluster version. Return them."""
+        """Turn all sessions into plain leases, for a downgrade. Return their ids."""
         leases = sorted(self.sessions)
         self.sessions = {}
         return leases
 
     def prefixes_named_after(self, lease: int) -> list[bytes]:
-        """Return the prefixes below which a lease has a key with its id."""
+        """Return each prefix for which the lease has the key `<prefix><lease id in hex>`, as a lock's key is named."""
         own = b"%x" % lease
         keys = self._keys.get(lease, {})
         if len(keys) > len(self.named):
@@ -221,9 +233,10 @@ class LeaseTable:
         return self._remaining.get(lease, 0)
 
     def copy(self) -> Iterable[tuple[int, int, int, int]]:
-        """Return a copy: each lease with its TTL, the index that granted it, and its checkpoint or 0.
+        """Return `(lease, TTL, index of its grant, checkpoint or 0)` of each lease, for the hash check.
 
-        Lists take a third of the time of copying the tables, which have the same order.
+        Copying to lists takes a third of the time of copying the dicts. They can be zipped because the dicts have the
+        same order.
         """
         leases = list(self._ttl)
         remaining = self._remaining.copy()
@@ -235,7 +248,7 @@ class LeaseTable:
         return sorted(self._keys.get(lease, ()))
 
     def keys_in_steps(self, lease: int, budget: SliceBudget) -> Steps[Iterable[bytes]]:
-        """Return the attached keys in order. To sort a million at once would take a second, so runs are merged."""
+        """Return a lease's keys in order. Sorting a million takes a second, so chunks are sorted and then merged."""
         keys = list(self._keys.get(lease, ()))
         runs: list[list[bytes]] = []
         for begin in range(0, len(keys), _RUN_KEYS):
@@ -253,16 +266,16 @@ class LeaseTable:
         return self._keys.get(lease, ())
 
     def version(self, lease: int) -> LeaseVersion:
-        """Return the version of a lease. It stays the same until a key is attached."""
+        """Return a value that changes whenever a key is attached to the lease, for validating caches."""
         return self._granted.get(lease, 0), self._attachments.get(lease, 0)
 
     def count_since(self, lease: int, since: LeaseVersion) -> int:
-        """Return how many keys `attached_since` has."""
+        """Return how many keys `attached_since` would yield for the same arguments."""
         granted, count = self.version(lease)
         return min(count - since[1] if since[0] == granted else count, len(self._keys.get(lease, ())))
 
     def attached_since(self, lease: int, since: LeaseVersion) -> Iterator[bytes]:
-        """Return at least the keys that were attached after a version."""
+        """Return the keys attached to the lease since its version was `since`, and possibly some older ones."""
         granted, count = self.version(lease)
         return islice(reversed(self._keys.get(lease, {})), count - since[1] if since[0] == granted else count)
 
@@ -270,7 +283,7 @@ class LeaseTable:
         """Move a key from the lease `old` to `new`. 0 is no lease."""
         if old == new:
             return
-        # Each lock and unlock comes here, so operators stand in for calls.
+        # This runs for every lock and unlock, so for speed it uses operators instead of helper and method calls.
         name, slash, own = key.rpartition(b"/")
         prefix = name + slash
         named = self.named

@@ -1,7 +1,9 @@
-"""Finds the contenders that are first in their queue (S25), and may still wait: for another kind, or by etcd's rule.
+"""Finds the clients that are first in a lock's queue (S25), but may still be waiting for some other key.
 
-A client of etcd waits for every older key below `name/`, also for those of a lock `name/a`. Its key looks the same.
-A lease that a client of coord has granted proves nothing, since anybody can use it. Only a note on the key does.
+That key can belong to another kind of lock with the same name. Also, a client of etcd waits for every older key under
+`name/`, including those of a lock `name/a`, and its own key looks like that of a coord client. That a coord client
+granted the lease proves nothing, since anybody can use the lease. Only a lock note on the key identifies a coord
+client.
 """
 
 from __future__ import annotations
@@ -17,18 +19,21 @@ from coord.mvcc.slicing import SliceBudget, Steps, slice_keys
 from coord.protocol.locks import WRITE, LockKind, interval_of, prefix_of
 
 _USER_AGENT: Final = re.compile(r"\w/\d+\.\d")
-"""As in `grpc-go/1.59.0` or `curl/8.5.0`."""
+"""Matches client names that are HTTP user agents, such as `grpc-go/1.59.0` or `curl/8.5.0`."""
 
 
 class Obstacle(NamedTuple):
-    """An older key that a contender waits for. Without `is_certain`, it may as well hold the lock."""
+    """An older key that blocks a client which otherwise appears to hold a lock.
+
+    If `is_certain` is False, the client might not be waiting for that key, and might really hold the lock.
+    """
 
     key: bytes
     is_certain: bool
 
 
 def is_of_etcd_client(locks: Locks, one: Contender) -> bool:
-    """Return True if a contender's lease was granted to a client that is named by a user agent."""
+    """Return True if the lock key `one` seems to be an etcd client's, as its lease holder's name is a user agent."""
     holder = locks.leases.holders.get(one.lease)
     return holder is not None and is_user_agent(holder.name)
 
@@ -41,7 +46,10 @@ def is_user_agent(name: str) -> bool:
 def obstacles(
     locks: Locks, queue: LockQueue, etcd_calls: Container[bytes], budget: SliceBudget
 ) -> Steps[dict[Contender, Obstacle]]:
-    """Return what is ahead of those that `queue` takes for holders. `etcd_calls` has keys of known callers."""
+    """Return, for each apparent holder in `queue` that may still be waiting, the older key that blocks it.
+
+    `etcd_calls` holds the keys that are known to come from etcd's lock and election calls.
+    """
     found: dict[Contender, Obstacle] = {}
     other_fence, other_key = yield from _oldest_of_other_kinds(locks, queue, budget)
     for place, one in enumerate(queue.contenders[: queue.held]):
@@ -50,7 +58,7 @@ def obstacles(
         elif not locks.leases.note_of(one.lease, one.key, one.fence).permits:
             is_etcd = one.key in etcd_calls or is_of_etcd_client(locks, one)
             if place and is_etcd:
-                found[one] = Obstacle(queue.contenders[0].key, True)  # etcd's rule has one holder
+                found[one] = Obstacle(queue.contenders[0].key, True)  # An etcd client waits until it is first.
             elif not place and (is_etcd or not one.mode) and (key := (yield from _older_key(locks, one, budget))):
                 found[one] = Obstacle(key, is_etcd)
         if place and budget.should_yield(1):
@@ -59,7 +67,10 @@ def obstacles(
 
 
 def _oldest_of_other_kinds(locks: Locks, queue: LockQueue, budget: SliceBudget) -> Steps[tuple[int, bytes]]:
-    """Return the fence and the key of the oldest contender that has the queue's name but is not in it. 0 is none."""
+    """Return the create revision and key of the oldest contender for another kind of lock with the same name.
+
+    Return `(0, b"")` if there is none.
+    """
     name = queue.name + b"/"
     prefix, kind = (name + WRITE, LockKind.WRITE) if queue.kind == "read_write" else (name, LockKind.PLAIN)
     found = []

@@ -1,10 +1,12 @@
-"""Who holds a lock and who waits for it, as the keys say (S25). Nothing here runs when a lock is taken or released.
+"""Works out from the keys who holds a lock and who waits (S25). Nothing here runs when a lock is taken or released.
 
-A waiter becomes the holder without a write of its own. So history says since when it holds: from the revision at which
-the last key ahead of it was deleted. A compaction would remove that, so it first saves the time in the lease's row.
+Each holder or waiter has one key, called a contender, whose create revision is its place in the queue. A waiter becomes
+the holder without a write of its own. So the time since which it holds the lock comes from history: it is that of the
+revision at which the last key ahead of it was deleted. A compaction would remove that history, so it first saves the
+time in the lease's row.
 
-S47: there can be any number of locks and contenders, so all are read in slices. Requests wait for a compaction, so it
-skips what it can. The rows that it stores must not depend on that (S15).
+S47: there can be any number of locks and contenders, so they are read in slices. Other requests wait for a compaction,
+so it skips as much work as it can. The rows that it stores must not depend on what it skips (S15).
 """
 
 from __future__ import annotations
@@ -28,19 +30,25 @@ from coord.protocol.locks import READ, SIDES, WRITE, LockKind, contender_key, in
 INSTANCES: Final = b"/instance/"
 PARTIES: Final = b"/party/"
 _NO_LOCKS: Final = (INSTANCES, PARTIES)
-"""The instances of a service and the parties of a double barrier are named after their leases too."""
+"""Prefixes with these endings are normally not locks, although their keys are named after leases too. They hold the
+instances of a service and the parties of a double barrier."""
 _AMBIGUOUS: Final = _NO_LOCKS + SIDES
 _RUN: Final = 16_384
-"""So many names are sorted at once."""
+"""This many lock names are sorted in one step. The sorted chunks are then merged."""
 
 LockId = tuple[bytes, bool]
-"""A name, and whether it is that of a read-write lock. A plain lock of the same name is listed apart."""
+"""Identifies a lock as `(name, is_read_write)`. A plain lock and a read-write lock of the same name are listed
+separately."""
 _Save = Callable[[int, bytes, LockNote, int, bool], None]
-"""Takes a lease, its key, the old note, a time, and whether the key holds its lock."""
+"""A callback that saves a time in a lock key's note. Its arguments are the lease, the key, the old note, the time, and
+whether the key holds its lock."""
 
 
 class Contender(NamedTuple):
-    """A key in the queue of a lock. `mode` is `read`, `write` or empty."""
+    """The key of one holder or waiter in a lock's queue.
+
+    `fence` is the key's create revision. `mode` is `read` or `write` for a read-write lock, and otherwise empty.
+    """
 
     fence: int
     key: bytes
@@ -50,7 +58,7 @@ class Contender(NamedTuple):
 
 @frozen
 class LockQueue:
-    """The contenders of a lock, the oldest first. The first `held` of them hold it."""
+    """The holders and waiters of a lock, oldest first. The first `held` of `contenders` hold the lock."""
 
     name: bytes
     kind: str
@@ -60,14 +68,14 @@ class LockQueue:
 
 
 def prefixes_of(lock: LockId) -> dict[str, bytes]:
-    """Return the prefixes of a lock's contenders, by mode."""
+    """Return the key prefixes under which a lock's holders and waiters queue, by mode (`read`, `write` or empty)."""
     name, is_read_write = lock
     return {"read": name + SIDES[0], "write": name + SIDES[1]} if is_read_write else {"": name + b"/"}
 
 
 @define
 class Locks:
-    """Reads locks. `time_ms` returns the Unix time of a revision, or 0."""
+    """Derives the state of locks from keys and leases. `time_ms` returns the Unix time of a revision, or 0."""
 
     backend: Backend
     index: KeyIndex
@@ -76,7 +84,10 @@ class Locks:
     time_ms: Callable[[int], int]
 
     def names(self, prefixes: list[bytes], budget: SliceBudget) -> Steps[Iterator[LockId]]:
-        """Return the locks with contenders below `prefixes`, in order. A read-write lock can come twice in a row."""
+        """Return the locks that the key prefixes `prefixes` belong to, sorted by name.
+
+        A read-write lock has two prefixes, so it can appear twice in a row.
+        """
         runs: list[Iterable[LockId]] = []
         noted: set[bytes] | None = None
         for begin in range(0, len(prefixes), _RUN):
@@ -93,13 +104,13 @@ class Locks:
         return merge(*runs)
 
     def lock_of(self, prefix: bytes, lease: int) -> LockId | None:
-        """Return the lock that a lease's key below `prefix` contends for, or None if it is something else."""
+        """Return the lock that the key of `lease` under `prefix` queues for, or None if it is not a lock's key."""
         if not prefix.endswith(_AMBIGUOUS) or self.noted_permits(contender_key(prefix, lease)):
             return prefix[:-1], False
         return (prefix_of(prefix[:-1])[:-1], True) if prefix.endswith(SIDES) else None
 
     def of_lease(self, lease: int, budget: SliceBudget) -> Steps[Iterator[LockId]]:
-        """Return the locks that a lease holds or waits for, as `names` does."""
+        """Return the locks that a lease holds or waits for, sorted by name."""
         prefixes = self.leases.prefixes_named_after(lease)
         at_once = slice_keys()
         runs = []
@@ -111,9 +122,10 @@ class Locks:
         return merge(*runs)
 
     def queue(self, lock: LockId, budget: SliceBudget, limit: int | None = None) -> Steps[LockQueue]:
-        """Return a lock's queue. Keys that are created between two slices are left out, since they come last.
+        """Return a lock's holders and waiters. Keys created while this runs are left out, since they come last.
 
-        With `limit`, only so many keys of each mode are read: those that this member has known for the longest time.
+        With `limit`, at most that many keys of each mode are read, starting with those that this member has known the
+        longest.
         """
         named = self.leases.named
         sides = [(mode, list(islice(named.get(prefix, ()), limit))) for mode, prefix in prefixes_of(lock).items()]
@@ -136,27 +148,31 @@ class Locks:
         if lock[1]:
             readers = next((place for place, one in enumerate(contenders) if one.mode == "write"), len(contenders))
             return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)))
-        # Each contender waits by its own number of permits. One without a note is taken to agree with the others.
+        # Each client waits according to the number of permits that it asked for itself. A client that did not record a
+        # number is assumed to use the highest number of the others.
         permits = max(own.values(), default=0) or 1
         held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
         kind = "semaphore" if permits > 1 else "election" if is_election else "lock"
         return LockQueue(lock[0], kind, permits, contenders, held)
 
     def noted_permits(self, key: bytes) -> int:
-        """Return the permits in the note of a contender, or 0 if it has none."""
+        """Return the number of permits recorded for the lock key `key`, or 0 if none is recorded."""
         state = self.index.state(key)
         return 0 if state is None else self.leases.note_of(state[LEASE], key, state[CREATE]).permits
 
     def has_other_keys(self, prefix: bytes) -> bool:
-        """Return True if a key below `prefix` is no contender there. Clients of etcd wait for such a key too."""
+        """Return True if `prefix` has keys that are not in its lock's queue. etcd's clients wait for those too."""
         keys = self.index.keys
         count = len(self.leases.named.get(prefix, ()))
         start, end = interval_of(prefix, LockKind.ETCD)
-        # A short slice is several times as fast as a count.
+        # For a short queue, fetching `count + 1` keys is several times as fast as counting the range.
         return (len(keys.slice(start, end, count + 1)) if count < slice_keys() else keys.count(start, end)) > count
 
     def since_ms(self, queue: LockQueue, count: int, compacted: int, budget: SliceBudget) -> Steps[list[int]]:
-        """Return since when each of the first `count` contenders holds the lock, or waits for it. 0 is unknown."""
+        """Return the Unix time since which each of the queue's first `count` keys has held or awaited the lock.
+
+        A time of 0 means that it is unknown.
+        """
         asked = queue.contenders[:count]
         notes = yield from self._notes(asked, budget)
         open_ones = [one for one, note in zip(asked[: queue.held], notes, strict=False) if not note.is_held]
@@ -167,7 +183,9 @@ class Locks:
             revision = 0
             if place < queue.held and not note.is_held:
                 rivals = writers if one.mode == "read" else gone
-                # It had to see so many leave that fewer than `permits` were ahead. `place` of those are still there.
+                # This key got the lock when fewer than `permits` keys were left ahead of it. `place` of those are still
+                # there, so the last `spared` departures came after it got the lock. The departure before those gives
+                # the time.
                 if (spared := max(queue.permits - 1 - place, 0)) < len(rivals):
                     ends = (deleted for deleted, created, _ in rivals if created < one.fence < deleted)
                     revision = next(islice(ends, spared, None), 0)
@@ -178,11 +196,14 @@ class Locks:
         return times
 
     def queued_ms(self, one: Contender) -> int:
-        """Return since when a waiter waits, or 0."""
+        """Return the Unix time at which the waiter `one` joined the queue, or 0 if that is unknown."""
         return self._note(one).since_ms or self.time_ms(one.fence)
 
     def save_times(self, compacted: int, next_compacted: int, budget: SliceBudget) -> Steps[set[int]]:
-        """Note the times that the next compaction removes. Return the leases whose rows have changed."""
+        """Save the lock times that compacting up to `next_compacted` would erase from history.
+
+        They go into the lock notes of the leases. Return the leases whose rows have changed.
+        """
         changed = set[int]()
         searched = 0
         live = LiveNotes()
@@ -196,7 +217,8 @@ class Locks:
             if (is_searched := self._save_uncontended(lock, compacted, next_compacted, save)) is None:
                 is_searched = yield from self._save_queue(lock, compacted, next_compacted, save, budget)
             if (searched := searched + is_searched) == LOCKS_NOTED_PER_COMPACTION:
-                # Beyond the bound, "unknown" is saved. The time at which a holder began to wait would be a wrong one.
+                # The limit on history searches per compaction is reached. For the remaining locks, replace outdated
+                # times by "unknown". Otherwise a holder would show the time at which it began to wait.
                 for later in (yield from self.names((yield from self._maybe_outdated(budget)), budget)):
                     if later > lock:
                         yield from self._save_queue(later, None, next_compacted, save, budget)
@@ -208,12 +230,13 @@ class Locks:
         return changed
 
     def _unsaved(self, next_compacted: int, budget: SliceBudget) -> Steps[list[bytes]]:
-        """Return at least the prefixes of the locks that have times to save."""
+        """Return the prefixes of the locks whose times must be saved before a compaction, and possibly some more."""
         named = self.leases.named
         saved = self.leases.saved
         state_of = self.index.state
         prefixes = [one for one in named if one not in saved]
-        # The newest locks come last. Those that are newer than the compaction lose nothing by it.
+        # Drop locks from the end of the list, where the newest ones are, as long as all their keys are newer than the
+        # compaction. Those lose no history.
         while prefixes and not prefixes[-1].endswith(SIDES):
             for key in named[prefixes[-1]]:
                 if (state := state_of(key)) is None or state[CREATE] < next_compacted:
@@ -224,12 +247,16 @@ class Locks:
         return prefixes
 
     def _mark_saved(self, lock: LockId) -> None:
-        # The roles on one side of a read-write lock also change with the keys of the other.
+        # Never mark a read-write lock as saved. Who holds it under one of its prefixes also changes with the keys under
+        # the other, which would not clear the mark.
         if not lock[1] and not (prefix := lock[0] + b"/").endswith(SIDES):
             self.leases.saved.add(prefix)
 
     def _save_uncontended(self, lock: LockId, compacted: int, next_compacted: int, save: _Save) -> bool | None:
-        """Do what `_save_queue` does, in a fraction of its time. Return None if the lock has or had other keys."""
+        """Save the time of a lock that has a single key, as a fast path for `_save_queue`, with the same result.
+
+        Return None if the lock has or had other keys, so that `_save_queue` is needed.
+        """
         name = lock[0]
         named = self.leases.named
         prefixes = (name + SIDES[0], name + SIDES[1]) if lock[1] else (name + b"/",)
@@ -251,7 +278,10 @@ class Locks:
     def _save_queue(
         self, lock: LockId, compacted: int | None, next_compacted: int, save: _Save, budget: SliceBudget
     ) -> Steps[bool]:
-        """Save the times of a lock, and return whether any was missing. Without `compacted`, none is searched."""
+        """Save since when each key of a lock has held or awaited it, and return whether any time was missing.
+
+        If `compacted` is None, history is not searched, and missing or outdated times are saved as unknown.
+        """
         queue = yield from self.queue(lock, budget)
         old = [one for one in queue.contenders if one.fence < next_compacted]
         notes = yield from self._notes(old, budget)
@@ -269,7 +299,7 @@ class Locks:
         return True
 
     def _maybe_outdated(self, budget: SliceBudget) -> Steps[list[bytes]]:
-        """Return the prefixes of the locks in which a contender with a saved time may have changed its role."""
+        """Return the prefixes of the locks whose saved times may be outdated, as when a waiter became the holder."""
         named = self.leases.named
         found = set[bytes]()
         for notes in self.leases.notes():
@@ -286,7 +316,11 @@ class Locks:
         return list(found)
 
     def _noted_as_plain(self, budget: SliceBudget) -> Steps[set[bytes]]:
-        """Return the prefixes of locks named like `x/party` or `x/read`. Only a note tells them from those recipes."""
+        """Return the prefixes of plain locks whose names end like `x/party` or `x/read`.
+
+        Their keys look like those of a barrier, a service or a read-write lock. Only the permits in a lock note
+        identify them as plain locks.
+        """
         named = self.leases.named
         found = set[bytes]()
         for notes in self.leases.notes():
@@ -321,7 +355,10 @@ class Locks:
     def _departures(
         self, queue: LockQueue, holders: list[Contender], compacted: int, budget: SliceBudget
     ) -> Steps[list[tuple[int, int, str]]]:
-        """Return `(deleted, created, mode)` of the contenders that `holders` found when they came, the last first."""
+        """Return the since deleted keys that were in the queue when `holders` joined it, latest delete first.
+
+        Each is given as `(delete revision, create revision, mode)`.
+        """
         found: set[tuple[int, int, str]] = set()
         arrivals = sorted({max(one.fence, compacted) for one in holders})
         for mode, prefix in prefixes_of((queue.name, queue.kind == "read_write")).items():
@@ -341,7 +378,7 @@ class Locks:
         return sorted(found, reverse=True)
 
     def _created(self, prefix: bytes, key: bytes, deleted: int) -> int:
-        """Return the create revision that a key had before a delete, or 0 if it was no contender."""
+        """Return the create revision of `key` before its delete at `deleted`, or 0 if it was not a lock's key."""
         if (position := self.index.position_at(key, deleted - 1)) is None:
             return 0
         _, created, _, _, lease, _ = decode_record(self.backend.read(*position))

@@ -1,4 +1,4 @@
-"""What programs hold through their leases, such as locks and instances of services, and what a delete took of that."""
+"""Describes what clients hold through leases, such as locks and service instances, and what a delete took away."""
 
 from __future__ import annotations
 
@@ -16,22 +16,27 @@ from coord.types import Holder
 _OF_WORKERS: Final = re.compile(
     rb"(.+/partitions/worker)-[0-9a-f]+|(.+/partitions/owner/.+)|(.+/held/owner)-[0-9a-f]{16}", re.DOTALL
 )
-"""A worker's membership of a group, a partition, and the claim of a queue's item."""
+"""Matches the leased keys of workers: membership in a worker group, ownership of a partition, and the claim on a queue
+item."""
 
 
 class Owned(NamedTuple):
-    """What a key holds or awaits. `name` is the key without its last part, as far as that is an id."""
+    """The lock, claim or service instance that a leased key stands for.
+
+    `name` is the key without its trailing id, if it has one.
+    """
 
     name: bytes
     note: LockNote
     rivals: tuple[bytes, ...] = ()
-    """The prefixes of the contenders that go first if they came first."""
+    """The key prefixes of the lock's competing holders and waiters. An older key under one of them is ahead of this key
+    in the queue."""
     is_service: bool = False
 
 
 @define
 class Victim:
-    """A lease that has lost keys. `client` is the id of the client that has asked for it, or 0 if that is unknown."""
+    """A lease that lost keys in a delete. `client` is the id of the client that requested the lease, or 0."""
 
     lease: int
     holder: Holder | None
@@ -42,12 +47,12 @@ class Victim:
 
     @staticmethod
     def of(leases: LeaseTable, lease: int) -> Victim:
-        """Describe a lease that still exists."""
+        """Build a `Victim` from the lease table. The lease must not have been removed from it yet."""
         return Victim(lease, leases.holders.get(lease), leases.granted_to.get(lease, 0), leases.notes_of(lease))
 
 
 class Deletion(NamedTuple):
-    """What one write has deleted. `prefix` is common to all its `keys`."""
+    """A summary of what one write deleted. `keys` is the number of keys, and `prefix` is their common prefix."""
 
     op: int
     revision: int
@@ -60,12 +65,13 @@ class Deletion(NamedTuple):
 
 
 def owned_by(key: bytes, lease: int, note: LockNote) -> Owned | None:
-    """Return what a key of this lease stands for, or None for an ordinary key."""
+    """Return the lock, claim or service instance that a leased key stands for, or None for other keys."""
     if not is_named_after(key, lease):
         found = _OF_WORKERS.fullmatch(key) if b"/partitions/" in key or b"/held/" in key else None
         return found and Owned(found[found.lastindex or 0], note)
     prefix = prefix_of(key)
-    # Only a note tells a lock named `x/read` or `x/instance` from the recipes that have such keys.
+    # A plain lock may be named `x/read` or `x/instance`. Only the permits in its note distinguish its key from that of
+    # a read-write lock or a service.
     if note.permits or not prefix.endswith((*SIDES, INSTANCES, PARTIES)):
         return Owned(prefix[:-1], note, (prefix,))
     if prefix.endswith(PARTIES):

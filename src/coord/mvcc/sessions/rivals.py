@@ -1,8 +1,8 @@
-"""Whom a contender waits for: those of its own kind of lock, and those of other kinds with the same name.
+"""Decides which keys a lock's waiter must wait for: those of its own lock, and of other kinds with the same name.
 
-S25: a key alone does not show its kind. `x/write/<lease>` can be the writer of `x`, or the holder of the plain lock
-`x/write`. The key of a semaphore looks like that of a lock. So a node notes the permits of such plain contenders, and
-of no others (`protocol.locks.needs_note`).
+S25: a key alone does not show its kind. `x/write/<lease>` can be a writer of the read-write lock `x`, or the holder of
+the plain lock `x/write`. The key of a semaphore looks like that of a lock. So for such ambiguous plain keys, and for no
+others, a node records the number of permits in a lock note (`protocol.locks.needs_note`).
 """
 
 from __future__ import annotations
@@ -17,29 +17,32 @@ from coord.protocol.locks import READ, SIDES, WRITE, LockKind, contender_key, na
 
 
 class Counted(Enum):
-    """Which keys below a prefix count."""
+    """Selects which keys under a prefix can block a client that waits for a lock."""
 
     KEYS = auto()
-    """All of them, as in etcd's services."""
+    """Every key under the prefix counts, as in etcd's lock and election services."""
     CONTENDERS = auto()
     READ_WRITE = auto()
-    """The contenders without a note."""
+    """Selects the lock keys that have no recorded permits. Under `x/read/` or `x/write/`, these belong to the
+    read-write lock `x`."""
     PLAIN = auto()
-    """The contenders with a note."""
+    """Selects the lock keys that have recorded permits. These belong to a plain lock or a semaphore, and not to a
+    read-write lock."""
     EXCLUSIVE = auto()
-    """The contenders that are not those of a semaphore."""
+    """Selects all lock keys except those of a semaphore, which have more than one permit."""
     PLAIN_EXCLUSIVE = auto()
-    """Those of them with a note."""
+    """Selects the lock keys that are recorded with exactly one permit. These belong to a plain lock, and not to a
+    semaphore or a read-write lock."""
 
 
 class Rivals(NamedTuple):
-    """Keys that go first if they came first."""
+    """A group of keys under one prefix that block a lock's waiter if they were created before its own key."""
 
     prefix: bytes
     counted: Counted
 
     def create_revision(self, locks: Locks, key: bytes) -> int:
-        """Return the create revision of a key below the prefix, or 0 if it does not count."""
+        """Return the create revision of `key`, or 0 if it does not exist or is not one of the blocking keys."""
         if (state := locks.index.state(key)) is None:
             return 0
         if self.counted is not Counted.KEYS and (not state[LEASE] or key != contender_key(self.prefix, state[LEASE])):
@@ -58,22 +61,26 @@ class Rivals(NamedTuple):
         return state[CREATE] if counts else 0
 
     def permits(self, asked: int) -> int:
-        """Return how many of these keys keep a contender waiting, if it has asked for so many permits."""
+        """Return how many older keys of this group it takes to block a waiter that asked for `asked` permits."""
         return asked if self.counted in (Counted.KEYS, Counted.CONTENDERS) else 1
 
 
 def own_kind(prefix: bytes, kind: int) -> tuple[Rivals, ...]:
-    """Return the rivals that a contender below `prefix` has in its own kind of lock."""
+    """Return the groups of keys in the same lock that can block a waiter whose key is under `prefix`."""
     counted = Counted.KEYS if kind == LockKind.ETCD else Counted.CONTENDERS
     return tuple(Rivals(one, counted) for one in rivals_of(prefix, kind))
 
 
 def other_kinds(locks: Locks, prefix: bytes, kind: int, permits: int) -> tuple[Rivals, ...]:
-    """Return its other rivals. Below the cluster version of notes, kinds cannot be told apart, so there are none."""
+    """Return the groups of keys that can block a waiter, but belong to other kinds of lock with the same name.
+
+    Before the cluster version that introduced lock notes, kinds cannot be told apart, so there are none.
+    """
     if kind == LockKind.ETCD or not LEASE_HOLDERS.is_on(locks.cluster.version):
         return ()
     name = name_of(prefix, kind)
-    # Below `x/read/` or `x/write/`, a key without a note belongs to `x`, which is another name.
+    # If this lock is itself named `x/read` or `x/write`, keys under it without a note belong to the read-write lock
+    # `x`. That is a different lock, so they must not count.
     is_side = name.endswith(SIDES)
     if kind in (LockKind.READ, LockKind.WRITE):
         return (Rivals(name, Counted.PLAIN if is_side else Counted.CONTENDERS),)

@@ -1,10 +1,10 @@
-"""Stores the kinds of contenders whose lease has no room for another note.
+"""Stores the kind of lock that a key queues for, when its lease's row has no room for another lock note.
 
-A lost time only makes a list less exact, but a lost kind lets a semaphore hold beside a lock (`rivals.py`). The lease's
-row cannot grow instead: it is written whole for each note, so many locks would take quadratic time (S39). So each
-further kind has a row of its own, which ends with its key.
+Losing a note's time only makes a listing less exact, but losing the kind would let a semaphore be held alongside a lock
+of the same name (`rivals.py`). The lease's row cannot simply grow: it is rewritten whole for each note, so many locks
+would take quadratic time (S39). So each further note gets a row of its own, which is deleted with its key.
 
-Notes that fit stay in the lease's row, where older releases read them. A lower cluster version thus moves nothing.
+Notes that fit stay in the lease's row, where older releases read them. A downgrade therefore has nothing to move.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from coord.mvcc.slicing import SliceBudget, Steps
 
 @frozen
 class SpilledKinds:
-    """Changes `LeaseTable.spilled` together with its rows."""
+    """Keeps `LeaseTable.spilled`, the lock notes that overflowed their lease's row, in step with the backend."""
 
     backend: Backend
     leases: LeaseTable
@@ -35,12 +35,12 @@ class SpilledKinds:
             self.leases.spilled[key] = LockNote(fence, permits, is_election=is_election)
 
     def keep(self, key: bytes, note: LockNote) -> None:
-        """Store the kind of a contender."""
+        """Store the note that says which kind of lock `key` queues for, in memory and in a row of its own."""
         self.leases.spilled[key] = note
         self.backend.put_row(Table.KINDS, _row_key(key), encode([key, note.fence, note.permits, note.is_election]))
 
     def drop(self, keys: Iterable[bytes]) -> Steps[None]:
-        """Forget the kinds of those keys that have one here."""
+        """Delete the overflow notes of `keys`. Keys without such a note are skipped."""
         for key in keys:
             if self.leases.spilled.pop(key, None) is not None:
                 self.backend.put_row(Table.KINDS, _row_key(key), None)
@@ -49,5 +49,6 @@ class SpilledKinds:
 
 
 def _row_key(key: bytes) -> bytes:
-    # LMDB's keys have at most 511 bytes. The fence would not do, because the keys of one transaction share it.
+    # Hash the key, because LMDB keys are limited to 511 bytes. The create revision cannot serve as the row key, since
+    # all keys of one transaction share it.
     return sha256(key).digest()

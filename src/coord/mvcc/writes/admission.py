@@ -1,7 +1,10 @@
-"""What a write needs of the cluster: a feature (S15), or space (S16). Its proposer checks that, and apply again.
+"""Checks that the cluster version supports a write (S15), and that the store has space for it (S16).
 
-A store that a queue has filled gets space only if workers can claim and finish items. So their writes have an allowance
-beyond the quota. The node knows them by their shape, which serves the workers of earlier releases too.
+The check runs before the write is proposed, and again when it is applied.
+
+A store that a queue has filled regains space only if workers can still claim and finish items. So their writes have an
+allowance beyond the space quota. The node recognizes such writes by their form, which also works for workers of earlier
+releases.
 """
 
 from __future__ import annotations
@@ -34,7 +37,8 @@ REQUIRED_FEATURE: Final[dict[int, tuple[Feature, str]]] = {
     Op.REVERT: (REVERTS, "reverts"),
     Op.QUOTA_SET: (QUOTAS, "quotas"),
 }
-"""Older members would refuse these writes while the others apply them (S15)."""
+"""For each newer op, the cluster feature that it needs and a name for error messages. Until the feature is on, the op
+is refused, because older members would refuse it while newer ones applied it (S15)."""
 _GROWING: Final = frozenset(map(int, (Op.PUT, Op.LEASE_GRANT, Op.IMPORT_PART)))
 _PUT = int(Op.PUT)
 _TXN = int(Op.TXN)
@@ -42,7 +46,7 @@ _REVERT = int(Op.REVERT)
 
 
 def grows(op: int, arguments: list[Any]) -> bool:
-    """Return True if a checked write may need more space. For a transaction, a put in any branch counts."""
+    """Return True if a validated write may need more space. For a transaction, a put in any branch counts."""
     if op == _TXN:
         _, success, failure = arguments
         return any(one == _PUT or (one == _TXN and grows(one, inner)) for one, inner in success + failure)
@@ -53,14 +57,18 @@ def grows(op: int, arguments: list[Any]) -> bool:
 
 
 def has_allowance(version: int, write: list[Any]) -> bool:
-    """Return True if a full store may take a checked write. etcd's clients number no writes, and keep etcd's rules."""
+    """Return True if a validated write is allowed despite the NOSPACE alarm, because it comes from a worker.
+
+    Only writes with a sequence number qualify. etcd's clients send none, so etcd's rules still apply to them.
+    """
     return bool(write[0]) and ALLOWANCE.is_on(version) and is_of_worker(write)
 
 
 def is_of_worker(write: list[Any]) -> bool:
-    """Return True for a checked write of a worker: a lease, a small key with a lease, a move, or a write with a fence.
+    """Return True if a validated write looks like one that a lock holder or a queue worker makes.
 
-    Of a transaction, apply also checks how much it adds.
+    These are a lease grant, a small put with a lease or a fence, and a transaction that has a fence, a delete or a put
+    with a lease. For a transaction, the bytes that it adds are checked later, when it is applied.
     """
     _, op, guard, arguments = write
     if op == _PUT:
@@ -82,7 +90,7 @@ def admit(cluster: ClusterState, write: list[Any]) -> None:
     """Raise `ApiError` if the cluster version or the NOSPACE alarm forbids a checked write."""
     _, op, _, arguments = write
     if op in REQUIRED_FEATURE and not REQUIRED_FEATURE[op][0].is_on(cluster.version):
-        # S15: this is the answer of a release that does not know the feature.
+        # S15: give exactly the error that an older release without this feature gives, so that all members agree.
         raise errors.Unimplemented(f"coord: this release knows no write with op {int(op)}")
     if cluster.no_space and (op in IMPORTING or grows(op, arguments)) and not has_allowance(cluster.version, write):
         raise errors.no_space()

@@ -1,9 +1,9 @@
-"""Applies writes one by one, each with its own revision. No write can crash a node (S15).
+"""Applies the writes of a log entry one by one, each with its own revision. No write can crash a node (S15).
 
-An entry holds frames of many clients, and most frames hold a run of plain puts. Consecutive runs are applied together,
-which shares most of their cost.
+An entry holds frames (batches of requests) from many clients. Most frames hold a "run", which is a compact list of
+plain puts. Consecutive runs are applied together, so that they share most of the overhead.
 
-S39: an entry is applied in slices (`slicing.py`), and its results share one bound on memory.
+S39: an entry is applied in slices (`slicing.py`), and all its results share one memory limit.
 """
 
 from __future__ import annotations
@@ -70,54 +70,63 @@ _ALARM: Final = int(Op.ALARM)
 _REVOKE: Final = int(Op.LEASE_REVOKE)
 _COMPACT: Final = int(Op.COMPACT)
 _SESSION_ID_MIN: Final = 1 << 32
-"""A session of any release numbers its grant, and draws an id of 63 bits. Ids that programs choose are smaller."""
+"""A lease counts as a client session only if its id is at least this large. Sessions of every release send a numbered
+grant with a random 63-bit id, while the ids that programs choose by hand are smaller."""
 _FULL_ROW_WORK: Final = 32
-"""To find that the row of a lease is full, all its notes are read."""
+"""The work units charged when a lock note does not fit into its lease's row. Finding that out reads all notes in the
+row."""
 
 
 @define
 class EntryContext:
-    """The entry that is being applied, what its proposer resolved for the current write, and the puts that wait."""
+    """The working state while one entry is applied: facts about the current write, and the batch of pending puts."""
 
     applied: ApplyResult
     max_txn_ops: int = 0
     free_bytes: int = 0
-    """The bytes that are left for results above `ANSWER_BYTES_KEPT`. Only the member that answers has any."""
+    """The memory left in this entry for results larger than `ANSWER_BYTES_KEPT`. It is 0 except on the member that
+    replies to the clients."""
     result_bytes_max: int = ANSWER_BYTES_KEPT
-    """The size of the largest result that the next write can have."""
+    """The size limit for the result of the next write. A larger result is replaced by `AnswerGone`."""
     position: int = 0
-    """The number of answers so far."""
+    """The position of the current write in the entry, which equals the number of answers so far."""
     resolved: tuple[Any, ...] | None = None
     is_checked: bool = False
     is_import: bool = False
-    """No quota refuses a part of an import, which is all or nothing. Its commit was checked instead."""
+    """True while a part of an import is applied. Quotas must not refuse it, because an import is all or nothing. They
+    were checked when the import was committed."""
     user: str = SYSTEM.name
-    """Who makes the current write."""
+    """The name of the user who sent the current write."""
     number: int = 0
     """The sequence number of the current write, or 0."""
     client: int = 0
-    """The id of its client, or 0."""
+    """The id of the registered client that sent the current write, or 0."""
     revoked: Victim | None = None
     """The lease that the current write has revoked."""
     is_large: bool = False
-    """The current frame is larger than a KiB."""
+    """True if the current frame (one client's batch of writes) is larger than `ANSWER_BYTES_KEPT`, which is 1 KiB."""
     keys: list[bytes] = field(factory=list)
     values: list[bytes] = field(factory=list)
-    """The puts of consecutive runs, which will be applied together."""
+    """The values of the pending plain puts, parallel to `keys`. They are collected from consecutive frames and applied
+    as one batch."""
     runs: list[tuple[ClientRecord | None, int, int]] = field(factory=list)
-    """The client's record, the first sequence number, and the count of puts, for each run."""
+    """For each frame in the pending batch of puts: the client's record, the first sequence number, and the number of
+    puts."""
     clients: set[int] = field(factory=set)
-    """The registered clients of these runs."""
+    """The ids of the registered clients that have puts in the pending batch."""
 
     def add_notable(self, note: Note) -> None:
-        """Note something about the current write."""
+        """Attach a log event to the current write, to be logged by the member that received the write."""
         self.applied.notable = self.applied.notable or {}
         self.applied.notable.setdefault(self.position, []).append(note)
 
 
 @define
 class WriteApplier:
-    """Checks and applies the writes of an entry. Changes of keys go through `writer`, with one draft for each write."""
+    """Checks and applies the writes of a log entry.
+
+    All key changes go through `writer`, which collects those of each write in a draft that can be rolled back.
+    """
 
     backend: Backend
     writer: Writer
@@ -132,7 +141,7 @@ class WriteApplier:
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
     """How many writes of each op were applied since the start. This is for metrics only."""
     writers: dict[str, None] = field(factory=dict)
-    """See `StateMachine.writers`."""
+    """The set of users whose writes were applied recently. It is shared with `StateMachine.writers`."""
     _handlers: dict[int, Callable[[EntryContext, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -154,9 +163,10 @@ class WriteApplier:
         }
 
     def apply(self, applied: ApplyResult, max_txn_ops: int, frames: Iterable[Frame]) -> Steps[None]:
-        """Apply the frames of an entry, and add one answer for each write.
+        """Apply the frames of an entry, and add one answer for each write to `applied`.
 
-        A run in which nothing can be refused waits, to be applied with the next runs.
+        A frame of plain puts that cannot be refused is deferred, and applied in one batch with the following such
+        frames.
         """
         context = EntryContext(applied, max_txn_ops)
         if applied.is_awaited:
@@ -167,7 +177,8 @@ class WriteApplier:
             body = frame.decoded
             self.writers[frame.principal] = None
             if client in context.clients:
-                # S18: the client's record must have the earlier puts before this frame closes or repeats some.
+                # S18: this client has puts in the pending batch. Apply them first, so that their answers are recorded
+                # before this frame retries or closes their sequence numbers.
                 self._apply_puts(context)
             try:
                 count = check_body(body)
@@ -198,9 +209,9 @@ class WriteApplier:
             self._apply_puts(context)
 
     def _can_batch(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
-        """Return True if all puts of a run are new, and no alarm, permission or quota refuses one.
+        """Return True if no put in this frame is a retry, and no alarm, permission or quota can refuse one.
 
-        All other writes are checked one by one.
+        Such puts can be applied as a batch. All other writes are checked one by one.
         """
         if frame.resolved or self.cluster.no_space or self.cluster.corrupt:
             return False
@@ -211,7 +222,7 @@ class WriteApplier:
         return are_new and (not self.quotas.by_prefix or self.quotas.reserve(frame.decoded))
 
     def _apply_puts(self, context: EntryContext) -> None:
-        """Apply the waiting puts."""
+        """Apply the pending batch of plain puts, and record their answers for each client."""
         applied = context.applied
         keys = context.keys
         values = context.values
@@ -235,10 +246,10 @@ class WriteApplier:
             end = start + count
             if record is not None:
                 record.keep_puts(number, puts, start, min(end, done))
-            # There is nothing left unless a put has failed. Then each write from there on is applied by itself.
+            # This loop runs only if a put in the batch failed. That put and all later ones are then applied one by one.
             for place in range(max(start, done), end):
                 context.resolved = None
-                context.user = SYSTEM.name  # its permission is checked already
+                context.user = SYSTEM.name  # The user's permission was already checked for the batch.
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
                 run(self._apply_one(context, write, 0, record))
             start = end
@@ -251,7 +262,8 @@ class WriteApplier:
         if record is not None:
             known = record.lookup(write)
         elif client:
-            # S17: the record may have been evicted. If the write were applied, it could be applied twice.
+            # S17: the client has no record, which may have been evicted. Without it a retry cannot be recognized, so
+            # refuse the write instead of risking that it is applied twice.
             known = client_expired()
         else:
             known = sequence_without_client() if write[0] else None
@@ -264,7 +276,8 @@ class WriteApplier:
         else:
             answer = known
             if write[1] == _COMPACT and known[1] and _is_physical(write[3]):
-                # The records may not be gone yet, so the repeated request waits for them too.
+                # This is a retry of a physical compaction. The records may not be removed yet, so its reply must wait
+                # for that too.
                 context.applied.physical.append(context.position)
         context.applied.outcomes.append(answer)
         context.position += 1
@@ -274,8 +287,8 @@ class WriteApplier:
     def expire(self, applied: ApplyResult, seen_index: int, leases: list[int]) -> Steps[None]:
         """Revoke the leases of an expiry entry, each in its own revision. Leases that are gone are skipped.
 
-        S22: the proposer saw the state at `seen_index`. If the lease was revoked and granted again since, it is a
-        new lease with the same id.
+        S22: the leader decided on the state at `seen_index`. A lease that was revoked and granted again since then is a
+        new lease with the same id, and is skipped too.
         """
         context = EntryContext(applied)
         for lease in leases:
@@ -301,14 +314,15 @@ class WriteApplier:
                 applied.leases_checkpointed.append((lease, remaining_ms))
 
     def import_step(self, applied: ApplyResult, lease: int, number: int) -> Steps[None]:
-        """Apply the next part of a committed import. It waits while an alarm would refuse it."""
+        """Apply the next part of a committed import. While any alarm is on, do nothing, and leave it pending."""
         part = None if self.cluster.alarms else self.imports.pop_due(lease, number)
         if part is None:
             return
         found, puts, others = part
         applied.importer = found.user
         context = EntryContext(applied, is_checked=True, is_import=True)
-        # S56: a contender is left alone. One refused put would take the whole part with it.
+        # S56: skip the keys of lock holders and waiters. A put to such a key would be refused, and would make the whole
+        # part fail.
         is_contender = self.writer.is_contender
         for op, arguments in others:
             if op != Op.DELETE_RANGE or not is_single_key(arguments) or not is_contender(arguments[0]):
@@ -317,13 +331,14 @@ class WriteApplier:
                 yield
         puts = self.imports.without_spared(lease, found, puts, self.writer.index)
         puts = [one for one in puts if not is_contender(one[0])]
-        # If a lease has ended since an earlier part, these keys would have ended with it.
+        # If a key's lease has ended since an earlier part was applied, the key would have been deleted with it. So
+        # delete that key instead of putting it.
         leases = self.writer.leases
         writes = [[_PUT, one] if not one[2] or one[2] in leases else [int(Op.DELETE_RANGE), one[:1]] for one in puts]
         yield from self._apply_write(context, [0, _TXN, None, [[], writes, []]])
 
     def put_leases(self, leases: Iterable[int]) -> Steps[None]:
-        """Write the rows of leases again."""
+        """Rewrite the stored rows of `leases` from their state in memory, yielding between slices."""
         for lease in leases:
             self._put_lease(lease)
             if self.writer.budget.should_yield(1):
@@ -331,11 +346,12 @@ class WriteApplier:
 
     def _put_lease(self, lease: int) -> None:
         row = encode(self.writer.leases.row(lease))
-        self.writer.budget.work += len(row) >> 7  # a row can have a thousand notes
+        # Charge by size, because a lease's row can hold a thousand lock notes.
+        self.writer.budget.work += len(row) >> 7
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), row)
 
     def _apply_write(self, context: EntryContext, write: list[Any]) -> Steps[Answer]:
-        """Run a write in its own draft. Either all of it is applied, or nothing."""
+        """Apply one write atomically and return its answer. If it fails, its changes are rolled back."""
         writer = self.writer
         resolved = context.resolved
         try:
@@ -353,7 +369,8 @@ class WriteApplier:
             result = made if isinstance(made, bytes) else (yield from made)
             if self.quotas.by_prefix and writer.draft:
                 yield from self.quotas.charge(writer, None if context.is_import else write, self.cluster.version)
-            # Only now is the write certain, and a rollback would not undo a change of notes.
+            # Update the lock notes only now that the write can no longer fail, because a rollback would not undo these
+            # changes.
             if writer.leases.spilled:
                 yield from self.spilled.drop(writer.deleted_keys())
             if resolved is not None and op == _PUT and resolved[0] == Resolved.PERMITS:
@@ -383,7 +400,8 @@ class WriteApplier:
         applied = context.applied
         name = type(error).__name__
         if not isinstance(error, ApiError):
-            # S15: a bug raises the same error on all members, and must not crash them all.
+            # S15: an unexpected exception is a bug, which would crash all members alike. So log it, and answer with an
+            # internal error instead.
             applied.notes.append(
                 ("apply.write.raised", {"index": applied.index, "position": context.position, "error": name})
             )
@@ -401,7 +419,8 @@ class WriteApplier:
         self.auth.check_sessions(user, op, arguments)
 
     def _check_guard(self, guard: list[Any]) -> None:
-        # S27: this comes before the compares, so that after a lost fence not even the failure branch runs.
+        # S27: the fence is checked before a transaction's compares, so that with a lost fence not even the failure
+        # branch runs.
         key, create = guard
         state = self.writer.index.state(key)
         if state is None or state[CREATE] != create:
@@ -411,7 +430,7 @@ class WriteApplier:
         return put(self.writer, arguments)
 
     def _note_lock(self, key: bytes, permits: int, is_election: bool = False) -> None:
-        """Remember what kind of lock a key queues for. The key alone does not show it."""
+        """Record which kind of lock `key` is queuing for, such as a semaphore. The key's name does not show that."""
         state = self.writer.index.state(key)
         if LEASE_HOLDERS.is_on(self.cluster.version) and state is not None and state[LEASE]:
             _, _, fence, _, lease = state
@@ -419,7 +438,8 @@ class WriteApplier:
             if self.writer.leases.note(lease, key, note, {}):
                 self._put_lease(lease)
             elif SPILLED_KINDS.is_on(self.cluster.version) and self.writer.is_contender(key):
-                # S56: only a delete ends a contender, so no other change has to drop its kind.
+                # The lease's row is full, so store the note in a row of its own. S56: a lock's key keeps its lease
+                # until it is deleted, so only deletes have to clean up that row.
                 self.spilled.keep(key, note)
                 self.writer.budget.work += _FULL_ROW_WORK
 
@@ -437,13 +457,17 @@ class WriteApplier:
         transaction = Transaction(
             self.writer, self.ranges, self.cluster.compacted, self.writer.revision, self.applied_by_op
         )
-        # S18: every member records the answer to a numbered write. etcd's clients number none.
+        # S18: every member records the answer to a write with a sequence number, so it needs the result even if no
+        # client waits here. etcd's clients send no sequence numbers.
         is_result_wanted = context.applied.is_awaited or context.number != 0
         steps = transaction.apply(arguments, context.result_bytes_max, is_result_wanted=is_result_wanted)
         return self._within_allowance(steps) if self.cluster.no_space else steps
 
     def _within_allowance(self, steps: Steps[bytes | TooLarge]) -> Steps[bytes | TooLarge]:
-        """Run a transaction in a full store. Only afterwards is it known which branches ran, and what they replaced."""
+        """Run a transaction under the NOSPACE alarm, and fail it if it adds more than `ALLOWANCE_WRITE_BYTES`.
+
+        Only after it has run is it known which branches ran, and what they replaced.
+        """
         result = yield from steps
         if (yield from self.writer.adds_more(ALLOWANCE_WRITE_BYTES)):
             raise errors.no_space()
@@ -463,7 +487,7 @@ class WriteApplier:
         return NULL
 
     def compact(self, applied: ApplyResult, revision: int) -> Steps[None]:
-        """Give up the history before a revision."""
+        """Mark the history before `revision` as compacted, after saving the lock times that depend on it."""
         cluster = self.cluster
         if LEASE_HOLDERS.is_on(cluster.version):
             changed = yield from self.locks.save_times(cluster.compact_revision, revision, self.writer.budget)
@@ -493,7 +517,8 @@ class WriteApplier:
         leases.grant(lease, ttl_s, context.applied.index)
         if context.client:
             leases.granted_to[lease] = context.client
-        # The version may have been lowered since the proposer named the client.
+        # Record the lease's holder if the proposer included one. Check the cluster version again, because it may have
+        # been lowered since the proposal.
         if resolved is not None and len(resolved) > 3 and LEASE_HOLDERS.is_on(self.cluster.version):
             name, address = resolved[3]
             is_session = context.number > 0 and arguments[1:] == [lease] and lease >= _SESSION_ID_MIN
@@ -520,7 +545,7 @@ class WriteApplier:
         return NULL
 
     def _register(self, context: EntryContext, arguments: list[Any]) -> bytes:
-        # S17: the index of the entry is an id that is never used again.
+        # S17: the entry's log index serves as the client id, because it is never reused.
         client = context.applied.index
         if context.position:
             raise errors.InvalidArgument("coord: register must be alone in its entry")
@@ -563,21 +588,23 @@ class WriteApplier:
 
 
 def _check_again(context: EntryContext, write: list[Any]) -> None:
-    """S15: what the proposer refused stays refused. The rest gets the same check as before it was proposed."""
+    """Raise the error if the proposer refused this write, or if the write fails validation now (S15)."""
     if context.resolved is not None and context.resolved[0] == Resolved.REFUSED:
         raise ApiError.from_wire(context.resolved[1])
-    # The proposer does not repeat the check, which gives the same result on all members.
+    # The member that proposed the write has already validated it, and skips this. Validation gives the same result on
+    # every member.
     if not context.is_checked and (refusal := check_write(write, context.max_txn_ops)) is not None:
         raise refusal
 
 
 def _large_answer(context: EntryContext, revision: int, result: bytes | TooLarge) -> Answer:
-    """Return the answer for a result that a client's record would not keep, and count its size."""
+    """Return the answer for a result that is too large to record, and charge it to the entry's memory limit."""
     if isinstance(result, bytes) and len(result) <= context.result_bytes_max:
         context.free_bytes -= len(result)
         context.result_bytes_max = max(ANSWER_BYTES_KEPT, min(context.free_bytes, ANSWER_BYTES_MAX))
         return revision, True, result
-    # S18: this is what the record keeps instead, so all members record the same, whoever answers.
+    # The result does not fit, so answer with `AnswerGone`. S18: the client's record stores that for any large result,
+    # so all members record the same answer.
     return answer_gone(revision, succeeded=isinstance(result, bytes) or result.succeeded)
 
 

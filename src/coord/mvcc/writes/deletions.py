@@ -1,7 +1,7 @@
-"""Describes the deletes that may concern others than their client, for the log. Nothing here changes any state.
+"""Describes deletes that may affect other clients, so that they can be logged. Nothing here changes any state.
 
-Each member sees the same deletes, but only the member of a client knows that client's name and address. So apply notes
-what was deleted and whose it was, and that member decides whether a holder has ended its own lock.
+Every member applies the same deletes, but only the member that a client is connected to knows its name and address. So
+apply records what was deleted and whose it was, and that member decides whether a holder merely released its own lock.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ _PREFIX_BYTES_MAX: Final = 128
 
 
 def may_concern_others(writer: Writer, op: int, client: int) -> bool:
-    """Return False for a draft that needs no description. Each write comes here, and so each release of a lock."""
+    """Return True if the uncommitted write may delete other clients' keys, and so should be described.
+
+    This must be cheap, because it runs for every write but a put that changes keys, including each release of a lock.
+    """
     draft = writer.draft
     if writer.ranges or op in (Op.LEASE_REVOKE, Op.REVERT) or len(draft) >= 4 * LARGE_DELETE_KEYS:
         return True
@@ -38,7 +41,7 @@ def may_concern_others(writer: Writer, op: int, client: int) -> bool:
 
 
 def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deletion | None]:
-    """Describe the deletes of the open draft, if it has any."""
+    """Describe the deletes in the writer's uncommitted changes, or return None if there are none."""
     draft = writer.draft
     victims = {} if revoked is None else {revoked.lease: revoked}
     count = 0
@@ -66,7 +69,10 @@ def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deleti
 def _add_owned(
     leases: LeaseTable, victims: dict[int, Victim], key: bytes, lease: int, fence: int, examined: int
 ) -> bool:
-    """Add a key to its lease's losses if it stands for something, and return whether it was added."""
+    """Record a deleted key as a loss of its lease, if it represents a lock, a claim or a service instance.
+
+    Return True if it was recorded. Beyond `DELETED_OWNERS_EXAMINED` such keys, no more are recorded.
+    """
     victim = victims.get(lease)
     note = (leases.notes_of(lease) if victim is None else victim.notes).get(key)
     if (owned := owned_by(key, lease, note if note and note.fence == fence else LockNote(fence))) is None:

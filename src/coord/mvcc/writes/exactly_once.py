@@ -1,7 +1,8 @@
-"""Exactly-once writes: recognizes repeated writes of registered clients (S17, S18; thesis §6.3).
+"""Exactly-once writes: recognizes retried writes of registered clients (S17, S18; thesis §6.3).
 
-Only apply decides whether a write is a repeat. A client's record holds the highest `low` that the client has sent. For
-each sequence number from there on, it holds a digest of the write and the answer. A repeat gets that answer again.
+Only apply decides whether a write is a retry. A client numbers its writes, and sends `low`, the lowest sequence number
+for which it still awaits an answer. Its record holds the highest `low` received and, for each number from there on, a
+digest of the write and the answer. A retry gets that answer again.
 """
 
 from __future__ import annotations
@@ -34,19 +35,22 @@ Kept = tuple[bytes, Answer]
 
 GONE_TEXT: Final = "coord: the write was applied; its answer was too large to keep"
 _HASHER: Final = blake2b(digest_size=8)
-"""Copying it takes two thirds of the time of making a new one."""
+"""An empty hasher to copy, because copying takes two thirds of the time of constructing a new one."""
 _TRUE: Final = 0xF5
 _PUT: Final = int(Op.PUT)
 _DONE: Final = Struct(">QQ8s")
-"""Sequence number, revision and digest of a write without a result, such as a put."""
+"""The compact stored form of a successful write without a result, such as a put: sequence number, revision and
+digest."""
 _PUT_HEAD: Final = b"\x83\x01\xf6\x82"
-"""An array of op 1, no guard, and an array of two items."""
+"""The CBOR that starts `[op, guard, [key, value]]` for a plain put: op 1, no guard, and the head of a two-item
+array."""
 
 
 def digest(op: int, guard: Any, arguments: Any) -> bytes:
-    """Return a hash of a write as the client sent it: 8 bytes of its deterministic encoding.
+    """Return an 8-byte hash of the deterministic encoding of a write, as the client sent it.
 
-    It covers nothing that the proposer resolved, so a retry through another node has the same digest (S18).
+    It covers nothing that the proposing node filled in, such as a lease id, so a retry through another node has the
+    same digest (S18).
     """
     if op == _PUT and guard is None and type(op) is int and type(arguments) is list and len(arguments) == 2:
         key, value = arguments
@@ -81,14 +85,14 @@ def client_expired() -> ApiError:
 
 @define
 class KeptPuts:
-    """The kept answers of numbered puts that were applied together, possibly with those of other clients."""
+    """The recorded answers of one client's puts within a batch, which may include other clients' puts."""
 
     number: int
-    """The sequence number that the first put of the run would have for this client."""
+    """An offset: the client's put with sequence number `n` is at position `n - number` in `run`."""
     run: PutRun
 
     def kept(self, number: int) -> Kept:
-        """Return what is recorded for one put."""
+        """Return the digest and the answer of the put with the sequence number `number`."""
         run = self.run
         place = number - self.number
         return _put_digest(run.keys[place], run.values[place]), (run.first + place, True, NULL)
@@ -96,32 +100,34 @@ class KeptPuts:
 
 @define
 class KeptWrite:
-    """The kept answer of any other write."""
+    """The recorded answer of a write that was applied on its own. Its digest is computed only on demand."""
 
     write: Write
     answer: Answer
 
     def kept(self, number: int) -> Kept:
-        """Return what is recorded for the write."""
+        """Return the write's digest and its answer."""
         return digest(*self.write[1:]), self.answer
 
 
 @define
 class ClientRecord:
-    """The record of one client.
+    """What the cluster remembers about one client, in order to recognize its retries.
 
-    `used` is the entry, and the position in it, of the last frame that named the client.
+    `used` is the log index, and the position within that entry, of the client's last frame. It determines the eviction
+    order.
     """
 
     used: tuple[int, int]
     low: int = 0
     answers: dict[int, Kept | KeptPuts | KeptWrite] = field(factory=dict)
-    """By sequence number. Digests are made only when the record is stored, and most numbers are closed before that."""
+    """The recorded answers, by sequence number. Digests are computed lazily, when the record is stored, because most
+    answers are dropped before then."""
     owner: str = ""
     """The user that registered the client, if authentication was enabled then. Nobody else gets its answers."""
 
     def close_below(self, low: int) -> None:
-        """Raise `low`, and drop the answers below it. Nothing else drops them (S18)."""
+        """Raise `low`, the lowest open sequence number, and drop the answers below it. Nothing else does (S18)."""
         old = self.low
         answers = self.answers
         if low <= old:
@@ -135,7 +141,7 @@ class ClientRecord:
                 del answers[number]
 
     def lookup(self, write: Write) -> Answer | ApiError | None:
-        """Return the recorded answer, a refusal that is not recorded, or None if the write is new."""
+        """Return the recorded answer of a retry, an error for an invalid sequence number, or None for a new write."""
         number = write[0]
         if not number:
             return InvalidArgument("coord: a registered client's writes are numbered from 1")
@@ -154,7 +160,8 @@ class ClientRecord:
     def keep(self, write: Write, answer: Answer, *, is_txn: bool, is_large: bool) -> None:
         """Record the answer to a write. If it is too large, only its revision and outcome are kept.
 
-        For an `is_large` write the digest is made at once, because the write itself would take too much memory.
+        With `is_large`, the digest is computed immediately, because keeping the write until later would take too much
+        memory.
         """
         revision, ok, payload = answer
         if len(payload) > ANSWER_BYTES_KEPT:
@@ -168,15 +175,15 @@ class ClientRecord:
         return is_open and self.answers.keys().isdisjoint(range(first, end))
 
     def keep_puts(self, number: int, run: PutRun, start: int, end: int) -> None:
-        """Record the answers to the puts `[start, end)` of a run. `number` is that of the first of them."""
+        """Record the answers to the puts `[start, end)` of a batch. The first has the sequence number `number`."""
         kept = KeptPuts(number - start, run)
         answers = self.answers
-        # This loop takes half the time of `update`.
+        # A plain loop takes half the time of `dict.update` here.
         for known in range(number, number + end - start):
             answers[known] = kept
 
     def to_row(self) -> bytes:
-        """Return the record as it is stored. From now on, digests replace the puts themselves."""
+        """Encode the record for storage. As a side effect, the writes kept in memory are replaced by digests."""
         answers = self.answers
         pack = _DONE.pack
         done = []
@@ -189,7 +196,7 @@ class ClientRecord:
             else:
                 others.append([number, write_digest, *answer])
         row = [*self.used, self.low, others, b"".join(done)]
-        # The first release, which knows no users, reads only the other items.
+        # Append the owner only if there is one, because the first release has no users and cannot read that field.
         return encode([*row, self.owner] if self.owner else row)
 
     @staticmethod
@@ -234,14 +241,17 @@ class ClientTable:
             self._dirty[evicted] = None
 
     def clear_owners(self) -> None:
-        """Forget the owners of all clients, because a release without users is coming back."""
+        """Forget which user owns each client, for a downgrade to a release without users."""
         for client, record in self._records.items():
             if record.owner:
                 record.owner = ""
                 self._dirty[client] = None
 
     def use(self, client: int, low: int, place: tuple[int, int], user: str = "") -> ClientRecord | None:
-        """Return the record of the client that the frame at `place` names, or None if it has none for this user."""
+        """Mark a client's record as used at `place`, drop its answers below `low`, and return the record.
+
+        Return None if the client is not registered, or belongs to another user.
+        """
         record = self._records.get(client)
         if record is not None and record.owner and record.owner != user:
             return None
@@ -259,9 +269,10 @@ class ClientTable:
         self._records = OrderedDict(records)
 
     def copy(self) -> Iterable[tuple[int, int, int, int, int]]:
-        """Return a copy: client, entry and position of its last frame, `low`, and the number of answers.
+        """Return `(client, index, position, low, answer count)` of each record, for the hash check.
 
-        The answers themselves are left out, because most never get a digest.
+        `index` and `position` locate the client's last frame. The answers themselves are left out, because most never
+        get a digest.
         """
         records = self._records.values()
         used = [record.used for record in records]

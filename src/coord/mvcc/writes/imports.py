@@ -1,9 +1,10 @@
 """Imports that are too large for one transaction. They are all or nothing, whichever process is killed.
 
-A client first stores the parts, which changes no key. They belong to a lease, and are deleted with it. Then one write
-commits the import. From then on the client is not needed: the leader proposes one entry for each part.
+A client first uploads the parts, which changes no key. They belong to a lease, and are deleted with it. Then one write
+commits the import. From then on the client is not needed: the leader proposes one entry to apply each part.
 
-S51: a client cannot tell which keys will have a lease by then. So it can ask that each part spares those that have one.
+S51: a client cannot tell which keys will have a lease by the time a part is applied. So it can ask the import to
+"spare" leased keys, which means to leave them unchanged.
 """
 
 from __future__ import annotations
@@ -29,24 +30,26 @@ from coord.protocol.ops import Op
 
 _PART_KEY: Final = Struct(">QQ")
 _SPLIT_OFF: Final = 2**64 - 1
-"""The number of a part that `split_off` has made."""
+"""The reserved part number under which `split_off` stores the write that it takes out of a part."""
 _ROW_BYTES: Final = 256
-"""What a part costs besides its content."""
+"""The overhead in bytes that each stored part counts towards `IMPORT_BYTES_MAX`, on top of its content."""
 
 
 @define
 class Import:
-    """The parts that are not applied yet, by number."""
+    """One import in progress, with the parts that are not applied yet."""
 
     user: str
     auth_state: list[Any]
-    """Whether authentication was enabled, and the auth revision, when its parts were checked."""
+    """`[is_enabled, revision]` of authentication when the permissions for the import's parts were checked."""
     is_committed: bool = False
     spared: int | None = None
-    """How many puts it has skipped for the lease of their key. None if it replaces such keys, as a mirror does."""
+    """How many puts were skipped because their key is attached to a different lease. None if this import overwrites
+    such keys, as a mirror does."""
     parts: dict[int, bytes] = field(factory=dict)
     end: int = 0
-    """The number after the highest part. Once it is committed, it has all the parts from the next one up to there."""
+    """One more than the highest part number. A committed import holds every part from the next one to apply up to `end
+    - 1`."""
 
     def add(self, number: int, row: bytes) -> None:
         """Add a part. Parts can arrive in any order."""
@@ -67,17 +70,17 @@ class Imports:
 
     @property
     def is_empty(self) -> bool:
-        """True if there is nothing that a release without imports would have to know."""
+        """True if no import is open or committed, so a downgrade to a release without imports is safe."""
         return not self._open and not self.committed
 
     def fit(self, version: int) -> bool:
-        """Return True if a release of that cluster version would go on with each import as it was asked."""
+        """Return True if a release of cluster version `version` could finish all current imports as requested."""
         if not IMPORTS.is_on(version):
             return self.is_empty
         return SPARED_LEASES.is_on(version) or all(one.spared is None for one in (self._open | self.committed).values())
 
     def load(self) -> None:
-        """Load the stored rows. The head of an import comes before its parts."""
+        """Load the stored imports. Each import's header row sorts before the rows of its parts."""
         for key, row in self.backend.rows(Table.IMPORTS):
             if len(key) == ID_KEY.size:
                 found = Import(*decode_trusted(row))
@@ -87,7 +90,7 @@ class Imports:
                 self._bytes += len(row) + _ROW_BYTES
 
     def add(self, user: str, lease: int, number: int, puts: list[Any], others: list[Any]) -> None:
-        """Store a checked part. Raises `ApiError`, and then changes nothing."""
+        """Store one validated part of an import. If this raises `ApiError`, nothing has changed."""
         if lease not in self.leases:
             raise errors.lease_not_found()
         if self.auth.is_enabled:
@@ -107,19 +110,25 @@ class Imports:
         self.backend.put_row(Table.IMPORTS, _PART_KEY.pack(lease, number), row)
 
     def spare(self, user: str, lease: int) -> int:
-        """Let an open import spare leased keys, and return how many it has spared. Raises `ApiError`."""
+        """Make an open import skip keys that have a lease, and return how many it has skipped so far.
+
+        Raises `ApiError`, for example if the import's lease has ended.
+        """
         found = self.committed.get(lease) or self._open.get(lease)
         if found is not None and found.spared is not None:
             return found.spared
         if lease not in self.leases:
-            raise errors.lease_not_found()  # the count has ended with it
+            raise errors.lease_not_found()  # The count of skipped keys was deleted with the lease.
         if (found := self._open_import(user, lease)) is not None:
             found.spared = 0
             self._put_head(lease, found)
         return 0
 
     def commit(self, user: str, lease: int, count: int) -> int:
-        """Commit an import of `count` parts (0 only polls), and return how many wait. Raises `ApiError`."""
+        """Commit an import of `count` parts, and return how many parts are still to be applied.
+
+        A `count` of 0 only polls that number. Raises `ApiError`.
+        """
         if not count:
             return len(self.committed[lease].parts) if lease in self.committed else 0
         found = self._open_import(user, lease)
@@ -146,7 +155,10 @@ class Imports:
             yield lease, _SPLIT_OFF if _SPLIT_OFF in found.parts else found.end - len(found.parts)
 
     def pop_due(self, lease: int, number: int) -> tuple[Import, list[Any], list[Any]] | None:
-        """Remove a part that is due, and return its import, puts and other writes. Return None if it is not due."""
+        """Remove the next part of a committed import, and return the import, the puts and the other writes.
+
+        Return None if `number` is not the next part.
+        """
         if (lease, number) not in self.due():
             return None
         found = self.committed[lease]
@@ -157,7 +169,7 @@ class Imports:
         return found, puts, others
 
     def without_spared(self, lease: int, found: Import, puts: list[Any], index: KeyIndex) -> list[Any]:
-        """Return those puts of a popped part that are to be made now, and count the others."""
+        """Filter out the puts to keys that have a different lease, if the import skips those, and count them."""
         if found.spared is None:
             return puts
         made = [put for put in puts if (state := index.state(put[0])) is None or state[LEASE] in (0, put[2])]
@@ -165,7 +177,8 @@ class Imports:
         if found.parts:
             self._put_head(lease, found)
         elif found.spared and lease in self.leases:
-            # The client has yet to ask for the count. As an open import without parts, it ends with the lease.
+            # This was the last part, but the client has yet to ask how many keys were skipped. Keep the count in an
+            # empty open import, which is deleted with the lease.
             self._open[lease] = Import(found.user, found.auth_state, spared=found.spared)
             self._put_head(lease, self._open[lease])
         return made
@@ -180,9 +193,10 @@ class Imports:
             self.backend.put_row(Table.IMPORTS, ID_KEY.pack(lease), None)
 
     def split_off(self, lease: int, number: int) -> int | None:
-        """Make a part of the first other write of a due part, and return its number, which is due now.
+        """Move the first non-put write of the next part into a part of its own, and return the new part's number.
 
-        Return None if there is no such write. Only a replay may do this: the stored rows do not follow.
+        The new part is the next to be applied. Return None if there is no such write. Only an offline replay may call
+        this, because the stored rows are not updated.
         """
         if (lease, number) not in self.due():
             return None
@@ -197,7 +211,10 @@ class Imports:
         return _SPLIT_OFF
 
     def abandon(self) -> bool:
-        """End the committed imports where they are, for a replay. Return True if one has changed something."""
+        """Drop the remaining parts of all committed imports, at the end of a point-in-time replay.
+
+        Return True if an import was already partly applied.
+        """
         has_begun = any(number for _, number in self.due())
         for lease in list(self.committed):
             self._open[lease] = self.committed.pop(lease)
@@ -206,7 +223,8 @@ class Imports:
 
     def _check_permissions(self, user: str, puts: list[Any], others: list[Any]) -> None:
         if others or any(lease for _, _, lease in puts):
-            # The keys of a lease can change before the part is applied, so they cannot be checked now.
+            # Require root. The keys attached to a lease can change before the part is applied, so permissions on them
+            # cannot be checked now.
             self.auth.check_root(user, "an import of leases, users, roles or deletes")
         for put in puts:
             self.auth.check(user, Op.PUT, put)
@@ -215,7 +233,11 @@ class Imports:
         return user if self.auth.is_enabled else "", [self.auth.is_enabled, self.auth.revision]
 
     def _open_import(self, user: str, lease: int) -> Import | None:
-        """Return an open import. Its parts are not checked again at commit, so no permission may have changed."""
+        """Return the open import of `lease`, or None. Raises `FailedPrecondition` if users or roles have changed.
+
+        Permissions are checked when each part is uploaded and not again at commit, so they must stay the same
+        throughout.
+        """
         found = self._open.get(lease)
         if found is not None and (found.user, found.auth_state) != self._auth_context(user):
             raise FailedPrecondition(f"coord: users or roles have changed since the import began: {IMPORT_AGAIN}")

@@ -1,4 +1,4 @@
-"""Rare writes that are logged without `--audit`, because they explain what other clients meet later."""
+"""Log events for rare writes that are logged even without `--audit`, as they explain other clients' later errors."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ def quota_refusal(error: QuotaExceeded) -> Note:
 
 
 def access_change(auth: AuthStore, op: int, arguments: list[Any]) -> Note:
-    """Describe a change of users or roles before it is made. No hash of a password is taken from `arguments`."""
+    """Return the log event for a change of users or roles. Call this before the change is applied.
+
+    Password hashes in `arguments` are never included.
+    """
     role = None
     keys = None
     users = list[str]()
@@ -58,7 +61,7 @@ def access_change(auth: AuthStore, op: int, arguments: list[Any]) -> Note:
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
         key, range_end = [*arguments[1 + (op == Op.ROLE_GRANT) :], b""][:2]
         keys = format_interval(*interval(key, range_end))
-        # A grant replaces the permission for the same keys.
+        # A grant replaces any permission for the same keys, so it can take access away.
         before = auth.roles.get(arguments[0], {}).get((key, range_end))
         is_loss |= before not in (None, arguments[1]) and arguments[1] != PermissionType.READWRITE
     fields = {"operation": SHAPES[op].name, "users": users, "of_role": role, "keys": keys, "is_loss": is_loss}

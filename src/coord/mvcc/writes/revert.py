@@ -1,4 +1,4 @@
-"""The write `revert`: puts and deletes in one revision, if nothing in an interval was written after a given one.
+"""The `revert` write: it applies puts and deletes atomically, if a key range is unchanged since a revision.
 
 A transaction cannot do this. Its compares see only keys that exist, so they miss a delete.
 """
@@ -19,12 +19,17 @@ from coord.protocol.intervals import interval
 
 
 def revert(writer: Writer, backend: Backend, cluster: ClusterState, arguments: list[Any]) -> Steps[bytes]:
-    """Make the changes in the open draft. Raises `ApiError` if the state forbids it."""
+    """Add a revert's puts and deletes to the writer's uncommitted changes.
+
+    Raises `ApiError` if the key range was written after the given revision, or if that revision is compacted or in the
+    future.
+    """
     key, range_end, seen, changes = arguments
     if seen > writer.revision:
         raise errors.future_revision()
     if seen < cluster.compact_revision:
-        raise errors.compacted(cluster.compact_revision)  # the traces of a delete may be gone
+        # Tombstones after `seen` may be gone, so deletes could be missed.
+        raise errors.compacted(cluster.compact_revision)
     if (yield from _was_written(writer, backend, *interval(key, range_end), seen)):
         raise errors.written_meanwhile(seen)
     for change in changes:
@@ -38,9 +43,10 @@ def revert(writer: Writer, backend: Backend, cluster: ClusterState, arguments: l
 
 
 def _was_written(writer: Writer, backend: Backend, start: bytes, end: bytes | None, seen: int) -> Steps[bool]:
-    """Return True if a key of the interval was put or deleted after a revision that is not compacted.
+    """Return True if a key in `[start, end)` was put or deleted after `seen`, which must not be compacted.
 
-    Other writes wait meanwhile. So this goes through the keys or through the later records, whichever are fewer.
+    Other writes are blocked meanwhile. So this scans either the keys in the range or the records after `seen`,
+    whichever are fewer.
     """
     if writer.revision - seen < writer.index.keys.count(start, end):
         for found in slices(backend, seen + 1, writer.revision, slice_keys()):

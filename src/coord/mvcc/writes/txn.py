@@ -1,11 +1,11 @@
-"""Transactions: compares, and then one branch, checked in etcd's order.
+"""Runs transactions: the compares, and then one branch, with errors checked in the same order as in etcd.
 
 First, all compares, nested ones included, are evaluated on the state before the transaction. Then the puts and the
 ranges that will run are checked on the same state. Then the operations run in order, and each sees the earlier ones. If
-something fails, the caller rolls back the writer's draft.
+something fails, the caller rolls back the writer's uncommitted changes.
 
 S39: all of this runs in slices. A request of 2 kB can ask for gigabytes, so a result is kept only if it fits its
-buffer. What a write changes never depends on the buffer, whose capacity differs between members.
+buffer. What a write changes never depends on that buffer, whose capacity differs between members.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from coord.types import CompareResult, CompareTarget
 
 COMPARE_SLICE_KEYS: Final = 2_000
 _RANGE_WORK: Final = 16
-"""What a range or a compare of an interval costs before its first key."""
+"""The fixed cost, in work units, of starting a read or a compare over a range of keys."""
 _ABSENT: Final = (b"", 0, 0, 0, 0, b"")
 _FIELD_OF: Final = {
     int(CompareTarget.VERSION): 3,
@@ -71,7 +71,8 @@ class ResultBuffer:
 
     def __init__(self, capacity_bytes: int) -> None:
         self.free_bytes = capacity_bytes
-        """Once this is negative, nothing is kept, and nothing need be read for the result."""
+        """The remaining capacity. Once it is negative, the result is discarded, and callers can skip reading data for
+        it."""
         self.parts: list[bytes] = []
 
     def add(self, part: bytes) -> None:
@@ -83,39 +84,40 @@ class ResultBuffer:
             self.parts.clear()
 
     def insert(self, place: int, head: bytes) -> None:
-        """Add a part that is known only after those that follow it. `place` is the number of parts before it."""
+        """Insert `head` at position `place`. This is for headers that are known only after their content."""
         self.add(head)
         if self.free_bytes >= 0:
             self.parts.insert(place, self.parts.pop())
 
     def give_up(self) -> None:
-        """Keep nothing, as if the result were too large."""
+        """Discard the result, as if it were too large."""
         self.free_bytes = -1
 
     def joined(self, *, succeeded: bool = True) -> bytes | TooLarge:
-        """Return the whole result."""
+        """Return the encoded result, or `TooLarge` if it did not fit into the buffer."""
         return b"".join(self.parts) if self.free_bytes >= 0 else TooLarge(succeeded)
 
 
 def only_ranges(arguments: list[Any]) -> bool:
-    """Return True if a transaction only reads, with all that are nested in it. It then needs no entry."""
+    """Return True if a transaction, including nested ones, only reads. It then needs no log entry."""
     return all(op == _RANGE or (op == _TXN and only_ranges(inner)) for branch in arguments[1:] for op, inner in branch)
 
 
 def all_serializable(arguments: list[Any]) -> bool:
-    """Return True if a transaction of ranges may read local state: it has serializable ranges, and nothing else.
+    """Return True if all operations of a transaction are serializable ranges, and there is at least one.
 
-    etcd also treats a transaction of compares alone as serializable, so it can answer from old state. coord does not.
+    Such a transaction may be served from local state. etcd also treats a transaction with only compares as
+    serializable, so it can answer from stale state. coord does not.
     """
     operations = [operation for branch in arguments[1:] for operation in branch]
     return bool(operations) and all(op == _RANGE and RangeRequest(*inner).serializable for op, inner in operations)
 
 
 class Transaction:
-    """One run of a transaction that has passed `check_txn`, on the state at `revision`.
+    """One execution of a transaction that has passed `check_txn`, on the state at `revision`.
 
-    One that writes runs in the writer's open draft, and nothing else changes the state between its steps. One that only
-    reads may see entries applied in between, and stays at its revision.
+    A writing transaction adds to the writer's uncommitted changes, and nothing else changes the state between its
+    steps. A read-only transaction lets entries be applied between its steps, but keeps reading at its own revision.
     """
 
     __slots__ = (
@@ -140,7 +142,7 @@ class Transaction:
     ) -> None:
         self._writer = writer
         self._counts = counts
-        """By op. The puts and deletes that run are added."""
+        """Counters for metrics, indexed by op. Each put and delete that the transaction runs increments one."""
         self._ranges = ranges
         self._compacted = compacted
         self._revision = revision
@@ -157,7 +159,7 @@ class Transaction:
         return result
 
     def branch(self, arguments: list[Any]) -> Steps[tuple[Plan, list[RangeRequest]]]:
-        """Return the plan of a transaction of ranges, and the ranges in that plan, in order."""
+        """Evaluate the compares of a read-only transaction. Return the chosen branches, and their range requests."""
         ranges: list[list[Any]] = []
         plan = yield from self._pinned(self._plan(arguments, [], ranges))
         requests = []
@@ -169,7 +171,7 @@ class Transaction:
         return plan, requests
 
     def _pinned(self, steps: Steps[T]) -> Steps[T]:
-        """Run steps between which entries may be applied."""
+        """Run the steps of a read-only transaction, and raise `compacted` if its revision is compacted meanwhile."""
         self._budget = SliceBudget()
         self._is_read_only = True
         while self._revision >= self._compacted():
@@ -179,15 +181,15 @@ class Transaction:
                 result: T = stop.value
                 return result
             yield
-        raise errors.compacted(self._compacted())  # S7
+        raise errors.compacted(self._compacted())  # S7: fail the whole read, and never return a partial result.
 
     def apply(
         self, arguments: list[Any], capacity_bytes: int, *, is_result_wanted: bool = True
     ) -> Steps[bytes | TooLarge]:
         """Run the transaction, and return its encoded result if that fits into `capacity_bytes`.
 
-        A result that is not wanted is given up where that saves a read. Raises `ApiError` if the state forbids the
-        transaction. The caller must then roll the draft back.
+        If `is_result_wanted` is False, the result is discarded wherever that saves a read. Raises `ApiError` if the
+        state forbids the transaction. The caller must then roll back the writer's changes.
         """
         self._is_result_wanted = is_result_wanted
         puts: list[list[Any]] = []
@@ -225,7 +227,7 @@ class Transaction:
         return succeeded, steps
 
     def _compare_interval(self, compare: list[Any]) -> Steps[bool]:
-        """Evaluate a compare of an interval. Without keys, it is that of an absent key."""
+        """Return True if a compare holds for all keys in its range. An empty range is treated as one absent key."""
         budget = self._budget
         found = False
         budget.work += _RANGE_WORK
@@ -265,7 +267,8 @@ class Transaction:
         return decode_record(record)
 
     def _check_put(self, arguments: list[Any]) -> None:
-        # This is etcd's order. For a put outside a transaction, it is the reverse.
+        # Check for a missing key before a missing lease, as etcd does in a transaction. For a put outside a
+        # transaction, the order is reversed.
         if any(arguments[4:6]) and self._writer.index.state(arguments[0]) is None:
             raise errors.key_not_found()
         lease = arguments[2]
@@ -283,7 +286,7 @@ class Transaction:
             raise errors.compacted(self._compacted())
 
     def _visible_revision(self) -> int:
-        """Return the revision that an operation sees."""
+        """Return the revision that the next operation reads at, which includes this transaction's own changes."""
         return self._revision + 1 if self._writer.draft and not self._is_read_only else self._revision
 
     def _run(self, plan: Plan) -> Steps[None]:
@@ -311,7 +314,7 @@ class Transaction:
                 deleted = delete_one(writer, arguments)
                 result.add(b"\x83\x02" + uint(self._visible_revision()) + deleted)
             elif op == _RANGE and len(arguments) == 1 and not self._is_read_only:
-                # Most transactions read a key if their compare fails.
+                # A fast path for reading a single key, which most transactions do if their compare fails.
                 record = writer.get(arguments[0])
                 found = b"\x83\x80\xf4\x00" if record is None else b"".join((b"\x83\x81", record, b"\xf4\x01"))
                 result.add(b"\x83\x14" + uint(self._visible_revision()) + found)
@@ -323,9 +326,10 @@ class Transaction:
                 yield
 
     def _range(self, arguments: list[Any]) -> Steps[None]:
-        """Add the result of a range.
+        """Run a range read within the transaction, and add it to the result.
 
-        S15: a range above `REPLY_BYTES_MAX` fails the transaction. So every member measures it, kept or not.
+        S15: a result above `REPLY_BYTES_MAX` fails the transaction. All members must agree on that, so each one
+        measures the result, even if it does not keep it.
         """
         request = RangeRequest(*arguments)
         result = self._result
@@ -354,7 +358,7 @@ class Transaction:
                 raise errors.answer_too_large()
             if not batch or budget.should_yield(len(batch) + (len(part) >> 10)):
                 yield
-        # The keys that a filter or a limit has left out since the last pause were work too.
+        # Also charge for the keys that were scanned since the last yield, but left out by a filter or a limit.
         if not request.count_only or revision != self._visible_revision():
             budget.work += min(count, RANGE_SLICE_KEYS) >> 2
         result.insert(place, b"\x83" + array_head(records))
@@ -364,7 +368,7 @@ class Transaction:
 def _compare(compare: list[Any], fields: Fields | None) -> bool:
     """Evaluate a compare for one key, or for an absent one."""
     target, relation, _, operand = compare[:4]
-    # For an absent key, all fields are 0, but it has no value: not even `!=` is true for that.
+    # As in etcd, an absent key has 0 in all numeric fields, but every compare of its value is false, even `!=`.
     if fields is None and target == _VALUE:
         return False
     # As in etcd, an unknown relation is always true.
@@ -372,7 +376,7 @@ def _compare(compare: list[Any], fields: Fields | None) -> bool:
 
 
 def put(writer: Writer, arguments: list[Any]) -> bytes:
-    """Put a key in the open draft and return the encoded result. Raises `ApiError` if the state forbids it."""
+    """Add a put to the writer's uncommitted changes, and return the encoded result. Raises `ApiError`."""
     lease = arguments[2] if (count := len(arguments)) > 2 else 0
     if lease and lease not in writer.leases:
         raise errors.lease_not_found()
@@ -397,7 +401,7 @@ def is_single_key(arguments: list[Any]) -> bool:
 
 
 def delete_one(writer: Writer, arguments: list[Any]) -> bytes:
-    """Delete a single key in the open draft, and return the encoded result."""
+    """Add the delete of one key to the writer's uncommitted changes, and return the encoded result."""
     previous = writer.get(arguments[0]) if len(arguments) > 2 and arguments[2] else None
     if not writer.delete(arguments[0]):
         return b"\x82\x00\x80"
@@ -405,7 +409,7 @@ def delete_one(writer: Writer, arguments: list[Any]) -> bytes:
 
 
 def delete_range(writer: Writer, arguments: list[Any], result: ResultBuffer) -> Steps[None]:
-    """Delete an interval in the open draft, and add the result."""
+    """Add the delete of a key range to the writer's uncommitted changes, and append its result to `result`."""
     want_previous = len(arguments) > 2 and arguments[2]
     budget = writer.budget
     place = len(result.parts)

@@ -1,4 +1,4 @@
-"""Changes of keys. Each write is a draft until it is committed, and can be undone as a whole (S15)."""
+"""Changes keys. The changes of one write form a "draft" until they are committed, and can be rolled back (S15)."""
 
 from __future__ import annotations
 
@@ -25,17 +25,19 @@ _DELETE = int(EventType.DELETE)
 DELETE_SLICE_KEYS = 2_000
 _COMMIT_RECORDS = 8_000
 _COPY_BYTES_KEPT = 256
-"""A reference to a value takes about as much memory as a value of this size."""
+"""A put with `ignore_value` keeps its record in memory if the value is at most this large. A lazy reference to the old
+value would take about as much memory."""
 
 Growth = tuple[bytes, int, int]
-"""`(key, bytes, keys)`: what a change adds to the current keys and values. The numbers can be negative."""
+"""`(key, added bytes, added keys)`: how a change affects the size and the number of live keys. The numbers can be
+negative."""
 
 
 class Writer:
-    """Applies the changes of one write at a time. They share one revision.
+    """Collects the key changes of one write in a draft, and commits them as one revision or rolls them back.
 
-    `revision` is the committed one of the store. The open draft is at the next one. Each change counts its work in
-    `budget`, and the caller yields when a slice is full.
+    `revision` is the store's last committed revision, and the draft gets the next one. Each change adds its work to
+    `budget`, so that the caller knows when to yield.
     """
 
     __slots__ = ("_backend", "_cluster", "_stored", "budget", "draft", "index", "leases", "ranges", "revision")
@@ -50,34 +52,35 @@ class Writer:
         self.budget = budget
         self.revision = 1
         self.draft: list[Any] = []
-        """The changes of the open draft, as `Changes.items`. The position of a change is its `sub`."""
+        """The uncommitted changes of the current write, with four items per change as in `Changes.items`. The ordinal
+        of a change is its sub-revision."""
         self.ranges: list[Interval] = []
-        """The ranges in which the open draft has deleted keys."""
+        """The key ranges in which the current, uncommitted write has deleted keys."""
         self._stored = 0
-        """How many of them are in the backend already."""
+        """How many of the draft's changes are already in the backend. A large draft is committed over several calls."""
 
     def read(self, revision: int, sub: int) -> bytes:
-        """Return the record at a position, possibly from the open draft."""
+        """Return the record at `(revision, sub)`, which may be an uncommitted change of the current write."""
         if revision > self.revision:
             record = self.draft[4 * sub + 2]
             return record if type(record) is bytes else bytes(record())
         return self._backend.read(revision, sub)
 
     def read_many(self, positions: Sequence[Position]) -> list[bytes]:
-        """Return the records at positions, possibly from the open draft."""
+        """Return the records at `positions`, which may include uncommitted changes of the current write."""
         if not self.draft or not positions or max(positions)[0] <= self.revision:
             return self._backend.read_many(positions)
         return [self.read(*position) for position in positions]
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest record of a live key, including the draft, or None."""
+        """Return a key's newest record, including uncommitted changes, or None if the key does not exist."""
         position = self.index.current(key)
         record = None if position is None else self.read(*position)
         self.budget.work += 1 + (len(record or b"") >> 10)
         return record
 
     def is_contender(self, key: bytes) -> bool:
-        """Return True if a key is a contender that must keep its lease (S56)."""
+        """Return True if `key` holds or waits for a lock, so that a put must not remove its lease (S56)."""
         state = self.index.state(key)
         return state is not None and self._binds(key, state[LEASE])
 
@@ -85,18 +88,19 @@ class Writer:
         return is_named_after(key, lease) and KEPT_LEASES.is_on(self._cluster.version)
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
-        """Set a key. The lease must exist or be 0. Raises `ApiError`, and the caller then rolls the draft back.
+        """Set a key. The lease must exist or be 0. On `ApiError`, the caller must roll the write back.
 
-        S56: a key is a contender from its creation to its deletion, or never. If a holder's key lost its lease, the
-        next contender would pass it while its fence still holds. If a copy without a lease got one, its old create
-        revision would put it ahead of the holder.
+        S56: a key named after its lease is a place in a lock's queue, and must be so from its creation to its deletion.
+        If a holder's key lost its lease, the next waiter would get the lock while the holder's fence is still valid, so
+        that put is refused. If a copy of such a key without a lease were given its lease, its old create revision would
+        put it ahead of the holder, so the key is deleted and created anew.
         """
         if lease and (state := self.index.state(key)) and state[LEASE] != lease and self._binds(key, lease):
             self.delete(key)
         draft = self.draft
         mod = self.revision + 1
         create, version, old_lease, packed = self.index.put(key, mod, len(draft) >> 2, lease, len(key) + len(value))
-        # S15: the draft has the change before anything else can raise, so that `rollback` finds it.
+        # S15: add the change to the draft before anything else can raise, so that `rollback` undoes the index update.
         draft += (key, _PUT, b"", packed)
         if old_lease != lease:
             if old_lease and self._binds(key, old_lease):
@@ -106,10 +110,11 @@ class Writer:
         self.budget.work += 1 + (len(record) >> 10)
 
     def put_copy(self, key: bytes, value: bytes, lease: int) -> None:
-        """Set a key to `value`, which it has already: a put with `ignore_value`.
+        """Put `value`, the key's current value, again. This implements a put with `ignore_value`.
 
-        S39: a request of a few bytes copies a whole value, and an entry can have thousands of them. So neither the
-        draft nor the events keep the record. It is made again from the old one when the draft is committed.
+        S39: a request of a few bytes copies a whole value, and an entry can have thousands of them. So for a large
+        value, neither the draft nor the events keep the new record in memory. It is rebuilt from the old record when
+        the draft is committed.
         """
         source = self.index.current(key)
         self.put(key, value, lease)
@@ -143,25 +148,26 @@ class Writer:
             start = keys[-1] + b"\0"
 
     def deleted_keys(self) -> Iterator[bytes]:
-        """Return the keys that the open draft deletes."""
+        """Return the keys that the current, uncommitted write deletes."""
         draft = self.draft
         return (draft[place] for place in range(0, len(draft), 4) if draft[place + 1] == _DELETE)
 
     def growth(self) -> Iterator[Growth]:
-        """Yield what the open draft adds to each key that it changes."""
+        """Yield `(key, added bytes, added keys)` for each key that the current, uncommitted write changes."""
         draft = self.draft
         size = self.index.size
         for place in range(0, len(draft), 4):
             key = draft[place]
             packed = draft[place + 3]
-            # Only the first change of a key has its state from before the draft.
+            # Count each key once, at its first change in this write. Only that change holds the key's state from before
+            # the write.
             if packed is None or unpack_state(packed)[MOD] <= self.revision:
                 before = size_of(packed)
                 after = size(key)
                 yield key, after - before, (after > 0) - (before > 0)
 
     def adds_more(self, bytes_max: int) -> Steps[bool]:
-        """Return True if the open draft makes the live keys and values larger by more than `bytes_max`."""
+        """Return True if the uncommitted write enlarges the live keys and values by more than `bytes_max`."""
         added = 0
         for _, added_bytes, _ in self.growth():
             added += added_bytes
@@ -170,7 +176,7 @@ class Writer:
         return added > bytes_max
 
     def lasting_growth(self) -> Steps[int]:
-        """Return how many bytes the open draft adds to the keys without a lease, and their values."""
+        """Return the net bytes that the uncommitted write adds to keys without a lease, including their values."""
         draft = self.draft
         added = 0
         for place in range(0, len(draft), 4):
@@ -184,10 +190,10 @@ class Writer:
         return added
 
     def put_each(self, keys: Sequence[bytes], values: Sequence[bytes]) -> PutRun:
-        """Put keys without a lease, with one revision each. For many, this is faster than `put` and `commit`.
+        """Put keys without a lease, with one revision each. For many keys, this is faster than `put` and `commit`.
 
-        If a put is refused, or a bug raises an error, the result has fewer puts than keys. The failed put and all after
-        it have changed nothing (S15).
+        If a put is refused, or a bug raises an error, the result has fewer puts than there are keys. The failed put and
+        all after it have changed nothing (S15).
         """
         put = self.index.put
         leases = self.leases
@@ -203,7 +209,7 @@ class Writer:
                 create, version, lease, old = put(key, mod, 0, 0, size)
                 if lease:
                     if self._binds(key, lease):
-                        raise contender_keeps_lease(lease)  # it is undone like any failed put
+                        raise contender_keeps_lease(lease)  # The handler below undoes this put, like any that fails.
                     leases.move(key, lease, 0)
                 records.append(encode_record(key, create, mod, version, 0, value))
                 old_states.append(old)
@@ -218,9 +224,9 @@ class Writer:
         return PutRun(first, keys, values, records, old_states)
 
     def commit(self) -> Changes | None:
-        """Commit a draft that has changes, and return them. The revision rises.
+        """Commit the current write's changes as the next revision, and return them. There must be at least one.
 
-        Of a large draft, this stores only a slice, and returns None. Yield, and call it again.
+        For a large write, this stores only one slice and returns None. The caller must then yield, and call it again.
         """
         draft = self.draft
         append = self._backend.append
@@ -248,7 +254,7 @@ class Writer:
         return Changes(revision, draft)
 
     def rollback(self) -> Steps[None]:
-        """Undo the draft, in the index and the leases."""
+        """Undo the current write's uncommitted changes in the key index and the lease table."""
         draft = self.draft
         self.ranges.clear()
         while draft:
