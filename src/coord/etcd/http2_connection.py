@@ -1,4 +1,8 @@
-"""A connection over HTTP/2. Besides gRPC it carries pages and the JSON gateway, as a proxy may mix them."""
+"""Serves an etcd client over HTTP/2.
+
+Besides gRPC, the connection may carry calls of the JSON gateway and plain requests such as health checks ("pages"),
+because a proxy may mix them all on one connection.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from coord.transport.intake import Steps
 
 @define
 class _StreamResponse:
-    """The `Response` on a stream."""
+    """Sends the response to a JSON gateway call on an HTTP/2 stream. Implements `json_gateway.Response`."""
 
     server: Http2Server
     stream: int
@@ -47,17 +51,22 @@ class _StreamResponse:
 
 
 class _PlainStreams(JsonGateway):
-    """The requests of `server` that are no gRPC calls. `take` gets their events, and `receive` returns the calls."""
+    """Handles the non-gRPC requests of an HTTP/2 connection.
+
+    `take` is given their HTTP/2 events. It answers plain requests directly, and turns JSON gateway requests into
+    gRPC-style events, which `receive` returns.
+    """
 
     def __init__(self, server: Http2Server, plain: AnswerPlain) -> None:
         super().__init__(server.message_bytes_max)
         self._server = server
         self._plain = plain
         self._pages: dict[int, Requested] = {}
-        """Requests for pages that have not ended. An earlier answer would hide an error in their rest."""
+        """Plain requests, such as health checks, that have not been fully received yet, by stream id. They are answered
+        only when complete, because an early response would hide a protocol error in the rest of the request."""
 
     def take(self, event: Requested | Body | Cancelled) -> None:
-        """Handle an event of the server."""
+        """Handle an event that the HTTP/2 server has emitted for a non-gRPC stream."""
         stream = event.stream
         if isinstance(event, Cancelled):
             self._pages.pop(stream, None)
@@ -96,7 +105,10 @@ class _PlainStreams(JsonGateway):
 
 
 class _JsonCalls(EtcdConnection):
-    """The calls in JSON. They have their own encoding. Logins, deadlines and output are the connection's."""
+    """Serves the JSON gateway calls within an HTTP/2 connection.
+
+    It uses the JSON encoding, but shares logins, deadlines and output with the enclosing connection `whole`.
+    """
 
     def __init__(self, whole: EtcdConnection, streams: _PlainStreams) -> None:
         super().__init__(whole.link, whole.node, streams, JsonEncoding(whole.node), whole.metrics, whole.login)
@@ -107,7 +119,7 @@ class _JsonCalls(EtcdConnection):
         self.activity = whole.activity
 
     def take(self, event: Requested | Body | Cancelled) -> Steps:
-        """Handle an event of a stream that is no gRPC call."""
+        """Handle an event of a non-gRPC stream, and return the steps that process the resulting JSON calls."""
         self._streams.take(event)
         return self._steps([b""])
 
@@ -136,7 +148,8 @@ class Http2Connection(EtcdConnection):
         super().__init__(link, node, server, encoding, metrics, login)
         self._http2 = server
         self._json: _JsonCalls | None = None
-        """Most clients send only gRPC, and never need this."""
+        """Serves the JSON gateway calls on this connection. It is created at the first non-gRPC request, because most
+        clients send only gRPC."""
 
     @property
     def protocol(self) -> str:

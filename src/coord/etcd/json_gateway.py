@@ -1,7 +1,7 @@
-"""The calls of etcd's JSON gateway, whatever carries them: HTTP/1.1, a WebSocket or HTTP/2.
+"""The transport-independent part of etcd's JSON gateway, for HTTP/1.1, WebSockets and HTTP/2.
 
-A subclass reads requests, and gives each a `Response`. Together they have the interface of `Http2Server`, so the same
-code serves gRPC and JSON.
+A subclass of `JsonGateway` parses requests, and supplies a `Response` object for each. `JsonGateway` presents them
+through the same interface as `Http2Server`, so the same code serves gRPC and JSON.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ Headers = Sequence[tuple[str, str]]
 _JSON: Final = "application/json"
 _METADATA: Final = "grpc-metadata-"
 _CLIENT_STREAMING: Final = frozenset(path for path, handler in HANDLERS.items() if handler.is_client_streaming)
-"""Calls whose body can have several messages, and which are answered before the body ends."""
+"""The gRPC paths of client-streaming calls. Their request body can have several messages, and responses start before
+the body ends."""
 _HTTP_STATUS: Final[Mapping[int, int]] = {
     **dict.fromkeys((3, 9, 11), 400),
     1: 499,
@@ -42,7 +43,7 @@ _HTTP_STATUS: Final[Mapping[int, int]] = {
     14: 503,
     16: 401,
 }
-"""By gRPC status. The others are errors of the server."""
+"""Maps gRPC status codes to HTTP status codes. Codes that are not listed become 500."""
 _CORS_HEADERS: Final = (
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS"),
     ("Access-Control-Allow-Headers", "accept, content-type, authorization, grpc-timeout"),
@@ -50,23 +51,23 @@ _CORS_HEADERS: Final = (
 
 
 class Response(Protocol):
-    """Carries the answer to one request."""
+    """Writes the response to one JSON gateway request, over HTTP/1.1, a WebSocket or HTTP/2."""
 
     def begin(self, status: int, headers: Headers, size_bytes: int | None) -> None:
-        """Send the head. The size of a streamed body is not known."""
+        """Send the status and headers. `size_bytes` is None for a streamed body, whose size is not known."""
 
     def write(self, data: bytes) -> None:
-        """Send a part of the body. Each message of a stream ends a part, with a newline."""
+        """Send part of the body. In a streamed response, the last part of each message ends with a newline."""
 
     def end(self) -> None:
-        """Note that the body is whole."""
+        """Finish the response, after its whole body was written."""
 
     def abort(self) -> None:
-        """Read no more of the request. If the body is not whole, see that no client takes it for whole."""
+        """Stop reading the request. Break off an unfinished response so that the client sees it is incomplete."""
 
 
 def headers_of(content_type: str, origin: str = "") -> list[tuple[str, str]]:
-    """Return the headers that each answer has."""
+    """Return the headers that every gateway response has, including the CORS header if there is an `origin`."""
     headers = [("Date", formatdate(usegmt=True)), ("Content-Type", content_type)]
     if content_type == _JSON:
         headers.append(("Grpc-Metadata-Content-Type", "application/grpc"))
@@ -76,7 +77,7 @@ def headers_of(content_type: str, origin: str = "") -> list[tuple[str, str]]:
 
 
 def respond(response: Response, status: int, headers: Headers, body: bytes) -> None:
-    """Send a whole answer."""
+    """Send a complete response: the status, the headers and the whole body."""
     response.begin(status, headers, len(body))
     response.write(body)
     response.end()
@@ -84,12 +85,13 @@ def respond(response: Response, status: int, headers: Headers, body: bytes) -> N
 
 @define
 class _Call:
-    """A call that waits for its answer, or for the rest of it."""
+    """The state of a JSON gateway call whose response has not been completely sent yet."""
 
     response: Response
     origin: str
     splitter: ObjectSplitter | None = None
-    """The incomplete body of a call with several messages."""
+    """Buffers the body of a client-streaming call and splits it into JSON objects. Other calls collect their body in
+    `body`."""
     body: bytearray = field(factory=bytearray)
     has_message: bool = False
     is_half_closed: bool = False
@@ -98,18 +100,19 @@ class _Call:
 
     @property
     def incomplete_bytes(self) -> int:
-        """The size of the message that has begun to arrive."""
+        """The number of bytes buffered for a request message that has only partly arrived."""
         return len(self.body) if self.splitter is None else len(self.splitter)
 
 
 class JsonGateway(ABC):
-    """The calls of one connection. See `Http2Server` for the methods."""
+    """The JSON gateway calls of one connection. Its methods mirror those of `Http2Server`, which documents them."""
 
     needs_size = False
 
     def __init__(self, message_bytes_max: int) -> None:
         self.message_bytes_max = message_bytes_max * 4 // 3
-        """Keys and values are in base64 here, and what fits into gRPC must fit too."""
+        """The size limit is a third higher than for gRPC, because JSON has keys and values in base64, and any request
+        that fits over gRPC must fit here too."""
         self._calls: dict[int, _Call] = {}
         self._events: list[Event] = []
         self._incomplete_bytes = 0
@@ -118,14 +121,14 @@ class JsonGateway(ABC):
 
     @abstractmethod
     def receive(self, data: bytes) -> list[Event]:
-        """Return the events in `data`. If it is empty, return those of earlier data."""
+        """Process received bytes, and return the resulting events. Pass empty `data` to fetch pending events."""
 
     @abstractmethod
     def is_slow(self, stream: int, unwritten_bytes: int) -> bool: ...
 
     buffered_bytes = 0
     can_send = False
-    """Nothing is held back here."""
+    """Always False, because this class holds back no output for flow control."""
 
     def data_to_send(self, with_waiting: bool = True) -> list[bytes]:
         return []
@@ -171,7 +174,7 @@ class JsonGateway(ABC):
             if path in _CLIENT_STREAMING:
                 call.splitter = ObjectSplitter()
             metadata = {name.removeprefix(_METADATA): value for name, value in request.headers.items()}
-            # As in etcd's gateway, 0 stands for no timeout.
+            # As in etcd's gateway, a `grpc-timeout` of 0 means no timeout.
             self._events.append(Called(stream, path, metadata, timeout_ms or None, _JSON))
 
     def _on_body(self, stream: int, data: bytes) -> None:
@@ -192,7 +195,10 @@ class JsonGateway(ABC):
             call.response.abort()
 
     def _on_body_end(self, stream: int, *, can_go_on: bool = False) -> None:
-        """Take what has arrived for a whole message. If it `can_go_on`, a call with several messages stays open."""
+        """Handle the end of a request body, and emit the bytes buffered so far as one message.
+
+        With `can_go_on`, only a WebSocket message has ended, so a client-streaming call stays open for more.
+        """
         call = self._calls.get(stream)
         if call is None or call.is_half_closed:
             return
@@ -249,7 +255,7 @@ class JsonGateway(ABC):
                 call.response.write(b"}\n")
 
     def finish(self, stream: int, status: int = 0, text: str = "", explanation: str = "") -> None:
-        """See `Http2Server`. An error has the fields of both old and new gateways."""
+        """End a call with a gRPC status. An error body has the fields that old and new etcd gateways send."""
         if (call := self._drop(stream)) is None:
             return
         if call.is_in_message:

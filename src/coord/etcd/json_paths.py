@@ -1,4 +1,4 @@
-"""The paths of etcd's JSON gateway: `/v3/kv/range` is `KV/Range`."""
+"""Maps the URL paths of etcd's JSON gateway to gRPC methods, such as `/v3/kv/range` to `KV/Range`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ v3electionpb.Election      election/campaign=Campaign election/proclaim=Proclaim
                            election/observe=Observe election/resign=Resign
 """
 _PREFIX: Final = re.compile(r"/v3(?:alpha|beta)?/")
-"""Clients of etcd 3.2 and 3.3 use these prefixes."""
+"""Matches the version prefix of a gateway path. Clients of etcd 3.2 and 3.3 use `/v3alpha/` and `/v3beta/`."""
 
 
 def _paths() -> dict[str, str]:
@@ -45,14 +45,14 @@ def _paths() -> dict[str, str]:
 
 
 PATHS: Final[Mapping[str, str]] = _paths()
-"""For each path after the prefix, the path of the gRPC method."""
+"""Maps each URL path, without its `/v3/` prefix, to the full path of the gRPC method."""
 
 
 def is_api(path: str) -> bool:
-    """Return True if the path belongs to the gateway, whether it exists or not."""
+    """Return True if `path` has the JSON gateway's prefix, such as `/v3/`, even if no such method exists."""
     return _PREFIX.match(path) is not None
 
 
 def method_of(path: str) -> str | None:
-    """Return the path of the gRPC method for a path, or None."""
+    """Return the gRPC method's path for a URL path of the JSON gateway, or None if there is no such method."""
     return PATHS.get(_PREFIX.sub("", path, count=1))

@@ -1,7 +1,8 @@
-"""The server's side of an HTTP/1.1 connection with etcd's JSON gateway, without a socket.
+"""The server's side of an HTTP/1.1 connection to etcd's JSON gateway. It does no I/O itself.
 
-It has one call at a time. A request can turn the connection into a WebSocket, which then carries its last call. Only
-so can a browser add and cancel watches on one stream: it reads no answer before its request has ended.
+The connection serves one call at a time. A request can upgrade it to a WebSocket, which then carries the connection's
+last call. A browser needs that to add and cancel watches on one stream, because over plain HTTP it reads no response
+before its request has ended.
 """
 
 from __future__ import annotations
@@ -34,16 +35,18 @@ _COOKIE: Final = re.compile(r'(?:^|[;,] *)token="?([^;,"]+)')
 
 
 def _accept(request: HttpRequest) -> tuple[HttpRequest, bytes]:
-    """Return the call that a handshake begins, and the answer to the handshake. Raises `RefusedError`.
+    """Accept a WebSocket handshake. Return the equivalent POST request, and the handshake response.
 
-    Browsers cannot set headers here. So a token may come in the cookie `token`, or as subprotocols `Bearer, TOKEN`.
+    Browsers cannot set headers on a WebSocket, so the auth token may come in the cookie `token`, or as the subprotocols
+    `Bearer, TOKEN`. Raises `RefusedError` for an invalid handshake.
     """
     check_handshake(request)
     headers = dict(request.headers)
     subprotocol, _, token = headers.get("sec-websocket-protocol", "").partition(",")
     is_bearer = subprotocol.strip() == _BEARER
     if is_bearer:
-        # A subprotocol cannot hold the `=` of base64.
+        # Restore the token's base64 padding, which the client had to strip because a subprotocol name cannot contain
+        # `=`.
         headers["authorization"] = ".".join(part + "=" * (-len(part) % 4) for part in token.strip().split("."))
     elif cookie := _COOKIE.search(headers.get("cookie", "")):
         headers.setdefault("authorization", cookie[1])
@@ -52,7 +55,10 @@ def _accept(request: HttpRequest) -> tuple[HttpRequest, bytes]:
 
 
 class JsonServer(JsonGateway):
-    """One connection, and the `Response` to its current request. `plain` answers requests that are no calls."""
+    """One HTTP/1.1 connection to the JSON gateway. It also acts as the `Response` for its current request.
+
+    `plain` answers the requests that are not API calls, such as health checks.
+    """
 
     def __init__(self, message_bytes_max: int, plain: AnswerPlain) -> None:
         super().__init__(message_bytes_max)
@@ -79,19 +85,20 @@ class JsonServer(JsonGateway):
 
     @property
     def has_more(self) -> bool:
-        """Return True if the next request has arrived, or the connection has ended, after the last answer."""
-        # Unread data alone would not do: half a head stays unread, and the caller would ask forever.
+        """True if `receive` has work to do without new data: pending events, or a pipelined request to parse."""
+        # Use a flag instead of checking for unparsed data. An incomplete request head stays unparsed, so the caller
+        # would loop forever.
         return bool(self._events) or self._is_next_waiting
 
     @property
     def is_full(self) -> bool:
-        """Return True if further requests wait for the answer to this one. Then `receive` would only pile them up."""
+        """True if too much pipelined input is waiting behind the current request, so the caller should stop reading."""
         is_http = not self._is_closed and self._websocket is None
         return is_http and len(self._http.trailing_data[0]) > HTTP_HEAD_BYTES_MAX
 
     @property
     def is_busy(self) -> bool:
-        """Return True if the client waits for an answer."""
+        """True if a call is open, so that the client is waiting for a response."""
         return bool(self._calls)
 
     @property
@@ -121,7 +128,7 @@ class JsonServer(JsonGateway):
             if self._calls and self._websocket is None and self._http.they_are_waiting_for_100_continue:
                 self._send(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
         except h11.RemoteProtocolError as error:
-            # If the answer has begun already, only closing is left.
+            # Send an error response only if no response has started yet. Otherwise, just close the connection.
             if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
                 text = f"not an HTTP request: {error}\n"
                 respond(self, error.error_status_hint, headers_of("text/plain"), text.encode())
@@ -140,7 +147,8 @@ class JsonServer(JsonGateway):
                 return
         except RefusedError as error:
             page = error.response
-        # As in `http.Router`: a health check that met a connection just being closed would take the node for dead.
+        # Close the connection after a plain response, as `http.Router` does. A health checker that reused a connection
+        # just as it was being closed would conclude that the node is dead.
         respond(self, page.status, [*headers_of(page.content_type), *page.headers, ("Connection", "close")], page.body)
 
     def _upgrade(self, request: HttpRequest) -> None:
@@ -174,14 +182,17 @@ class JsonServer(JsonGateway):
         self._next()
 
     def abort(self) -> None:
-        """End the connection. Without its last chunk, no client takes an answer for whole."""
+        """Close the connection.
+
+        An unfinished response lacks its final chunk, so the client sees that it is truncated.
+        """
         if not self._is_closed:
             self._is_closed = True
             self._drop(self._stream)
             self._events.append(Ended(""))
 
     def go_away(self, reason: str) -> None:
-        """See `Http2Server`. An open call is answered first."""
+        """Close the connection if it is idle. If a call is open, do nothing, so that the call can finish."""
         if not self._calls:
             self.abort()
 
@@ -200,7 +211,7 @@ class JsonServer(JsonGateway):
         self._out_bytes += len(data)
 
     def _next(self) -> None:
-        """Get ready for the next request, after the last one is read and answered."""
+        """Prepare for the next request, or close the connection, once the current exchange is complete."""
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
             self._is_head = False

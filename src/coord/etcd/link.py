@@ -1,4 +1,4 @@
-"""Links that carry raw bytes, for HTTP/2 and HTTP/1.1."""
+"""Links for etcd's clients. They carry raw HTTP/2 or HTTP/1.1 bytes, which the layer above parses."""
 
 from __future__ import annotations
 
@@ -13,17 +13,19 @@ from coord.transport.link import CLIENT_PING_TIMEOUTS, PingTimeouts
 from coord.transport.socket_stream import SocketStream
 
 _PING: Final = frame(PING, 0, 0, bytes(8))
-"""Clients answer it automatically."""
+"""An HTTP/2 PING frame, used as a keep-alive. Every HTTP/2 client answers it automatically."""
 _NO_PING: Final = PingTimeouts(HTTP_IDLE_S, HTTP_IDLE_S)
 _KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
-"""Two times in seconds, and a number of probes. A system without these options uses its own values."""
+"""The TCP keep-alive settings: idle seconds before the first probe, seconds between probes, and the number of probes. A
+system that lacks these options uses its own defaults."""
 
 
 class ByteLink(SocketStream):
-    """Carries HTTP/2 over `sock`, which must be non-blocking. A message is the data of one read or one call of `send`.
+    """Carries HTTP/2 bytes over the non-blocking `sock`. A "message" is just the data of one read or one `send`.
 
-    `each_tick` is called at the tick after input or `wake`, and again while it returns True. `incomplete_bytes` returns
-    the size of the requests that have begun to arrive. `plain` answers the requests that are no calls.
+    The owner sets two callbacks. `each_tick` is called at the first timer tick after input or `wake`, and keeps being
+    called while it returns True. `incomplete_bytes` returns the size of partly received requests. `plain` answers the
+    requests that are not API calls, such as health checks.
     """
 
     __slots__ = ("_is_waiting", "each_tick", "incomplete_bytes", "plain")
@@ -62,16 +64,16 @@ class ByteLink(SocketStream):
         return self.incomplete_bytes()
 
     def _send_close(self, code: int, reason: str) -> None:
-        """HTTP has its own way to end a connection."""
+        """Do nothing: the HTTP layer above sends whatever is needed to end the connection, such as GOAWAY."""
 
     def _ping(self) -> None:
         self._push(_PING)
 
 
 class JsonLink(ByteLink):
-    """Carries HTTP/1.1. It has no pings, so the kernel checks whether the other side is alive.
+    """Carries HTTP/1.1 bytes. HTTP/1.1 has no pings, so TCP keep-alive is used to detect a dead client.
 
-    `is_busy` returns True if the client waits for an answer, as a watch does. Then silence is normal.
+    `is_busy` returns True while the client waits for a response, as with a watch. The idle timeout does not apply then.
     """
 
     __slots__ = ("is_busy",)

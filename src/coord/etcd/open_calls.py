@@ -1,4 +1,4 @@
-"""The open calls of a connection: their deadlines, and their counts for the metrics `grpc_server_*`."""
+"""Tracks a connection's open calls, to enforce their deadlines and to update the `grpc_server_*` metrics."""
 
 from __future__ import annotations
 
@@ -16,13 +16,15 @@ from coord.etcd.status import CANCELED, OK
 from coord.observe.metrics import GRPC_BUCKETS_S, GrpcMethod, Metrics
 
 _PAUSE_S_MIN: Final = 0.02
-"""Between two searches for expired calls. Thousands of different deadlines would otherwise cost a search each."""
+"""The minimum interval between two scans for expired calls. Without it, thousands of distinct deadlines would each
+trigger a scan."""
 _UNKNOWN: Final = GrpcMethod()
-"""Counts calls of methods that do not exist, and is not exported. Else a client could make up any number of labels."""
+"""A dummy set of counters for calls to methods that do not exist. It is not exported, so that a client cannot create
+unlimited metric labels by making up method names."""
 
 
 def add_grpc_methods(metrics: Metrics) -> None:
-    """Give each method its counters. A rate needs the zero before the first call."""
+    """Create zeroed counters for every gRPC method, so that Prometheus's `rate` also sees each method's first call."""
     methods = metrics.grpc_methods
     for path in UNARY_CALLS:
         methods.setdefault(path, GrpcMethod())
@@ -32,9 +34,10 @@ def add_grpc_methods(metrics: Metrics) -> None:
 
 
 class OpenCalls:
-    """Knows each call from `begin` to `end`. `on_expired` gets the streams of those whose timeouts have passed.
+    """Tracks each call from `begin` to `end`. `on_expired` is called with the stream ids of calls that time out.
 
-    A call gets no timer of its own. One task sleeps until the earliest deadline, and mostly finds that call answered.
+    Calls have no individual timers. One task sleeps until the earliest deadline, and usually finds that this call was
+    already answered.
     """
 
     def __init__(
@@ -44,16 +47,19 @@ class OpenCalls:
         self._start_soon = start_soon
         self._on_expired = on_expired
         self._open: dict[int, tuple[GrpcMethod, float, float]] = {}
-        """By stream: the method, the start, and the deadline on Trio's clock."""
+        """For each open stream: the method's counters, the start time by `perf_counter`, and the deadline on Trio's
+        clock."""
         self.arrived_at = 0.0
-        """When the current read began, by `perf_counter`. Its calls share one look at the clock."""
+        """When processing of the current socket read began, by `perf_counter`. All calls in that read use it as their
+        start time, which saves clock reads."""
         self.succeeded: list[int] = []
-        """Streams whose unary calls were answered. `settle` ends them together, which costs less than `end`."""
+        """The stream ids of unary calls that succeeded but are not yet recorded as ended. `settle` records them in one
+        batch, which is cheaper than calling `end` for each."""
         self._wake_at = inf
         self._sleep = trio.CancelScope()
 
     def begin(self, stream: int, path: str, timeout_ms: int | None) -> None:
-        """Note a new call."""
+        """Start tracking a new call, and its deadline if it has a timeout."""
         method = self._methods.get(path, _UNKNOWN)
         method.started += 1
         deadline = inf if timeout_ms is None else trio.current_time() + timeout_ms / 1000
@@ -68,14 +74,14 @@ class OpenCalls:
             call[0].sent += sent
 
     def end(self, stream: int, status: int = OK) -> None:
-        """Note the end of a call, unless it has ended before."""
+        """Record a call's status and duration in the metrics. Do nothing if the call has already ended."""
         if (call := self._open.pop(stream, None)) is not None:
             method, began_at, _ = call
             method.handled[status] += 1
             method.durations.observe(perf_counter() - began_at)
 
     def settle(self) -> None:
-        """End the calls in `succeeded`."""
+        """Record all calls in `succeeded` as ended with status OK, and clear that list."""
         now = perf_counter()
         pop = self._open.pop
         for stream in self.succeeded:
@@ -89,7 +95,7 @@ class OpenCalls:
         self.succeeded.clear()
 
     def close(self) -> None:
-        """End all calls, because the connection has ended."""
+        """Record all open calls as cancelled, because the connection has ended."""
         self.settle()
         for stream in list(self._open):
             self.end(stream, CANCELED)

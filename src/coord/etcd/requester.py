@@ -20,7 +20,7 @@ from coord.protocol.server_protocol import reply_id
 from coord.protocol.write_batches import Write, encode_body
 
 OnReply = Callable[[int, Any, ApiError | None], None]
-"""Takes the revision, the result and the error of a reply."""
+"""A callback `(revision, result, error)` for the node's reply to a request. `error` is None on success."""
 
 LARGE_REPLY_BYTES: Final = 64 * KIB
 _REPLY_OK: Final = 0x83
@@ -28,38 +28,44 @@ _WRITES: Final = frozenset(map(int, Op)) - {int(Op.RANGE)}
 
 
 class Output(Protocol):
-    """Where the responses are finally sent."""
+    """The connection or stream to which a `Requester`'s responses are written."""
 
     def flush(self) -> None:
         """Send what is buffered."""
 
     def is_slow(self) -> bool:
-        """Return True if so much waits to be sent that watches should read from history."""
+        """Return True if the output is backed up, so that watches should pause and later catch up from history."""
 
     def fail(self, error: Exception) -> None:
-        """End the connection, whose code has failed in another's task. Raises errors of log and store (law 7)."""
+        """Close the connection after an unexpected exception in one of its callbacks.
+
+        Callbacks run in tasks that the connection does not own, which must not crash. Errors of the log or the store
+        are re-raised, because they must end the process (law 7).
+        """
 
 
 class OnLargeReply(ABC):
-    """An `OnReply` that can also take a reply that is too large to decode at once."""
+    """A reply callback (`OnReply`) that can also accept a reply that is too large to decode at once."""
 
     __slots__ = ()
     is_streamed: ClassVar[bool] = False
-    """See `SlicedSink.streams`."""
+    """True if the range is sent to the client in chunks, as for `RangeStream`. The node then always answers with a
+    `View`."""
 
     @abstractmethod
     def __call__(self, revision: int, result: Any, error: ApiError | None) -> None:
-        """See `OnReply`."""
+        """Handle an ordinary decoded reply, or an error."""
 
     @abstractmethod
     def accept_large(self, answer: View | bytes) -> bool:
-        """Take a view or an encoded reply. Return False if the reply is to be decoded after all."""
+        """Accept a large reply, as a `View` of the store or still encoded. Return False to get it decoded as usual."""
 
 
 class Requester(ClientSink, SlicedSink):
-    """A client's `Sink`. It collects writes, and sends them together.
+    """Submits an etcd client's requests to the node, and acts as the `Sink` that receives the node's replies.
 
-    Call `send_writes` after the last `request`. `on_notification` gets the notifications of its watches.
+    Writes are batched, so call `send_writes` after the last `request`. `on_notification` receives the notifications of
+    the watches that were created through this requester.
     """
 
     __slots__ = ("_last_id", "_on_notification", "_output", "_waiting", "_writes")
@@ -80,7 +86,10 @@ class Requester(ClientSink, SlicedSink):
         self._last_id = 0
 
     def request(self, code: int, arguments: list[Any], on_reply: OnReply) -> int:
-        """Send the request for an `Op` or a `Method`, and return its id. `on_reply` is called with the reply."""
+        """Submit a request with the `Op` or `Method` `code`, and return its id. `on_reply` is called with the reply.
+
+        A write is only queued here, until `send_writes` is called.
+        """
         self._last_id = request_id = self._last_id + 1
         self._waiting[request_id] = on_reply
         if code in _WRITES:
@@ -90,15 +99,18 @@ class Requester(ClientSink, SlicedSink):
         return request_id
 
     def expect_another_reply(self, on_reply: OnReply) -> None:
-        """Call `on_reply` with the second reply to the last request."""
+        """Register `on_reply` for a second reply to the most recent request, as a queued lock wait gets."""
         self._waiting[self._last_id] = on_reply
 
     def cancel(self, request_id: int) -> None:
-        """Tell the node that nobody waits for a reply any more. It still sends one, perhaps an error."""
+        """Tell the node that the reply to a request is no longer needed.
+
+        The node still replies, possibly with an error.
+        """
         self.submit_requests([(0, int(Method.CANCEL), 0, [request_id])])
 
     def send_writes(self) -> None:
-        """Pass the collected writes to the node. Unless they are large, they share one entry of the log."""
+        """Submit the queued writes to the node. Unless they are large, they share one Raft log entry."""
         if self._writes:
             writes, self._writes = self._writes, []
             self._send_frame(writes)
@@ -106,7 +118,8 @@ class Requester(ClientSink, SlicedSink):
     def _send_frame(self, writes: list[tuple[int, Write]]) -> None:
         body = encode_body([write for _, write in writes])
         if len(body) > FRAME_BYTES_MAX and len(writes) > 1:
-            # The last bytes of many large calls can arrive together. No member could write them as one entry.
+            # Split an oversized batch in half. Many large calls can complete in the same read, and together they would
+            # exceed the size limit of one log entry.
             del body
             self._send_frame(writes[: len(writes) // 2])
             self._send_frame(writes[len(writes) // 2 :])

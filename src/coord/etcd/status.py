@@ -1,4 +1,4 @@
-"""gRPC's status codes, and the status that etcd gives each error."""
+"""gRPC's status codes, and the mapping from coord's errors to the status and text that etcd would send."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from coord.errors import ApiError, Code, Kind, OutcomeUnknown
 
 ETCD_RELEASE: Final = "3.7.0"
-"""The release of etcd whose API is served. Clients use it to choose their requests."""
+"""The etcd version that this gateway reports to clients. They use it to decide which features they can use."""
 OK: Final = 0
 CANCELED: Final = 1
 UNKNOWN: Final = 2
@@ -21,8 +21,8 @@ UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
 UNAVAILABLE: Final = 14
 _STATUS: Final = {
-    # etcd's clients repeat any call, even a write, if the status is DEADLINE_EXCEEDED or CANCELLED. UNAVAILABLE
-    # prevents that for writes.
+    # Report these two as UNAVAILABLE. After DEADLINE_EXCEEDED or CANCELLED, etcd's clients retry any call, even a write
+    # that may have been applied. After UNAVAILABLE, they do not retry writes.
     Code.CANCELED: UNAVAILABLE,
     Code.DEADLINE_EXCEEDED: UNAVAILABLE,
     Code.UNKNOWN: UNKNOWN,
@@ -46,19 +46,24 @@ _SENT_AS_UNKNOWN: Final = frozenset(
         "etcdserver: too many requests",
     )
 )
-"""etcd sends no code with these."""
+"""etcd sends these errors without a specific gRPC code, that is, as UNKNOWN. The gateway does the same."""
 
 NO_LEADER: Final = "etcdserver: no leader"
 _TIMED_OUT: Final = "etcdserver: request timed out"
 _UNAVAILABLE_TEXTS: Final = (NO_LEADER, _TIMED_OUT, "etcdserver: server stopped", "etcdserver: unhealthy cluster")
 _BEHIND: Final = f"{_TIMED_OUT}, waiting for the applied index took too long"
-"""For each other reason why a member cannot serve: it lacks current data."""
+"""The etcd error text for every UNAVAILABLE error that is not in `_UNAVAILABLE_TEXTS`. It says that the member lacks
+current data."""
 _ETCD_TEXT: Final = re.compile(r"etcdserver: (?:mvcc: )?[^:]+")
-"""coord's explanation follows after a colon."""
+"""Matches etcd's own text at the start of an error message. Any explanation that coord adds follows after another
+colon."""
 
 
 class Status(NamedTuple):
-    """The end of a call. Clients know an error by its exact `text`, so coord's own words go into `explanation`."""
+    """The final gRPC status of a call.
+
+    etcd's clients recognize an error by its exact `text`, so coord's additional details go into `explanation`.
+    """
 
     code: int
     text: str
@@ -78,7 +83,8 @@ def _text_of(error: ApiError) -> str:
         return error.text
     text = found[0]
     if isinstance(error, OutcomeUnknown) and text != _TIMED_OUT:
-        # S14: from etcd, "no leader" and "leader changed" mean that nothing was written. Callers then write again.
+        # S14: this write may have been applied, so report it as a timeout. From etcd, "no leader" and "leader changed"
+        # mean that nothing was written, and clients would send the write again.
         cause = "connection lost" if error.kind is Kind.LINK_BROKE else "previous leader failure"
         return f"{_TIMED_OUT}, possibly due to {cause}"
     if error.code is Code.UNAVAILABLE and not text.startswith(_UNAVAILABLE_TEXTS):
@@ -87,5 +93,5 @@ def _text_of(error: ApiError) -> str:
 
 
 def needs_leader(metadata: Mapping[str, str]) -> bool:
-    """Return True if a caller wants an error instead of a member without a leader. Go's `WithRequireLeader` asks so."""
+    """Return True if the call must fail when the member has no leader, as requested by Go's `WithRequireLeader`."""
     return metadata.get("hasleader") == "true"

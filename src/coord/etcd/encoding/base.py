@@ -1,4 +1,4 @@
-"""The interface of an encoding. `protobuf` and `json` implement it."""
+"""The `Encoding` interface for etcd's messages, which `protobuf.py` and `json.py` implement."""
 
 from __future__ import annotations
 
@@ -11,52 +11,53 @@ from coord.etcd.encoding.schema import Field
 
 
 class Encoding(Protocol):
-    """Encodes and decodes the messages of `schema`. Only `header` makes and reads headers."""
+    """Encodes and decodes the messages of `schema`. The value that `header` returns is opaque to callers."""
 
     separator: ClassVar[bytes]
-    """What stands between fields, and between items."""
+    """The bytes between two fields, or between two items of a repeated field: a comma in JSON, and nothing in
+    protobuf."""
 
     def read(self, name: str, data: bytes) -> Message:
         """Decode a message into the values of its fields. Raises `DecodeError`."""
 
     def read_in_steps(self, name: str, data: bytes) -> Generator[None, None, Message]:
-        """Decode a long message in steps. It also raises `ApiError`, if the message is past a limit."""
+        """Decode a long message, yielding where it may be paused. Raises `ApiError` if it exceeds a request limit."""
 
     def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
         """Return the gRPC status and text for a message that cannot be decoded."""
 
     def header(self, revision: int) -> Any:
-        """Return a `ResponseHeader` with the node's current state."""
+        """Return a `ResponseHeader` with `revision` and the node's cluster id, member id and current term."""
 
     def write(self, name: str, values: Sequence[Any]) -> bytes:
-        """Encode a message. A message in it may be the result of `header`."""
+        """Encode a message of type `name`. A header among `values` may be the opaque result of `header`."""
 
     def write_header_only(self, revision: int) -> bytes:
         """Return a response with nothing but a header."""
 
     def read_plain_get(self, data: bytes) -> bytes:
-        """Return the key if `data` is a `RangeRequest` with only a key, as most are.
+        """Return the key if `data` is a `RangeRequest` that sets only a key, or else empty bytes.
 
-        Otherwise return an empty string.
+        This is a fast path for the most common request.
         """
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
-        """Return the response to such a request, from a record of coord."""
+        """Encode the `RangeResponse` for a single-key get from a coord record. This is the fast path for such gets."""
 
     def field(self, name: str, place: int, value: Any) -> bytes:
-        """Encode one field of a message that is written in chunks."""
+        """Encode only the field at position `place` of the message `name`, for a message that is written in chunks."""
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """Encode some items of a repeated field."""
+        """Encode a run of items of the repeated field at position `place` of the message `name`."""
 
     def pairs(self, records: Iterable[bytes]) -> bytes:
-        """Encode some items of a `RangeResponse`'s `kvs`, from records as they are stored."""
+        """Encode a run of items for the `kvs` of a `RangeResponse`, from records in coord's storage format."""
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
-        """Return what stands before and after all items of a repeated field."""
+        """Return the bytes that open and close a repeated field, such as `"name":[` and `]` in JSON."""
 
     def around_message(self, field: Field | None, size_bytes: int) -> tuple[bytes, bytes]:
-        """Return what stands before and after the fields of a message. It is in `field`, or by itself."""
+        """Return the bytes that open and close a message nested in `field`, or a top-level one if `field` is None."""
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """Yield a `WatchResponse` for each watch that gets the same events."""
+        """Yield one encoded `WatchResponse` with `events` for each of the watch ids in `watches`."""

@@ -1,7 +1,7 @@
 """Encodes a large response chunk by chunk, from a read view or from the node's encoded reply.
 
-A message is the values of its fields in order, as everywhere in the gateway. Here they are made only when they are
-written, so neither the pairs nor their encoding are ever in memory as a whole.
+As everywhere in the gateway, a message is the sequence of its field values. Here the values are produced lazily as they
+are written, so neither the key-value pairs nor their encoding are ever in memory as a whole.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from coord.protocol.ops import Op
 from coord.protocol.ranges import RangeRequest
 
 Chunk = bytes | bytearray | UnreadPairs | None
-"""None is a pause."""
+"""A piece of an encoded response. None marks a point at which the consumer should let other tasks run."""
 Values = Iterator[Any]
 
 _ITEMS_AT_ONCE: Final = 500
@@ -35,42 +35,45 @@ _ITEMS_AT_ONCE: Final = 500
 
 @frozen
 class _Nested:
-    """A message whose values are made when they are written."""
+    """A nested message whose field values are produced lazily, as they are encoded."""
 
     values: Iterable[Any]
 
 
 @frozen
 class _Repeated:
-    """A repeated field, as lists of items and as single messages. An empty list is a pause."""
+    """A repeated field that is produced lazily, as batches of items or as single nested messages.
+
+    An empty batch marks a point at which other tasks may run.
+    """
 
     batches: Iterable[list[Any] | Batch | UnreadPairs | _Nested]
     are_records: bool = False
-    """True if the items are records as they are stored."""
+    """True if the batches contain records in coord's storage format, rather than decoded field values."""
 
 
 @frozen
 class _Enter:
-    """Stands for the chunks of a nested message."""
+    """A marker that tells `ChunkedEncoder.chunks` to descend into the fields of a nested message."""
 
     fields: Iterator[Chunk | _Enter]
 
 
 @define
 class ChunkedEncoder:
-    """Encodes one response, as often as it is asked to.
+    """Encodes one response in chunks. `chunks` can be run several times: first to measure, and then to send.
 
-    In protobuf, the size of a nested message comes before it. The first run yields an empty `bytearray` there, and
-    fills it at the end of that message. Later runs know the sizes.
+    In protobuf, a nested message is preceded by its size. The first run yields a placeholder `bytearray` there, and
+    fills it in at the end of that message. Later runs know the sizes.
     """
 
     encoding: Encoding
     name: str
     header: Any
     values: Callable[[], Values]
-    """Returns the values behind the header."""
+    """Returns a fresh iterator over the values of the response's fields after the header."""
     size_bytes: int = 0
-    """The size of the chunks of this run so far."""
+    """The number of bytes that the current run of `chunks` has produced so far."""
     _sizes: list[int] = field(factory=list)
     _begun: int = 0
 
@@ -79,7 +82,8 @@ class ChunkedEncoder:
         self.size_bytes = self._begun = 0
         opening, closing = self.encoding.around_message(None, 0)
         yield self._counted(opening)
-        # With `yield from` for each message, the deepest transaction would take most of Python's stack.
+        # Use an explicit stack. With a `yield from` for each nested message, the most deeply nested transaction would
+        # use up most of Python's recursion limit.
         stack = [self._fields(self.name, _with_header(self.header, self.values()))]
         while stack:
             for chunk in stack[-1]:
@@ -158,7 +162,7 @@ def _with_header(header: Any, values: Values) -> Values:
 
 
 def _operation(op: int, revision: int, values: Values) -> _Nested:
-    """Return a `ResponseOp`."""
+    """Return the `ResponseOp` for one operation of a transaction, with `values` in the `oneof` field for `op`."""
     return _Nested([*[None] * _RESPONSE_OPS.index(op), _Nested(_with_header([0, 0, revision, 0], values))])
 
 
@@ -169,7 +173,10 @@ _RESPONSE_OPS: Final = (Op.RANGE, Op.PUT, Op.DELETE_RANGE, Op.TXN)
 
 
 def values_of_view(view: View, *, is_measured: bool) -> Values:
-    """Return the values of a `RangeResponse` or a `TxnResponse`. Protobuf `is_measured` before it is sent."""
+    """Return the lazy field values of the `RangeResponse` or `TxnResponse` for a read view.
+
+    `is_measured` means that the response is encoded once to learn its size before it is sent, as gRPC requires.
+    """
     ranges = iter(view.ranges)
 
     def txn(plan: Plan) -> Values:
@@ -186,7 +193,7 @@ def values_of_view(view: View, *, is_measured: bool) -> Values:
             request, revision = next(ranges)
             yield _operation(op, view.revision, _range_of(view, request, revision, is_measured))
             if request.range_end:
-                yield []  # it may have scanned many keys without a pause, and found none
+                yield []  # allow a pause: the range may have scanned many keys and matched none
 
     return _range_of(view, *next(ranges), is_measured) if view.plan is None else txn(view.plan)
 
@@ -210,10 +217,10 @@ def _range_of(view: View, request: RangeRequest, revision: int, is_measured: boo
 
 
 def _regrouped(batches: Iterable[Batch]) -> Iterator[Batch]:
-    """Cut keys into groups that depend on nothing but these keys.
+    """Regroup the keys into batches whose boundaries depend only on the keys themselves.
 
-    The numbers of a group are encoded with one width, and a second run must have the size of the first. But the slices
-    of a range move with later writes.
+    All numbers of a field are encoded with the same width within a batch, so the boundaries affect the encoded size,
+    which must be equal in both encoding passes. The store's own slice boundaries can shift with concurrent writes.
     """
     held = KeyStates([], b"")
     for batch in batches:
@@ -236,18 +243,21 @@ def _regrouped(batches: Iterable[Batch]) -> Iterator[Batch]:
 
 @define
 class _ReplyReader:
-    """Decodes a reply of coord.cddl from front to back. Each method yields the values of one kind of result."""
+    """Decodes one of coord's CBOR replies incrementally.
+
+    The methods that are named after a result type in `coord.cddl` yield the field values of the matching etcd response.
+    """
 
     data: bytes
     place: int = 0
 
     def length(self) -> int:
-        """Enter an array."""
+        """Consume the head of a CBOR array, and return its number of items."""
         length, self.place = head_at(self.data, self.place)
         return length
 
     def item(self) -> Any:
-        """Return the next item. These results have numbers, bytes, arrays, booleans and null."""
+        """Decode the next CBOR item. Only integers, bytes, arrays, booleans and null occur in these results."""
         major = self.data[self.place] >> 5
         number, self.place = head_at(self.data, self.place)
         if major == 0:
@@ -260,7 +270,7 @@ class _ReplyReader:
         return -1 - number if major == 1 else _SIMPLE[number]
 
     def items(self, convert: Callable[[Any], Any]) -> Iterator[list[Any]]:
-        """Yield the items of an array, some at a time."""
+        """Yield the converted items of a CBOR array in batches, with an empty batch in between to allow a pause."""
         left = self.length()
         while left:
             batch: list[Any] = []
@@ -273,24 +283,24 @@ class _ReplyReader:
                 yield []
 
     def range(self) -> Values:
-        """`range-result`."""
+        """Yield the fields of a `RangeResponse` after its header, from a `range-result`."""
         self.length()
         yield _Repeated(self.items(key_value))
         yield from (self.item(), self.item())
 
     def put(self) -> Values:
-        """`put-result`."""
+        """Yield the `prev_kv` field of a `PutResponse`, from a `put-result`."""
         previous = self.item()
         yield previous and key_value(previous)
 
     def delete(self) -> Values:
-        """`delete-result`."""
+        """Yield the fields of a `DeleteRangeResponse` after its header, from a `delete-result`."""
         self.length()
         yield self.item()
         yield _Repeated(self.items(key_value))
 
     def txn(self) -> Values:
-        """`txn-result`."""
+        """Yield the fields of a `TxnResponse` after its header, from a `txn-result`."""
         self.length()
         yield self.item()
         yield _Repeated(self._operation() for _ in range(self.length()))
@@ -302,13 +312,13 @@ class _ReplyReader:
         return _operation(op, revision, (self.range, self.put, self.delete, self.txn)[_RESPONSE_OPS.index(op)]())
 
     def time_to_live(self) -> Values:
-        """The result of `lease-time-to-live`."""
+        """Yield the fields of a `LeaseTimeToLiveResponse` after its header, from a `lease-time-to-live` result."""
         self.length()
         yield from (self.item(), self.item(), self.item())
         yield _Repeated(self.items(bytes))
 
     def leases(self) -> Values:
-        """The result of `lease-leases`."""
+        """Yield the `leases` field of a `LeaseLeasesResponse`, from a `lease-leases` result."""
         yield _Repeated(self.items(lambda lease: [lease]))
 
 
@@ -319,11 +329,12 @@ RESULTS: Final[Mapping[str, Callable[[_ReplyReader], Values]]] = {
     "LeaseTimeToLiveResponse": _ReplyReader.time_to_live,
     "LeaseLeasesResponse": _ReplyReader.leases,
 }
-"""The responses that can have many items. A range is not among them, because a large one is read from a view."""
+"""The reader method for each response type that can be large. `RangeResponse` is not listed, because a large range is
+read from a view instead of a reply."""
 
 
 def values_of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:
-    """Return the revision of a reply without an error, and a function that yields the values of the message `name`."""
+    """Return the revision of a successful encoded reply, and a function that yields the response's fields."""
     head = _ReplyReader(reply)
     head.length()
     _ = head.item()

@@ -1,4 +1,4 @@
-"""Builds protobuf descriptors of the served proto files from `schema`."""
+"""Builds protobuf file descriptors from `schema`, for gRPC server reflection."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ _FILE_NAMES: Final = {
     "grpc.reflection.v1": "grpc/reflection/v1/reflection.proto",
     "grpc.reflection.v1alpha": "grpc/reflection/v1alpha/reflection.proto",
 }
-"""For each package, the file's usual name."""
+"""The conventional name of the .proto file for each protobuf package."""
 _ALIASES: Final = {"grpc.reflection.v1alpha": "grpc.reflection.v1"}
-"""Packages with the same messages as another one."""
+"""Maps a protobuf package to another package whose message definitions it reuses."""
 
 
 @frozen
@@ -44,7 +44,7 @@ class Method:
 
 @frozen
 class File:
-    """A proto file: its descriptor, and the full names of its contents."""
+    """A .proto file as reflection serves it: the encoded descriptor, and the full names of its services and symbols."""
 
     name: str
     data: bytes
@@ -54,7 +54,7 @@ class File:
 
 
 def files_of(methods: Iterable[Method]) -> dict[str, File]:
-    """Return the files with these methods, and those that they import, by name."""
+    """Build the .proto files that declare `methods`, and the files that those import. Return them by file name."""
     services: dict[str, dict[str, list[Method]]] = {"mvccpb": {}, "authpb": {}}
     for method in methods:
         package, _, service = method.path.split("/")[1].rpartition(".")
@@ -71,13 +71,13 @@ def _owners() -> Iterator[tuple[str, str]]:
 
 
 _OWNERS: Final[Mapping[str, str]] = dict(_owners())
-"""For each enumeration, the message that contains it, if there is one."""
+"""Maps each enum that only one message uses to that message, inside which the enum is declared."""
 _PACKAGE_OF: Final = {name: package for package, messages in PACKAGES.items() for name in messages}
 
 
 @define
 class _Builder:
-    """Builds the file of one package."""
+    """Builds the file descriptor of one protobuf package."""
 
     package: str
     _imports: set[str] = field(factory=set)

@@ -51,7 +51,9 @@ class JsonEncoding:
         return values
 
     def read_in_steps(self, name: str, data: bytes) -> Generator[None, None, Message]:
-        # The parser cannot pause, and makes 70 bytes of each `{}`. No real name or URL has many of these characters.
+        # Estimate the numbers of fields and messages by counting punctuation, and enforce the limits before parsing.
+        # The JSON parser cannot be paused, and allocates 70 bytes for each `{}`. Real names and URLs contain too few of
+        # these characters to distort the count.
         objects = data.count(b"{")
         check_counts(name, data.count(b",") + data.count(b"[") + objects, objects - 1)
         values, steps = _steps(name, data)
@@ -73,7 +75,7 @@ class JsonEncoding:
         return self.write("DefragmentResponse", [self.header(revision)])
 
     def read_plain_get(self, data: bytes) -> bytes:
-        """See `Encoding`. JSON does not need the fast path."""
+        """Return empty bytes, because JSON has no fast path for single-key gets."""
         return b""
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
@@ -101,7 +103,7 @@ class JsonEncoding:
 
 
 def from_object(name: str, value: Mapping[str, Any]) -> Message:
-    """Return the values of a message that is given as an object of JSON. Raises `DecodeError`."""
+    """Convert a parsed JSON object to the field values of the message `name`. Raises `DecodeError`."""
     values = _plan(name).new()
     todo: Todo = deque([(name, values, value, 0)])
     while todo:
@@ -110,12 +112,12 @@ def from_object(name: str, value: Mapping[str, Any]) -> Message:
 
 
 def to_object(name: str, values: Sequence[Any]) -> dict[str, Any]:
-    """Return a message as an object of JSON."""
+    """Convert the field values of the message `name` to a dict that can be serialized as JSON."""
     return _write(name, values)
 
 
 class ObjectSplitter:
-    """Splits a body into its JSON objects. Each byte is read only once."""
+    """Splits a streamed request body into its top-level JSON objects. Each byte is scanned only once."""
 
     def __init__(self) -> None:
         self._data = bytearray()
@@ -123,7 +125,7 @@ class ObjectSplitter:
         self._is_text = False
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the objects that end in `data`."""
+        """Add `data` to the buffer, and return the JSON objects that it completes."""
         self._data += data
         found = []
         start = 0
@@ -148,7 +150,7 @@ class ObjectSplitter:
         return found
 
     def rest(self) -> bytes:
-        """Return what is not a whole object."""
+        """Return the buffered bytes that do not form a complete object, without surrounding whitespace."""
         return bytes(self._data).strip(_BLANKS)
 
     def __len__(self) -> int:
@@ -160,14 +162,17 @@ class ObjectSplitter:
 
 @frozen
 class _Plan:
-    """How to decode an object: the position and conversion for each field name, in both spellings."""
+    """How to decode one message type from JSON.
+
+    `places` maps each field name, in both snake_case and camelCase, to the field's position and converter.
+    """
 
     initial: Message
     repeated: tuple[int, ...]
     places: Mapping[str, tuple[int, Field, Callable[[Any], Any]]]
 
     def new(self) -> Message:
-        """Return the values of an empty message."""
+        """Return a new list with the default value of each of the message's fields."""
         values = self.initial.copy()
         for at in self.repeated:
             values[at] = []
@@ -196,7 +201,7 @@ def _camel(name: str) -> str:
 
 
 def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]]:
-    """Return the values of a message, and the steps that fill them in."""
+    """Parse `data`, and return an empty value list for the message `name`, with a generator that fills it in."""
     try:
         value = orjson.loads(data)
     except orjson.JSONDecodeError as error:
@@ -206,7 +211,10 @@ def _steps(name: str, data: bytes) -> tuple[Message, Generator[None, None, None]
 
 
 def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tuple[int, int]:
-    """See `request_limits.Fill`."""
+    """Fill `values` from one JSON object, and add its nested messages to `todo`.
+
+    Return the number of fields read and the number of messages queued (see `request_limits.Fill`).
+    """
     if type(value) is not dict:
         raise DecodeError(f"a {name} is an object, not {_shown(value)}")
     if depth > DEPTH_MAX:
@@ -241,14 +249,14 @@ def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tup
 
 
 def _shown(item: Any) -> str:
-    """Return the start of a value for an error. `repr` would go through all of it, however deep."""
+    """Return a short description of a JSON value for an error message. `repr` would traverse a huge value entirely."""
     if type(item) in (list, dict) and item:
         return "an array" if type(item) is list else "an object"
     return repr(item[:40] if type(item) is str else item)[:40]
 
 
 def _from_json(field: Field) -> Callable[[Any], Any]:
-    """Return a function that converts a JSON value that is no message."""
+    """Return a function that validates and converts the JSON value of a scalar (non-message) field."""
     kind = field.type
 
     def convert(item: Any) -> Any:
@@ -271,7 +279,8 @@ _EXPECTED: Final = {"bool": "true or false", "string": "text", "bytes": "base64 
 def _number(field: Field, item: Any) -> int:
     lowest, end = _BITS[field.type]
     try:
-        # A larger float has lost digits already, and would name another lease or revision.
+        # Accept a float only up to 2**53. A larger one has already lost precision, and could denote the wrong lease or
+        # revision.
         is_whole = type(item) is float and item.is_integer() and abs(item) <= 1 << 53
         if (type(item) is str and len(item) <= _DIGITS_MAX) or type(item) is int or is_whole:
             number = int(item)
@@ -317,7 +326,7 @@ def _write(name: str, values: Sequence[Any]) -> dict[str, Any]:
 @cache
 def _to_json(kind: str) -> Callable[[Any], Any]:
     if kind == "TxnResponse":
-        # Each level is encoded by itself, because orjson writes no more than 255 objects and arrays in each other.
+        # Encode each nested transaction separately, because orjson refuses to nest more than 255 objects and arrays.
         return lambda value: orjson.Fragment(orjson.dumps(_write(kind, value)))
     if kind in MESSAGES:
         return lambda value: _write(kind, value)

@@ -1,6 +1,6 @@
-"""Protobuf's wire format for the messages of `schema`. A message is a list of values.
+"""Encodes and decodes the messages of `schema` in protobuf's wire format.
 
-There are no classes or dictionaries for messages, because they would take most of the time for small ones.
+A message is a plain list of field values. Creating objects or dicts would dominate the cost of small messages.
 """
 
 from __future__ import annotations
@@ -24,12 +24,13 @@ if TYPE_CHECKING:
 
 Message = list[Any]
 _Convert = Callable[[Any], Any]
-"""Converts an encoded value that is no message."""
+"""Converts the wire value of a scalar (non-message) field to its Python value."""
 
 _VARINT: Final = 0
 _BYTES: Final = 2
 _FIXED: Final = {1: 8, 5: 4}
-"""The size of a value, by wire type. No message here uses these types."""
+"""The size in bytes of each fixed-width wire type. etcd's messages do not use these types, so this is only needed to
+skip unknown fields."""
 _STEP: Final = range(FIELDS_AT_ONCE)
 
 _UINT64: Final = 1 << 64
@@ -63,7 +64,10 @@ def read(name: str, data: bytes) -> Message:
 
 
 def read_in_steps(name: str, data: bytes) -> Generator[None, None, Message]:
-    """Do what `read` does in steps, within the limits of a request. Raises `ApiError` too."""
+    """Decode a message like `read`, but yield where it may be paused.
+
+    Raises `ApiError` if it exceeds a request limit.
+    """
     plan = _plan(name)
     values = plan.new()
     yield from in_steps(name, _fill, plan, values, data, 0, len(data), 0)
@@ -73,17 +77,17 @@ def read_in_steps(name: str, data: bytes) -> Generator[None, None, Message]:
 def write(name: str, values: Sequence[Any]) -> bytes:
     """Encode a message. Default values are left out, as in proto3.
 
-    A message in it may be given as encoded bytes.
+    A nested message may be given as already encoded bytes.
     """
     return _writer(name)(values)
 
 
 @frozen
 class _Plan:
-    """How to decode a message.
+    """How to decode one message type.
 
-    `fields` has, for each tag: the position of the value, whether it repeats, its conversion or the name of its
-    message, and the positions of the other fields of its `oneof`.
+    `fields` maps each wire tag to: the field's position in the value list, whether it is repeated, its converter, its
+    message type if it is a nested message, and the positions of the other fields of its `oneof`.
     """
 
     name: str
@@ -93,7 +97,7 @@ class _Plan:
     by_number: Mapping[int, Field]
 
     def new(self) -> Message:
-        """Return the values of an empty message."""
+        """Return a new list with the default value of each of the message's fields."""
         values = self.initial.copy()
         for at in self.repeated:
             values[at] = []
@@ -122,7 +126,11 @@ def _plan(name: str) -> _Plan:
 
 
 def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end: int, depth: int) -> tuple[int, int]:
-    """See `request_limits.Fill`. The message is `data[place:end]`: a copy per level would multiply its size."""
+    """Decode fields of the message in `data[place:end]` into `values`, and add its nested messages to `todo`.
+
+    Return the number of fields read and the number of messages queued (see `request_limits.Fill`). Offsets are passed
+    instead of slices, because a copy at each nesting level would multiply the memory use.
+    """
     fields = plan.fields
     queued = 0
     try:
@@ -133,7 +141,7 @@ def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end
             if tag & 5:
                 begin = place = place + _fixed_bytes(plan.name, tag)
             else:
-                # A length or the value itself follows the tag.
+                # The tag is followed by a varint, which is either the value itself or the length of the value.
                 number, begin = (data[place], place + 1) if data[place] < 0x80 else _read_varint(data, place)
                 place = begin + number if tag & _BYTES else begin
             if place > end:
@@ -149,7 +157,7 @@ def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end
             if inner:
                 if depth >= DEPTH_MAX:
                     raise too_deep(inner)
-                # As protobuf says, a message that comes twice is merged.
+                # As protobuf specifies, if a non-repeated message field occurs twice, the two occurrences are merged.
                 inner_plan = _plan(inner)
                 value = inner_plan.new() if is_repeated or values[at] is None else values[at]
                 todo.append((inner_plan, value, data, begin, place, depth + 1))
@@ -161,7 +169,7 @@ def _fill(todo: Todo, plan: _Plan, values: Message, data: bytes, place: int, end
                 values[at].append(value)
             else:
                 values[at] = value
-                # As protobuf says, the last field of a `oneof` counts.
+                # As protobuf specifies, the last field of a `oneof` wins, so clear the others.
                 for alternative in alternatives:
                     values[alternative] = None
     except IndexError:
@@ -179,10 +187,11 @@ def _fixed_bytes(name: str, tag: int) -> int:
 
 
 def _unpack(plan: _Plan, values: Message, tag: int, data: bytes) -> int:
-    """Add the numbers of a packed repeated field, and return how many they are."""
+    """Append the numbers of a packed repeated field to `values`, and return their count."""
     field = plan.by_number[tag >> 3]
     if tag & 7 != _BYTES or not field.is_repeated:
-        # S42: if it were skipped as unknown, a put would lose its lease, or a range its end.
+        # S42: refuse a known field with the wrong wire type. If it were skipped as unknown, a put could silently lose
+        # its lease, or a range its end.
         raise DecodeError(f"{field.name} of a {plan.name} has the wrong wire type {tag & 7}")
     at, _, convert, _, _ = plan.fields[_tag(field)]
     place = count = 0
@@ -251,7 +260,8 @@ def _write_range_response(values: Sequence[Any]) -> bytes:
 
 
 _BY_HAND: Final = {"KeyValue": write_key_value, "RangeResponse": _write_range_response}
-"""These take a third of the time of the general functions. Most responses consist of these messages."""
+"""Hand-written encoders for the messages that make up most responses. They take a third of the time of the generic
+encoder."""
 
 
 def _to_wire(field: Field) -> Callable[[Any], bytes]:
@@ -268,7 +278,8 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
         return write_numbers
 
     def write_messages(values: Any) -> bytes:
-        # A plain loop: with `map` and `write_one`, the deepest transaction would take most of Python's stack.
+        # Use a plain loop. With `map` and `write_one`, the most deeply nested transaction would use up most of Python's
+        # recursion limit.
         write_message = _writer(kind)
         parts = []
         for value in values:
@@ -281,7 +292,7 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
 
     def write_one(value: Any) -> bytes:
         if kind in MESSAGES and type(value) is not bytes:
-            # Looked up when needed, because messages can contain each other.
+            # Look up the nested message's writer only at call time, because message types can be recursive.
             value = _writer(kind)(value)
         data: bytes = value.encode() if kind == "string" else value
         return tag + varint(len(data)) + data
@@ -292,7 +303,7 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
 
 @define
 class ProtobufEncoding:
-    """The `Encoding` for gRPC. Most of a header is encoded only when it changes."""
+    """The `Encoding` for gRPC. It caches the parts of the response header that rarely change."""
 
     node: NodePort
     _context: tuple[int, int, int] = (-1, -1, -1)
@@ -300,7 +311,7 @@ class ProtobufEncoding:
     _after: bytes = b""
     _revision: int = -1
     _header: bytes = b""
-    """The last header. Responses that are sent together share it."""
+    """The most recently encoded `ResponseHeader`. It is reused while the revision, term and leader stay the same."""
 
     separator: ClassVar[bytes] = b""
     read = staticmethod(read)
@@ -309,7 +320,7 @@ class ProtobufEncoding:
     pairs = staticmethod(write_pairs)
 
     def decode_error_status(self, error: DecodeError) -> tuple[int, str]:
-        """See `Encoding`. The text is that of Go's servers."""
+        """Return the gRPC status and text for an undecodable request, with the same wording as Go's gRPC servers."""
         return INTERNAL, f"grpc: error unmarshalling request: {error}"
 
     def header(self, revision: int) -> bytes:
@@ -344,7 +355,7 @@ class ProtobufEncoding:
         return write(name, values)
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """See `Encoding`. Encoded parts of a message can simply be joined."""
+        """Encode a run of items of a repeated field. In protobuf, such runs can simply be concatenated."""
         return self.field(name, place, items)
 
     def around_items(self, field: Field) -> tuple[bytes, bytes]:
@@ -354,7 +365,7 @@ class ProtobufEncoding:
         return b"" if field is None else varint(field.number << 3 | 2) + varint(size_bytes), b""
 
     def events(self, revision: int, watches: Sequence[int], events: Message) -> Iterator[bytes]:
-        """See `Encoding`. The events are encoded once."""
+        """Yield one `WatchResponse` for each watch id. The events are encoded only once, and shared by all."""
         tail = write("WatchResponse", [None, 0, False, False, 0, "", False, events])
         header = self.write_header_only(revision)
         for watch_id in watches:

@@ -1,11 +1,12 @@
-"""etcd's messages, one on each line. Both the protobuf and the JSON encoding are built from this.
+"""Declares etcd's messages in a compact text form. Both the protobuf and the JSON encoding are built from it.
 
-A field is `name:type`. Its number is one more than that of the field before, or follows after `=`. `*` marks a repeated
-field. `?` marks a field of a `oneof`, which is None if it is missing. Other fields then have their default value.
+Each line has a message's name and its fields. A field is `name:type`. Its number is one more than that of the previous
+field, unless it is given after `=`. `*` marks a repeated field. `?` marks a field of a `oneof`, which is None if it is
+missing. Other missing scalar fields have their default value.
 
-A message is a list of its field values, in this order. For a range, a put or a delete, that is also the argument list
-of coord's own request. The packages are those of the proto files. An enumeration belongs to the only message that uses
-it.
+In Python, a message is a list of its field values, in this order. For a range, a put or a delete, that list is also the
+argument list of coord's own request. The packages match those of etcd's .proto files. An enum that only one message
+uses is declared inside that message.
 """
 
 from __future__ import annotations
@@ -199,7 +200,7 @@ ONEOFS: Final[Mapping[str, str]] = {
     "ServerReflectionRequest": "message_request",
     "ServerReflectionResponse": "message_response",
 }
-"""For each message with a `oneof`, its name."""
+"""Maps each message that has a `oneof` to the name of that `oneof`."""
 
 ENUMS: Final[Mapping[str, tuple[str, ...]]] = {
     "EventType": ("PUT", "DELETE"),
@@ -213,7 +214,7 @@ ENUMS: Final[Mapping[str, tuple[str, ...]]] = {
     "Type": ("READ", "WRITE", "READWRITE"),
     "ServingStatus": ("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"),
 }
-"""For each enumeration, the names of 0, 1, 2 and so on."""
+"""The value names of each protobuf enum. A name's position in the tuple is its number."""
 
 
 @frozen

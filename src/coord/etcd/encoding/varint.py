@@ -1,4 +1,4 @@
-"""Protobuf's integers."""
+"""Encodes protobuf's variable-length integers (varints)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ _UINT64: Final = 1 << 64
 
 
 def varint(value: int) -> bytes:
-    """Return an encoded integer. A negative one takes ten bytes."""
+    """Encode an integer as a protobuf varint. A negative integer takes ten bytes."""
     if 0 <= value < 0x80:
         return _SMALL[value]
-    # Most revisions and lengths, without a loop.
+    # Fast paths without a loop for varints of two or three bytes, which cover most revisions and lengths.
     if 0 <= value < 0x4000:
         return (value << 8 & 0x7F00 | 0x8000 | value >> 7).to_bytes(2)
     if 0 <= value < 0x200000:

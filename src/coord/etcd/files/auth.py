@@ -1,4 +1,7 @@
-"""Converts users and roles from and to etcd's rows. Each user keeps its permissions, or a note says otherwise."""
+"""Converts users and roles to and from the rows of an etcd snapshot.
+
+Users keep their permissions. Where etcd cannot represent something, a note for the operator says so.
+"""
 
 from __future__ import annotations
 
@@ -17,29 +20,30 @@ _NAMED_MAX: Final = 5
 
 
 def permit(role: Permissions, keys: tuple[bytes, bytes], kind: int) -> None:
-    """Add a permission to what a role has on these keys. Any two types together allow reads and writes."""
+    """Grant `role` the permission type `kind` on a key range. Two different types on one range merge to READWRITE."""
     role[keys] = kind if role.get(keys, kind) == kind else int(PermissionType.READWRITE)
 
 
 def permissions_of(listed: Iterable[Sequence[Any]]) -> Permissions:
-    """Return what a list of etcd's permissions allows. It can have one interval several times, and etcd unites them."""
+    """Convert a role's list of etcd permissions to coord's form. Entries for the same range are merged, as in etcd."""
     role: Permissions = {}
     for kind, key, range_end in listed:
-        # Older releases store these two, and they allow nothing there. Here they would.
+        # Skip a permission with an empty key or an unknown type. Older etcd releases can store these, and they grant
+        # nothing there, but they would grant access in coord.
         if key and 0 <= kind <= max(PermissionType):
             permit(role, (key, range_end), kind)
     return role
 
 
 def user_rows(auth: StoredAuth) -> Iterator[Pair]:
-    """Yield the rows of etcd's bucket of users."""
+    """Yield the key-value pairs for etcd's `authUsers` bucket."""
     for name, user in sorted(auth.users.items()):
         key = name.encode()
         yield key, write("User", [key, user.password.encode(), list(user.roles), [not user.password]])
 
 
 def role_rows(auth: StoredAuth) -> Iterator[Pair]:
-    """Yield the rows of etcd's bucket of roles."""
+    """Yield the key-value pairs for etcd's `authRoles` bucket."""
     roles = dict(auth.roles)
     if backup_users(auth):
         roles[BACKUP] = {(_FIRST_KEY, FROM_KEY): int(PermissionType.READ)}
@@ -52,19 +56,20 @@ def _for_etcd(role: Permissions) -> Permissions:
     found: Permissions = {}
     for (key, range_end), kind in role.items():
         start, end = interval(key, range_end)
-        # etcd sorts an empty key behind all others, and its newer releases take no interval without keys.
+        # Replace an empty start key with `\0`, because etcd sorts the empty key after all others. Skip a range that
+        # contains no keys, because newer etcd releases reject it.
         if end is None or max(start, _FIRST_KEY) < end:
             permit(found, (key or _FIRST_KEY, range_end), kind)
     return found
 
 
 def backup_users(auth: StoredAuth) -> list[str]:
-    """Return the users that have coord's own role `backup`."""
+    """Return the users that have coord's built-in role `backup`, or none if a user-defined role has that name."""
     return [] if BACKUP in auth.roles else [name for name, user in sorted(auth.users.items()) if BACKUP in user.roles]
 
 
 def notes_for_etcd(auth: StoredAuth) -> Iterator[str]:
-    """Yield what users can do here, and cannot in etcd."""
+    """Yield notes for the operator about the ways in which users' access will differ after an export to etcd."""
     if names := backup_users(auth):
         yield f"In etcd, the role {BACKUP} reads all keys, and a snapshot needs the role root: {named(names)}."
     if names := [name for name, user in sorted(auth.users.items()) if user.old_generation]:
@@ -72,6 +77,6 @@ def notes_for_etcd(auth: StoredAuth) -> Iterator[str]:
 
 
 def named(names: Sequence[str]) -> str:
-    """Return the first of some names, for a note."""
+    """Join the first few names with commas, and add "and N more" if there are others."""
     more = f" and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else ""
     return ", ".join(names[:_NAMED_MAX]) + more

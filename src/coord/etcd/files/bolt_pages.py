@@ -1,8 +1,8 @@
-"""The pages of bbolt, the format of etcd's data and snapshots.
+"""The page layout of bbolt, the file format of etcd's database and snapshots.
 
-A file consists of pages of one size. A page can continue on overflow pages. The first two are meta pages, and the
-newer valid one counts. It names the root bucket, a tree of pages. Its leaves name the other buckets. A small bucket has
-its only page within its row. All numbers are little-endian.
+A file consists of pages of one size. A page can continue on overflow pages. The first two pages are meta pages, and the
+newer valid one is used. It points to the root bucket, a B+ tree of pages whose leaves point to the other buckets. A
+small bucket is stored inline, with its only page inside its value. All numbers are little-endian.
 """
 
 from __future__ import annotations
@@ -17,25 +17,27 @@ from coord.errors import DataDirError
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
 PAGE_SIZES: Final = tuple(1 << power for power in range(10, 17))
-"""A file has the page size of the system that wrote it."""
+"""The page sizes that a bbolt file may have. A file uses the memory page size of the system that wrote it."""
 
 BRANCH: Final = 0x01
 LEAF: Final = 0x02
 META: Final = 0x04
 FREELIST: Final = 0x10
 IS_BUCKET: Final = 0x01
-"""The flag of a row that is a bucket."""
+"""The flag that marks a leaf element whose value is a nested bucket."""
 
 HEAD: Final = Struct("<QHHI")
-"""`(page, kind, count, overflow pages)`."""
+"""The header of a page: `(page number, kind, number of elements, number of overflow pages)`."""
 HEAD_BYTES: Final = HEAD.size
 ROW: Final = Struct("<IIII")
-"""`(flags, offset, key length, value length)` of a leaf's row. The offset counts from this head on."""
+"""The header of a leaf element: `(flags, offset, key length, value length)`. The offset of the key is relative to this
+header."""
 CHILD: Final = Struct("<IIQ")
-"""`(offset, key length, page)` of a branch's child."""
+"""The header of a branch element: `(offset of the key, key length, child page number)`."""
 ENTRY_BYTES: Final = ROW.size
 BUCKET: Final = Struct("<QQ")
-"""`(root page, sequence)`, the value of a bucket's row. Root page 0 means that the page follows."""
+"""The value that describes a bucket: `(root page, sequence)`. A root page of 0 means that the bucket's only page
+follows inline."""
 
 _META: Final = Struct("<IIIIQQQQQ")
 _CHECKSUM: Final = Struct("<Q")
@@ -44,7 +46,10 @@ META_BYTES: Final = HEAD_BYTES + _META.size + _CHECKSUM.size
 
 @frozen
 class Meta:
-    """What a meta page says. `end` is the number of pages, and `freelist` the page that lists the unused ones."""
+    """The content of a bbolt meta page.
+
+    `end` is the file's page count, and `freelist` the page that lists free pages.
+    """
 
     page_size: int
     root: int
@@ -53,21 +58,21 @@ class Meta:
     transaction: int
 
     def to_page(self, page: int) -> bytes:
-        """Return the used part of the meta page."""
+        """Encode this as the meta page number `page`, without the padding to the full page size."""
         facts = (self.page_size, 0, self.root, 0, self.freelist, self.end, self.transaction)
         body = _META.pack(MAGIC, VERSION, *facts)
         return HEAD.pack(page, META, 0, 0) + body + _CHECKSUM.pack(fnv(body))
 
 
 def is_like_meta(data: bytes) -> bool:
-    """Return True if this begins like a meta page, whole or not."""
+    """Return True if `data` has the magic number of a meta page, even if it is otherwise damaged or truncated."""
     return data[HEAD_BYTES : HEAD_BYTES + 4] == MAGIC.to_bytes(4, "little")
 
 
 def read_meta(data: bytes) -> Meta | None:
-    """Decode a meta page. Return None if it is none, or damaged.
+    """Decode a meta page. Return None if `data` is not a meta page, or is damaged.
 
-    Raises `DataDirError` if it is of a later version.
+    Raises `DataDirError` if it has an unsupported version of the format.
     """
     if len(data) < META_BYTES:
         return None
@@ -81,7 +86,7 @@ def read_meta(data: bytes) -> Meta | None:
 
 
 def fnv(data: bytes) -> int:
-    """Return the FNV-1a hash of 64 bits."""
+    """Return the 64-bit FNV-1a hash of `data`, which bbolt uses as the checksum of a meta page."""
     value = 0xCBF29CE484222325
     for byte in data:
         value = (value ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF

@@ -29,22 +29,24 @@ from coord.etcd.files.bolt_pages import (
 )
 
 ReadAt = Callable[[int, int], bytes]
-"""Returns so many bytes from an offset on, or fewer at the end."""
+"""A function `(offset, length)` that reads `length` bytes of a file, or fewer at its end."""
 Pair = tuple[bytes, bytes]
 
 _SHA_BYTES: Final = 32
 _UNIT_BYTES: Final = 512
-"""All page sizes are multiples of this. So a file with a checksum at its end can be told from one without."""
+"""All page sizes are multiples of this, so the file size modulo this shows whether a SHA-256 was appended."""
 _CHUNK_BYTES: Final = 1 << 20
 _DEPTH_MAX: Final = 32
 _PAGE_BYTES_MAX: Final = 128 << 20
-"""With its overflow pages. bbolt splits a page that has more than four rows, and etcd's have some MiB."""
+"""A sanity limit on the size of a page together with its overflow pages. bbolt splits a page that has more than four
+rows, and etcd's rows have a few MiB at most."""
 
 
 def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
-    """Return a reader for a file, or None if it is no bbolt file. `name` is for errors.
+    """Return a reader for a file, or None if it is not a bbolt file. `name` is used in error messages.
 
-    Raises `DamageError` if it begins like one, but cannot be read, and `DataDirError` if only a later release can.
+    Raises `DamageError` if the file starts like a bbolt file but is unreadable, and `DataDirError` if it has an
+    unsupported version of the format.
     """
     descriptor = file.fileno()
 
@@ -63,7 +65,10 @@ def open_bolt(file: BinaryIO, name: str) -> Bolt | None:
 
 
 def size_of(start: bytes) -> int:
-    """Return how many bytes the pages of a file have that begins like this, or 0 if that cannot be told."""
+    """Return the total size of a bbolt file's pages, given its first bytes.
+
+    Return 0 if they have no valid meta page.
+    """
     metas = _metas(lambda offset, length: start[offset : offset + length])
     return max((meta.end * meta.page_size for meta in metas), default=0)
 
@@ -77,7 +82,7 @@ def _metas(read: ReadAt) -> Iterator[Meta]:
 
 @define
 class Bolt:
-    """A bbolt file, see `open_bolt`. The methods raise `DamageError`, which names the place."""
+    """A reader for a bbolt file, created by `open_bolt`. Its methods raise `DamageError` with the damaged location."""
 
     read: ReadAt
     size_bytes: int
@@ -94,7 +99,10 @@ class Bolt:
             )
 
     def check(self) -> None:
-        """Compare the file with its SHA-256, and with the rules of the format if it is wrong."""
+        """Verify the SHA-256 at the end of the file. Raises `DamageError` if it is missing or wrong.
+
+        On a mismatch, all buckets are walked first, to find a structurally damaged page that the error can name.
+        """
         if self.size_bytes % _UNIT_BYTES != _SHA_BYTES:
             raise DamageError(
                 f"{self.name} has no SHA-256 after its last page: it is cut off there, or was copied from a data "
@@ -114,7 +122,10 @@ class Bolt:
             )
 
     def short_hash(self) -> int:
-        """Return the hash that `etcdctl snapshot status` prints. It covers all rows, but no page."""
+        """Return the hash that `etcdctl snapshot status` prints.
+
+        It covers the buckets' contents, not the page layout.
+        """
         value = 0
         for name, bucket in self.buckets().items():
             value = crc32c(name, value)
@@ -123,7 +134,7 @@ class Bolt:
         return value
 
     def buckets(self) -> dict[bytes, bytes]:
-        """Return what `pairs` needs to read each bucket, by name."""
+        """Return the top-level buckets by name. Each value is an opaque descriptor to pass to `pairs`."""
         return {key: value for rows in self._leaves(self._meta.root, IS_BUCKET) for key, value in rows}
 
     def pairs(self, bucket: bytes) -> Iterator[list[Pair]]:
@@ -141,7 +152,7 @@ class Bolt:
         last = b""
         for rows in self._walk(root, flags, 0):
             for key, _ in rows:
-                # This also ends a walk through a cycle.
+                # Keys must be strictly ascending. This check also stops the walk if damaged pages form a cycle.
                 if key <= last:
                     self._fail(root, f"the keys of its tree are out of order at {key!r}")
                 last = key
@@ -178,7 +189,8 @@ class Bolt:
             self._fail(page, f"{count} rows do not fit")
         end = 0
         for kind, place, key_bytes, value_bytes in ROW.iter_unpack(data[at : at + count * ENTRY_BYTES]):
-            # Rows that share their bytes could fill any memory.
+            # Check that rows do not overlap. A crafted page whose rows all share the same bytes could otherwise exhaust
+            # the memory.
             begin = at + place
             free = end
             middle = begin + key_bytes

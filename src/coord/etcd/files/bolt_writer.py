@@ -1,6 +1,6 @@
-"""Writes a bbolt file, from the leaves of each bucket up. `bolt_pages` describes the format.
+"""Writes a bbolt file, building each bucket's tree from the leaves up. `bolt_pages` describes the format.
 
-Only the pages that are not full yet are in memory.
+Pages are written out as they fill up, so little of the file is in memory at any time.
 """
 
 from __future__ import annotations
@@ -30,12 +30,13 @@ PAGE_BYTES: Final = 4096
 _FREELIST_PAGE: Final = 2
 _CHUNK_BYTES: Final = 1 << 20
 _CHILDREN_MIN: Final = 2
-"""When bbolt deletes below a branch page with fewer children, it panics or loses pages, depending on its release."""
+"""The fewest children that a branch page may have. If it had fewer, deleting a key below it would make bbolt panic or
+lose pages, depending on the release."""
 
 
 @define
 class _Pages:
-    """Appends pages to a file. The first ones are written last."""
+    """Appends pages to a file. Room is left at the start for the meta and freelist pages, which are written last."""
 
     file: File
     end: int = _FREELIST_PAGE + 1
@@ -55,7 +56,7 @@ class _Pages:
         return page
 
     def flush(self) -> None:
-        """Write what waits. It is synced, because other files would have to wait for one large sync at the end."""
+        """Write and sync the buffered pages. One large sync at the end would stall the writes to other files."""
         self.file.write_synced(self.end * PAGE_BYTES - self._waiting_bytes, [b"".join(self._waiting)])
         self._waiting = []
         self._waiting_bytes = 0
@@ -71,7 +72,7 @@ class _Level:
 
 @define
 class Tree:
-    """The pages of one bucket. Several can grow at once."""
+    """Builds the B+ tree of one bucket. Several trees can be filled at the same time in one file."""
 
     pages: _Pages
     flags: int = 0
@@ -81,11 +82,11 @@ class Tree:
     _levels: list[_Level] = field(factory=list)
 
     def add(self, key: bytes, value: bytes) -> None:
-        """Add a row. Its key is above all earlier ones."""
+        """Add a row. Its key must be greater than all keys added before."""
         self.extend(((key, value),))
 
     def extend(self, rows: Iterable[Pair]) -> None:
-        """Add rows in key order. Their keys are above all earlier ones."""
+        """Add rows in ascending key order. Their keys must be greater than all keys added before."""
         heads = self._heads
         items = self._items
         size = self._size_bytes
@@ -104,7 +105,7 @@ class Tree:
         self._size_bytes = size
 
     def finish(self) -> int:
-        """Write the pages that are not full. Return the number of the root page."""
+        """Write the remaining, partly filled pages. Return the number of the root page."""
         self._end_leaf()
         level = 0
         while len(self._levels[level].children) > 1:
@@ -133,7 +134,8 @@ class Tree:
         level = self._levels[number]
         level.children.append((first, page))
         level.size_bytes += ENTRY_BYTES + len(first)
-        # Enough children stay for the next page, because no more may come.
+        # Keep `_CHILDREN_MIN` children back for the next branch page, so that it is valid even if no more children
+        # follow.
         if level.size_bytes > PAGE_BYTES and len(level.children) >= 2 * _CHILDREN_MIN:
             self._end_branch(number, len(level.children) - _CHILDREN_MIN)
 
@@ -153,7 +155,7 @@ class Tree:
 
 @define
 class BoltWriter:
-    """Writes a new file with buckets."""
+    """Writes a new bbolt file. Add rows through `bucket`, and then call `finish`."""
 
     file: File
     _pages: _Pages = field(init=False)
@@ -163,13 +165,13 @@ class BoltWriter:
         self._pages = _Pages(self.file)
 
     def bucket(self, name: bytes) -> Tree:
-        """Return the bucket of that name, which takes rows until `finish`."""
+        """Return the bucket `name`, creating it if needed. Rows can be added to it until `finish` is called."""
         if name not in self._trees:
             self._trees[name] = Tree(self._pages)
         return self._trees[name]
 
     def finish(self) -> int:
-        """Write all that is missing. Return the size of the file."""
+        """Write the remaining pages, the root bucket and the meta pages. Return the size of the file."""
         root = Tree(self._pages, IS_BUCKET)
         for name, value in self._roots():
             root.add(name, value)

@@ -1,4 +1,4 @@
-"""Reads a snapshot file of etcd: as a snapshot of coord, for a restore, or as its live keys, for an import."""
+"""Reads an etcd snapshot file, either as a coord snapshot (for a restore) or as its live keys (for an import)."""
 
 from __future__ import annotations
 
@@ -29,14 +29,19 @@ from coord.store.snapshot.file import Read, SnapshotEncoder, no_pause
 
 FINISHED: Final = b"finishedCompactRev"
 CLUSTER_ID: Final = b"coordClusterId"
-"""A row that coord adds, and etcd ignores. S49: the members of that cluster must know a restore for its successor."""
+"""The key in etcd's `meta` bucket under which coord stores the id of the exporting cluster. etcd ignores it. S49:
+members of that cluster must be able to recognize a cluster restored from this file as their successor."""
 _GRANTED: Final = 1
-"""The index at which all leases count as granted. It is that of the view."""
+"""The Raft index that is recorded as the grant index of every imported lease. It equals the index in
+`EtcdView.applied`."""
 
 
 @define
 class Counts:
-    """The rows of each kind, to compare both sides of a migration. `changes` counts all versions of all keys."""
+    """Counts of a snapshot's contents, to compare both sides of a migration.
+
+    `changes` counts all versions of all keys.
+    """
 
     changes: int = 0
     leases: int = 0
@@ -49,16 +54,17 @@ class Counts:
 
 @define
 class EtcdView:
-    """A view of etcd's data, for a restore. The restore replaces members, drops alarms, and lets the revision jump.
+    """Presents an etcd snapshot as the tables of a coord store, for a restore.
 
-    `seed` is a random number.
+    Members, alarms and the revision jump are left to the restore itself. `seed` is a random number, from which the
+    cluster id is derived if the file has none.
     """
 
     bolt: Bolt
     seed: int
     applied: tuple[int, int] = (1, 1)
     counts: Counts = field(factory=Counts)
-    """What was read so far."""
+    """How many changes, leases, users and roles have been read from the file so far."""
     _buckets: dict[bytes, bytes] = field(init=False)
     _revision: int = 1
 
@@ -68,7 +74,10 @@ class EtcdView:
             raise DataDirError(f"{self.bolt.name} is a file of bbolt, but not of etcd: it has no keys")
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`. Ask for the records first, because the revision is found there."""
+        """Yield the rows of coord's table `name`, as `View.pairs` does.
+
+        Read the records before the meta table, because the current revision is discovered while reading them.
+        """
         if name == RECORDS:
             yield from self._records()
         elif name == Table.META:
@@ -81,7 +90,10 @@ class EtcdView:
             yield from (_sealed(key, row) for key, row in self.auth().rows())
 
     def sha256(self) -> bytes:
-        """Return a hash of all that a restore takes. Unlike that of the file, it is equal for each restored member."""
+        """Return a hash of the data that a restore uses.
+
+        Unlike the hash of the whole file, it is the same for all members that were restored from one snapshot.
+        """
         digest = hashlib.sha256(dict(self._rows(b"meta")).get(FINISHED, b""))
         for bucket in (b"key", b"lease", b"auth", b"authUsers", b"authRoles"):
             for key, value in self._rows(bucket):
@@ -98,7 +110,8 @@ class EtcdView:
     def _records(self) -> Iterator[Pair]:
         with self._decoding("keys"):
             for rows in self.bolt.pairs(self._buckets[b"key"]):
-                # An empty row only raises the revision: `etcdutl snapshot restore --bump-revision` makes one.
+                # Skip rows with an empty value, which only raise the revision. `etcdutl snapshot restore
+                # --bump-revision` writes such a row.
                 records = [record_of(row, value) for row, value in rows if value]
                 self.counts.changes += len(records)
                 yield from zip(*stored_records(records), strict=True)
@@ -107,15 +120,20 @@ class EtcdView:
 
     def _meta(self) -> Meta:
         compacted = [value for key, value in self._rows(b"meta") if key == FINISHED]
-        # The last revision can be compacted away, if it was a delete.
+        # Take the compacted revision into account too. If the latest revision was a delete, compaction may have removed
+        # its row.
         with self._decoding("facts"):
             revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
         cluster_id = int.from_bytes(dict(self._rows(b"meta")).get(CLUSTER_ID, b"")[:8], "big") or self.seed >> 1
-        # The file makes a new cluster, which has no upgrade to finish. A lower version would lack S56 for a day.
+        # Start at the newest cluster version, because the restore creates a new cluster with no upgrade in progress.
+        # With a lower version, the protection of lock keys (S56) would be off until the version is raised a day later.
         return Meta(revision, cluster_id, NEWEST)
 
     def leases(self) -> Iterator[tuple[int, int]]:
-        """Yield the id and the TTL in seconds of each lease. Raises `DataDirError` for one that coord cannot have."""
+        """Yield the id and the TTL in seconds of each lease.
+
+        Raises `DataDirError` if coord cannot represent a lease.
+        """
         with self._decoding("leases"):
             for _, value in self._rows(b"lease"):
                 lease, ttl_s, _ = read("Lease", value)
@@ -125,7 +143,7 @@ class EtcdView:
                 yield lease, ttl_s
 
     def auth(self) -> StoredAuth:
-        """Return users and roles. Raises `DataDirError` for a name or a password that coord cannot take."""
+        """Return users and roles. Raises `DataDirError` for a name or a password hash that coord does not support."""
         facts = dict(self._rows(b"auth"))
         is_enabled = facts.get(b"authEnabled") == b"\1"
         revision = int.from_bytes(facts.get(b"authRevision", b"\1")[-8:], "big")
@@ -133,7 +151,8 @@ class EtcdView:
         with self._decoding("users and roles"):
             for _, value in self._rows(b"authUsers"):
                 name, password, roles, options = read("User", value)
-                # etcd stores a new password for a user without one too, but never lets it in by that.
+                # Ignore the stored hash of a user with `no_password`. etcd stores a changed password for such a user,
+                # but never accepts it for a login.
                 hashed = "" if options and options[0] else password.decode("ascii", "replace")
                 if hashed and not is_hash(hashed):
                     remedy = "change it in etcd, with --bcrypt-cost=10"
@@ -142,7 +161,8 @@ class EtcdView:
             for _, value in self._rows(b"authRoles"):
                 name, permissions = read("Role", value)
                 auth.roles[self._name(name)] = permissions_of(permissions)
-        # A restore ends the join tokens in a file that coord has written.
+        # Do not count coord's internal records, such as join tokens, which a file exported by coord stores as users and
+        # roles. A restore invalidates those tokens.
         self.counts.users = sum(parse_record(name) is None for name in auth.users)
         self.counts.roles = sum(parse_record(name) is None for name in auth.roles)
         return auth
@@ -178,7 +198,7 @@ def _sealed(key: bytes, value: bytes) -> Pair:
 
 @define
 class EtcdSnapshot:
-    """Reads a file of etcd like one of `coord snapshot save`: call it with a number of bytes."""
+    """Presents an etcd snapshot as a byte stream in coord's snapshot format. Call it with a length to read."""
 
     view: EtcdView
     _read: Read = field(init=False)
@@ -197,7 +217,7 @@ class EtcdSnapshot:
 
 
 def joined(chunks: Iterable[bytes]) -> Read:
-    """Return a function that reads chunks like a file."""
+    """Return a function `read(length)` that reads from the concatenation of `chunks`, as from a file."""
     following = iter(chunks)
     left = b""
 
@@ -216,10 +236,11 @@ def joined(chunks: Iterable[bytes]) -> Read:
 
 
 def live_keys(bolt: Bolt) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield `(key, value, lease)` of each key that exists.
+    """Yield `(key, value, lease)` for each key that exists at the snapshot's last revision.
 
-    Keys with a lease come last, because nobody renews their leases before a long import has ended. The file is read up
-    to three times. In between, only the position of each key's last change is in memory.
+    Keys with a lease come last, because their leases could otherwise expire during a long import, while nobody renews
+    them. The file is read up to three times. Between the passes, only the position of each key's last change is kept in
+    memory.
     """
     bucket = bolt.buckets().get(b"key", b"")
     newest: dict[int, int] = {}
@@ -227,7 +248,8 @@ def live_keys(bolt: Bolt) -> Iterator[tuple[bytes, bytes, int]]:
     try:
         for rows in bolt.pairs(bucket):
             for _, value in rows:
-                # A hash is enough to tell keys apart, and is small. The keys could be large.
+                # Index by the key's hash to save memory, because keys can be large. Collisions are assumed not to
+                # occur.
                 newest[hash(read_key_value(value)[0])] = place
                 place += 1
         has_leased = False
@@ -238,7 +260,7 @@ def live_keys(bolt: Bolt) -> Iterator[tuple[bytes, bytes, int]]:
             for rows in bolt.pairs(bucket):
                 for _, value in rows:
                     key, _, version, lease, content = read_key_value(value)
-                    # The row of a delete has no version.
+                    # A version of 0 marks a tombstone, so that key no longer exists.
                     if version and newest[hash(key)] == place:
                         has_leased |= bool(lease)
                         if bool(lease) == is_leased:

@@ -1,4 +1,4 @@
-"""Converts between etcd's rows of keys and coord's records. Both keep each change of a key under its revision."""
+"""Converts between the rows of etcd's `key` bucket and coord's records. Both store each change under its revision."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from coord.etcd.encoding.varint import varint
 from coord.mvcc.records import encode_record, encode_tombstone
 
 _ROW: Final = Struct(">QcQ")
-"""`(revision, '_', sub)`. A delete has a `t` behind it."""
+"""The key of a row in etcd's `key` bucket: `(revision, '_', sub-revision)`. A tombstone's key has an extra `t` at the
+end."""
 ROW_BYTES: Final = _ROW.size
 _DELETE: Final = b"t"
 
@@ -23,11 +24,11 @@ _MOD = 0x18
 _VERSION = 0x20
 _VALUE = 0x2A
 _LEASE = 0x30
-"""The tags of a `KeyValue`."""
+"""These six constants are the protobuf tags of the fields of a `KeyValue`."""
 
 
 def read_row_key(row: bytes) -> tuple[int, int, bool]:
-    """Return `(revision, sub, whether the row is a delete)`. Raises `DecodeError`."""
+    """Parse a key of etcd's `key` bucket into `(revision, sub-revision, is_delete)`. Raises `DecodeError`."""
     if len(row) < ROW_BYTES or row[ROW_BYTES:] not in (b"", _DELETE):
         raise DecodeError(f"{row[:64]!r} is no revision")
     revision, _, sub = _ROW.unpack_from(row)
@@ -37,7 +38,7 @@ def read_row_key(row: bytes) -> tuple[int, int, bool]:
 
 
 def row_key(revision: int, sub: int) -> bytes:
-    """Return the key of a row."""
+    """Return the key under which etcd's `key` bucket stores the change `(revision, sub)`."""
     return _ROW.pack(revision, b"_", sub)
 
 
@@ -54,12 +55,14 @@ def record_of(row: bytes, value: bytes) -> tuple[int, bytes]:
 
 
 def rows_of(keys: Iterable[bytes], records: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield etcd's rows for stored records of coord.
+    """Convert stored coord records to rows of etcd's `key` bucket.
 
-    This takes half of the time of `protobuf.write`, and a node does it beside its clients.
+    The protobuf is encoded by hand, in half the time of `protobuf.write`, because a node does this while it also serves
+    clients.
     """
     for stored, record in zip(keys, records, strict=True):
-        # The same numbers as from `row_key`, but the second one has four bytes more.
+        # Build the same bytes as `row_key` would. coord's storage key has a 4-byte sub-revision, so pad it to etcd's 8
+        # bytes.
         row = b"%b_\0\0\0\0%b" % (stored[:8], stored[8:])
         key, create, mod, version, lease, content = decode_trusted(record)
         value = b"\x0a%b%b" % (varint(len(key)), key)
@@ -75,9 +78,10 @@ def rows_of(keys: Iterable[bytes], records: Iterable[bytes]) -> Iterator[tuple[b
 
 
 def read_key_value(data: bytes) -> tuple[bytes, int, int, int, bytes]:
-    """Return `(key, create revision, version, lease, value)`.
+    """Decode an etcd `KeyValue` into `(key, create revision, version, lease, value)`.
 
-    This takes a tenth of the time of `protobuf.read`, and a file has millions of rows.
+    This hand-written decoder takes a tenth of the time of `protobuf.read`, which matters for files with millions of
+    rows.
     """
     key = content = b""
     create = version = lease = place = 0

@@ -1,6 +1,7 @@
-"""Recognizes the log that `etcdutl snapshot restore` writes, and reads the members of the new cluster from it.
+"""Recognizes the WAL that `etcdutl snapshot restore` writes, and reads the members of the new cluster from it.
 
-That log has one entry for each member, and a snapshot after them. etcd appends to it before it changes its database.
+That WAL has one entry for each member, followed by a snapshot record. etcd appends to the WAL before it changes its
+database, so an unchanged WAL proves that the restored database is unused.
 """
 
 from __future__ import annotations
@@ -26,24 +27,27 @@ _CONF_CHANGE: Final = 1
 
 @frozen
 class RestoredLog:
-    """What the flags of the restore said."""
+    """The cluster settings that were given to `etcdutl snapshot restore`, as recorded in the WAL that it wrote."""
 
     cluster_id: int
-    """etcd makes it of the token and the peer URLs."""
+    """etcd derives this id from the initial cluster token and the members' peer URLs."""
     name: str
     members: tuple[tuple[str, tuple[str, ...]], ...]
     """The name and the peer URLs of each member."""
 
 
 def segments_in(directory: Path) -> list[str]:
-    """Return the names of etcd's segments. Raises `OSError`."""
+    """Return the file names of etcd's WAL segments in `directory`. Raises `OSError`."""
     if not directory.is_dir():
         return []
     return [one.name for one in directory.iterdir() if one.suffix == ".wal" and one.name != GUARD_NAME]
 
 
 def read_restored_log(directory: Path) -> RestoredLog | None:
-    """Return what a log says, or None if no restore made it or etcd has used it since. Raises `OSError`."""
+    """Read the cluster settings from a freshly restored etcd WAL. Raises `OSError`.
+
+    Return None if the WAL was not written by a restore, or if etcd has used it since.
+    """
     if segments_in(directory) != [FIRST_SEGMENT]:
         return None
     with (directory / FIRST_SEGMENT).open("rb") as file:
@@ -75,7 +79,10 @@ def _parse(data: bytes) -> RestoredLog | None:
 
 
 def _records(data: bytes) -> Iterator[bytes]:
-    """Yield the records up to the zeros that fill a segment. Each follows its size, and is padded to 8 bytes."""
+    """Yield the records of a WAL segment, up to the zeros that fill its rest.
+
+    Each record is preceded by its size, and padded to a multiple of 8 bytes.
+    """
     at = 0
     while size := int.from_bytes(data[at : at + 7], "little"):
         if at + 8 + size > len(data):

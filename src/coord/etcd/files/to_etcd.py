@@ -26,13 +26,14 @@ from coord.store.snapshot.file import Pause, Read, batches, no_pause, scan_snaps
 from coord.types import NEVER_COMPACTED
 
 _BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed meta".split()
-"""etcd ends when one is missing. A restore fills those of the members."""
+"""The buckets that every snapshot must have, because etcd exits if one is missing. The membership buckets stay empty
+here, and are filled by etcd's restore."""
 _CHUNK_BYTES: Final = 1 << 20
 
 
 @define
 class _Rows:
-    """Takes the pairs of a snapshot, and adds etcd's rows."""
+    """Receives the table rows of a coord snapshot, and writes the equivalent rows into etcd's buckets."""
 
     writer: BoltWriter
     auth: StoredAuth = field(factory=StoredAuth)
@@ -62,7 +63,7 @@ class _Rows:
             self.cluster_id = meta.cluster_id
 
     def finish(self, rest: Pause) -> None:
-        """Add what belongs to the whole, and the SHA-256 of all before it."""
+        """Write the auth and meta buckets, finish the bbolt file, and append the SHA-256 of its content."""
         bucket = self.writer.bucket
         auth = self.auth
         roles = list(role_rows(auth))
@@ -91,7 +92,7 @@ class _Rows:
 
 
 def write_view(view: View, file: File, rest: Pause = no_pause) -> None:
-    """Write a store's data into a new file that `etcdctl snapshot restore` takes. See `Translate`."""
+    """Write a view of the store into a new file that `etcdctl snapshot restore` accepts. Implements `Translate`."""
     rows = _Rows(BoltWriter(file))
     for name in CONTENT:
         for keys, values in batches(view.pairs(name)):
@@ -102,7 +103,10 @@ def write_view(view: View, file: File, rest: Pause = no_pause) -> None:
 
 
 def write_etcd(read: Read, name: str, file: File) -> tuple[Contents, Counts]:
-    """Write a snapshot into a new file that `etcdctl snapshot restore` takes. Raises as `scan_snapshot`."""
+    """Convert a coord snapshot into a new file that `etcdctl snapshot restore` accepts.
+
+    Raises the same errors as `scan_snapshot`.
+    """
     rows = _Rows(BoltWriter(file))
     counter = ContentsCollector(name, rows)
     contents = counter.result(scan_snapshot(read, name, counter))

@@ -1,4 +1,4 @@
-"""The calls of etcd's Auth service that need a password. `unary` has the others."""
+"""The calls of etcd's Auth service that take a password. The other Auth calls are in `unary.py`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Authenticate(MultiStepCall):
     def steps(self, name: str, password: str) -> Steps[None]:
         revision, token = yield Request(Method.AUTHENTICATE, [name, password])
         if not token and self.connection.node.is_auth_on:
-            raise no_leader()  # restored members get their token key from the first one
+            raise no_leader()  # after a restore, the key that signs tokens is missing until a leader creates it
         if not token:
             self.connection.early_login = self._requester.login if self._requester.login.name else None
             raise FailedPrecondition("etcdserver: authentication is not enabled")
@@ -30,7 +30,7 @@ class Authenticate(MultiStepCall):
 
 
 class UserAdd(MultiStepCall):
-    """Adds a user. etcd's clients send the password itself, and the log gets only its hash."""
+    """Adds a user. etcd's clients send the plain password, which is hashed before it goes into the Raft log."""
 
     request_type = "AuthUserAddRequest"
     response_type = "AuthUserAddResponse"
@@ -45,14 +45,15 @@ class UserAdd(MultiStepCall):
 
 
 class UserChangePassword(MultiStepCall):
-    """Changes a password. As in etcd, a user without a password gains none."""
+    """Changes a user's password. As in etcd, a user that was created without a password cannot get one this way."""
 
     request_type = "AuthUserChangePasswordRequest"
     response_type = "AuthUserChangePasswordResponse"
 
     def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
         hashed = yield from _hash_of(password, hashed)
-        # After this read, the node knows of each change that was acknowledged before the call.
+        # Do a linearizable read first, so that the local check below sees every change that was acknowledged before
+        # this call.
         yield Request(Method.USER_GET, [name])
         if not self.connection.node.logins.has_password(name):
             if hashed != DUMMY_HASH:
@@ -63,18 +64,20 @@ class UserChangePassword(MultiStepCall):
 
 
 def _hash_of(password: str, hashed: str) -> Steps[str]:
-    """Return the hash to store for the fields `password` and `hashedPassword`."""
+    """Return the password hash to store, given the request's fields `password` and `hashedPassword`."""
     if password and hashed:
         raise InvalidArgument("coord: both password and hashedPassword are given: leave out one of the two")
     if hashed:
         with suppress(ValueError):
-            # Go's decoder skips line breaks, and the command `base64` writes one into 80 characters.
+            # Ignore line breaks, as Go's decoder does. The `base64` command inserts one into an encoded hash, which has
+            # 80 characters.
             text = b64decode(hashed.replace("\n", "").replace("\r", ""), validate=True).decode()
             if is_hash(text):
                 return text
         raise InvalidArgument("coord: hashedPassword must be the base64 of a bcrypt hash with a cost of 4 to 16")
     if not password:
-        # S42: the hash of the empty text would authenticate anybody who knows the name.
+        # S42: for an empty password, store a hash that matches nothing. A real hash of "" would let in anybody who
+        # knows the user's name.
         return DUMMY_HASH
     _, made = yield Request(Method.PASSWORD_HASH, [password])
     return str(made)

@@ -1,7 +1,8 @@
 """etcd's Lock and Election services. They use the same keys as Go's `concurrency` package.
 
-The key of a contender is `name/<lease in hex>`. The oldest key below `name/` owns the name, and the others wait in
-`node/locks/`. So the callers of these services share locks and elections with Go's client and with coord's own.
+Each contender has the key `name/<lease in hex>`. The oldest key under `name/` owns the lock or the leadership, and the
+other contenders wait in `node/locks/`. Callers of these services therefore share locks and elections with Go's client
+and with coord's own.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ from coord.protocol.ops import Method, Op
 from coord.types import EventType, SortOrder, SortTarget
 
 _LEASE_S: Final = 60
-"""The TTL for a caller without a lease. Nobody renews that lease."""
+"""The TTL of the lease that is granted when a caller supplies none. That lease is never renewed."""
 _CREATE = 1
 _MOD = 2
 _EQUAL = 0
 _GREATER = 1
 _LEASE = 4
-"""Codes of a compare."""
+"""These five constants are etcd's codes for a transaction's compare: its targets (create, mod, lease) and operators."""
 
 
 @frozen
 class Contender:
-    """The key with which a caller waits for a lock or an election."""
+    """A caller's entry in the queue for a lock or an election: its key, with the key's lease and revisions."""
 
     prefix: bytes
     key: bytes
@@ -41,7 +42,7 @@ class Contender:
 
 
 def _oldest(prefix: bytes) -> list[Any]:
-    """Return the arguments of a range for the first contender."""
+    """Return the arguments of a range request for the oldest key under `prefix`, which is the current owner."""
     return [prefix, _end(prefix), 1, 0, int(SortOrder.ASCEND), int(SortTarget.CREATE)]
 
 
@@ -54,10 +55,10 @@ def _if_unchanged(target: int, key: bytes, revision: int, operation: list[Any]) 
 
 
 def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
-    """Create the contender's key.
+    """Create the caller's key in the queue for `name`, and return it as a `Contender`.
 
-    If the lease has one already, it keeps its place, and its value unless a new one is given. S56: a copy without the
-    lease keeps neither.
+    If this lease already has its key there, the key keeps its place in the queue, and its value unless a new one is
+    given. A key of that name that is not attached to the lease keeps neither (S56).
     """
     if not lease:
         _, (lease, _) = yield Request(Op.LEASE_GRANT, [_LEASE_S])
@@ -65,7 +66,8 @@ def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
     key = b"%b%x" % (prefix, lease)
     read = [int(Method.RANGE), [key]]
     put = [int(Op.PUT), [key, value or b"", lease]]
-    # The key is always written. `_withdraw` then recognizes whether another call of the same contender came later.
+    # Write the key even if it already exists. Its mod revision then lets `_withdraw` detect whether a later call with
+    # the same lease has taken over the key.
     again = [int(Op.PUT), [key, value or b"", 0, False, value is None, True]]
     is_contender = [_LEASE, _EQUAL, key, lease]
     revision, (_, results) = yield Request(Op.TXN, [[is_contender], [again, read], [put, read]])
@@ -75,7 +77,8 @@ def _enqueue(name: bytes, lease: int, value: bytes | None) -> Steps[Contender]:
 
 def _await_turn(contender: Contender, lost: str) -> Steps[int]:
     """Wait until no older contender is left. Return the revision of that moment."""
-    # S20: this member has just applied the write of this call, so its state needs no ReadIndex.
+    # S20: a serializable wait is safe here. This member has just applied this call's own write, so it needs no
+    # ReadIndex round to be up to date.
     wait = LockWait(contender.key, contender.create_revision, int(LockKind.ETCD), 1, is_serializable=True)
     revision, (state, _) = yield wait
     if state != LockState.OWNED:
@@ -84,9 +87,11 @@ def _await_turn(contender: Contender, lost: str) -> Steps[int]:
 
 
 def _withdraw(contender: Contender) -> Steps[None]:
-    """Remove the key of a call that was cancelled, if it still waits and no other call has written it since."""
-    # S37: the last write may be that of an old call, which a slow member has held back. So only an older contender
-    # proves that nobody takes this key for the owner's. None can appear later, and the delete is atomic with the proof.
+    """Delete the key of a cancelled or failed call, unless the key owns the lock or another call has rewritten it."""
+    # S37: an unchanged mod revision is not enough. A slow member may have delayed this call's write until after a retry
+    # acquired the lock with the same key. So delete the key only if an older contender still exists, which proves that
+    # the key never owned the lock. No older contender can appear later, and the check and the delete are one
+    # transaction.
     is_first = [_CREATE, _GREATER, contender.prefix, contender.create_revision - 1, _end(contender.prefix)]
     delete = [int(Op.DELETE_RANGE), [contender.key]]
     yield _if_unchanged(_MOD, contender.key, contender.revision, [int(Op.TXN), [[is_first], [], [delete]]])
@@ -95,21 +100,28 @@ def _withdraw(contender: Contender) -> Steps[None]:
 class _ConcurrencyCall(MultiStepCall):
     @staticmethod
     def error_status(error: ApiError) -> Status:
-        """As in etcd, errors have no code of their own here. But clients retry elsewhere only after UNAVAILABLE."""
+        """Report errors with the code UNKNOWN, as etcd's Lock and Election services do.
+
+        UNAVAILABLE is kept, because only that code makes clients retry on another member.
+        """
         status = status_of(error)
         return status if status.code == UNAVAILABLE else status._replace(code=UNKNOWN)
 
 
 class _Contending(_ConcurrencyCall):
-    """A call that waits until its key owns a name."""
+    """The base of `Lock` and `Campaign`: a call that queues a key, and waits until that key is the oldest."""
 
     cleans_up = True
 
     def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Contender, int]]:
-        """Queue and wait. Return the contender, and the revision at which it was seen to own the name."""
+        """Join the queue for `name` and wait to own it.
+
+        Return the contender, and the revision at which it was owner.
+        """
         contender = yield from _enqueue(name, lease, value)
         if self.is_gone and contender.revision != contender.create_revision:
-            # S37: this call came late, and its caller may wait with that key through another member.
+            # S37: the caller has gone, and the key existed before this call. The caller may have retried through
+            # another member and be waiting with the same key, so leave the key alone.
             raise CallerGone
         try:
             return contender, (yield from _await_turn(contender, lost))
@@ -131,7 +143,7 @@ class Lock(_Contending):
 
 
 class Unlock(_ConcurrencyCall):
-    """Releases a lock, if it exists."""
+    """Releases a lock by deleting its key. It succeeds even if the key does not exist."""
 
     request_type = "UnlockRequest"
     response_type = "UnlockResponse"
@@ -159,7 +171,8 @@ def _parse_leader(leader: list[Any] | None) -> tuple[bytes, int]:
     if leader is None:
         raise ApiError('"leader" field must be provided')
     name, key, create_revision, lease = leader
-    # S42: the key holds the name and the lease. If they contradict it, nobody knows which leader is meant.
+    # S42: the leader's key contains the election's name and the lease. If the separate fields contradict the key, the
+    # request is ambiguous, so refuse it.
     if not key.startswith(name) or (lease and not key.endswith(b"/%x" % lease)):
         raise ApiError("election: the leader's key is not that of its name and lease: send what Campaign answered")
     return key, create_revision
@@ -181,7 +194,7 @@ class Proclaim(_ConcurrencyCall):
 
 
 class Resign(_ConcurrencyCall):
-    """Ends a leadership, if it exists."""
+    """Gives up the leadership of an election. It succeeds without effect if the caller's key no longer exists."""
 
     request_type = "ResignRequest"
     response_type = "ResignResponse"
@@ -193,7 +206,7 @@ class Resign(_ConcurrencyCall):
 
 
 class Leader(_ConcurrencyCall):
-    """Returns the current leader."""
+    """Returns the current leader of an election."""
 
     request_type = "LeaderRequest"
     response_type = "LeaderResponse"
@@ -206,7 +219,7 @@ class Leader(_ConcurrencyCall):
 
 
 class Observe(_ConcurrencyCall):
-    """Returns the current leader, and each later one."""
+    """Streams the current leader of an election, and then every change of the leader or its value."""
 
     request_type = "LeaderRequest"
     response_type = "LeaderResponse"
@@ -221,5 +234,6 @@ class Observe(_ConcurrencyCall):
             while found:
                 self.send(self.response_type, revision, key_value(found[0]))
                 revision, events = yield AwaitChange(found[0][0], revision + 1)
-                # After a delete, or if events are compacted, the new leader must be read.
+                # If the leader's key was deleted, or its events were compacted, `found` is empty, and the outer loop
+                # reads the new leader.
                 found = [pair for kind, pair, _ in events if kind == EventType.PUT]

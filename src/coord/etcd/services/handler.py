@@ -1,4 +1,4 @@
-"""The base class of the calls in `handler_table`, and what they may use of their connection."""
+"""The base class of the call handlers in `handler_table`, and the interface of the connection that they use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from coord.observe.metrics import Metrics
 
 
 class Connection(Protocol):
-    """What a handler uses of `EtcdConnection`."""
+    """The part of `EtcdConnection` that a stream handler may use."""
 
     node: NodePort
     encoding: Encoding
@@ -24,21 +24,21 @@ class Connection(Protocol):
     activity: Activity
     login: Login
     early_login: Login | None
-    """See `EtcdConnection`."""
+    """The user whose valid password this client sent while authentication was disabled, if any."""
 
     def start_soon(self, task: Callable[[], Awaitable[None]], name: str) -> None:
-        """Start a task that ends with the connection. Its error ends the connection."""
+        """Start a task that is cancelled when the connection ends. An exception in the task ends the connection."""
 
     def fail(self, error: Exception) -> None:
-        """See `Output`."""
+        """Close the connection after an unexpected exception. Errors of the log or the store are re-raised."""
 
     def at_next_tick(self, call: Callable[[], None]) -> None:
         """Run `call` at the next tick of the timer that all links share."""
 
     def requester_for(self, metadata: Mapping[str, str]) -> Requester:
-        """Return the requester for the user of a call's token. Raises `ApiError` if the token is not valid.
+        """Return the `Requester` for the user whose auth token is in a call's `metadata`.
 
-        This counts as a use of the token, which prolongs it.
+        This counts as a use of the token, which extends its lifetime. Raises `ApiError` if the token is not valid.
         """
 
     def answer(self, stream: int, message: bytes) -> None:
@@ -49,42 +49,45 @@ class Connection(Protocol):
 
     @property
     def needs_size(self) -> bool:
-        """True if `begin_message` needs the size."""
+        """True if `begin_message` must be given the exact size of the message, as in gRPC. JSON does not need it."""
 
     def begin_message(self, stream: int, size_bytes: int, *, is_answer: bool = True) -> None:
-        """Begin a message that follows in parts. With `is_answer`, it is the response to a unary call."""
+        """Start a message whose content follows through `send_part`. `is_answer` marks the response to a unary call."""
 
     def send_part(self, stream: int, part: bytes) -> None:
         """Send the next bytes of a message. Call `wait_for_capacity` between parts."""
 
     def end_message(self, stream: int, *, is_answer: bool = True) -> None:
-        """End a message, and with `is_answer` its call."""
+        """Finish a message that was sent in parts. With `is_answer`, also end the call successfully."""
 
     def finish(self, stream: int, status: int, text: str, explanation: str = "") -> None:
-        """End a stream. A message that was begun stays cut, so no client takes it for whole."""
+        """End a stream with a gRPC status. A partly sent message stays truncated, so the client cannot accept it."""
 
     def flush(self) -> None:
-        """Send what is buffered, and resume the handlers that waited for that."""
+        """Write the buffered output, and resume the handlers that were paused by back pressure."""
 
     @property
     def is_budget_full(self) -> bool:
-        """True if the buffers of all clients are full. Every stream is then slow, however fast its client reads."""
+        """True if the memory budget that all clients share is exhausted. Every stream then counts as slow."""
 
     def is_open(self, stream: int) -> bool:
-        """Return True if the client still waits for something on a stream."""
+        """Return True if the connection and `stream` are still open, so that the client expects more on it."""
 
     def is_slow(self, stream: int = 0) -> bool:
-        """Return True if so much waits to be sent that a stream should get no more. 0 stands for a new stream."""
+        """Return True if too much output is queued to send more on `stream` now. Pass 0 to ask about a new stream."""
 
     def when_ready(self, stream: int, resume: Callable[[], None]) -> None:
         """Call `resume` once, in a later `flush`, when a stream is no longer slow or has ended."""
 
     async def wait_for_capacity(self, stream: int) -> bool:
-        """Let others run, and wait while a stream is slow. Return False if it has ended."""
+        """Yield to other tasks, and wait until back pressure on `stream` ends.
+
+        Return False if the stream has closed.
+        """
 
 
 class StreamHandler(ABC):
-    """Serves one call on one stream. The class attributes describe its method, also for reflection."""
+    """Serves one call on one stream. The class attributes describe its gRPC method, and are used for reflection too."""
 
     request_type: ClassVar[str]
     response_type: ClassVar[str]
@@ -97,7 +100,7 @@ class StreamHandler(ABC):
         self.metadata = metadata
 
     def fail(self, error: Exception) -> None:
-        """See `Output`."""
+        """Close the connection after an unexpected exception. Errors of the log or the store are re-raised."""
         self.connection.fail(error)
 
     def on_message(self, data: bytes) -> None:
@@ -108,7 +111,7 @@ class StreamHandler(ABC):
             self.connection.finish(self.stream, *self.connection.encoding.decode_error_status(error))
 
     def send(self, name: str, revision: int, *values: Any) -> None:
-        """Send a message that begins with a header."""
+        """Send a response of the message type `name`: a `ResponseHeader` with `revision`, followed by `values`."""
         encoding = self.connection.encoding
         self.connection.send(self.stream, encoding.write(name, [encoding.header(revision), *values]))
 
@@ -117,9 +120,9 @@ class StreamHandler(ABC):
         """Handle a decoded request."""
 
     def on_half_close(self) -> None:
-        """Note that the client sends no more messages."""
+        """Handle the client's half-close: it will send no more messages on this stream."""
         return
 
     def end(self) -> None:
-        """Note that nothing more can be sent."""
+        """Clean up after the stream has ended for any reason. Nothing more can be sent on it."""
         return

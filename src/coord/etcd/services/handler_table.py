@@ -52,4 +52,4 @@ HANDLERS: Final[Mapping[str, type[StreamHandler]]] = {
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo": _Reflection,
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": _Reflection,
 }
-"""By the path of the method."""
+"""The handler class for each gRPC method, by the method's path."""

@@ -25,7 +25,7 @@ class HealthCheck(StreamHandler):
 
 
 class HealthWatch(StreamHandler):
-    """Reports the health once. It never changes until the connection ends."""
+    """Sends the health status once, and leaves the stream open. The status never changes during a connection."""
 
     request_type = "HealthCheckRequest"
     response_type = "HealthCheckResponse"

@@ -1,4 +1,4 @@
-"""`Lease.LeaseKeepAlive`. `unary` has the other calls of the Lease service."""
+"""The streaming call `Lease.LeaseKeepAlive`. The other calls of the Lease service are in `unary.py`."""
 
 from __future__ import annotations
 
@@ -14,16 +14,18 @@ from coord.protocol.ops import Method
 
 CROWD_CONNECTIONS: Final = 256
 _PAUSE_S_MIN: Final = 2.0
-"""A client that renews more often may be waiting for each answer."""
+"""A renewal is delayed for batching only if the previous one was at least this long ago. A client that renews more
+often may be blocking on each response."""
 _LEFT_S_MIN: Final = 5.0
-"""A lease with less time left needs all of it for a failover."""
+"""A renewal is delayed for batching only if the lease has at least this much time left. With less, the client needs all
+the remaining time to survive a failover."""
 
 
 class KeepAlive(StreamHandler):
     """Renews leases: one response for each request, in order.
 
-    A lone renewal wakes all members for a ReadIndex round. So in a crowd, periodic renewals with time to spare wait for
-    the links' next tick, and share a round.
+    Each renewal needs a ReadIndex round, which wakes all members. When the node has many connections, periodic renewals
+    that have time to spare are therefore delayed until the next timer tick, so that they share one round.
     """
 
     request_type = "LeaseKeepAliveRequest"
@@ -63,7 +65,7 @@ class KeepAlive(StreamHandler):
 
     def _renew(self, request: list[Any]) -> None:
         try:
-            # Each renewal is a use of the token.
+            # Look up the token for every renewal, so that it is validated again and its lifetime is extended.
             requester = self.connection.requester_for(self.metadata)
         except ApiError as error:
             self.connection.finish(self.stream, *status_of(error))

@@ -1,4 +1,4 @@
-"""`Snapshot`, `Defragment` and `MoveLeader` of the Maintenance service. `unary` has its other calls."""
+"""`Snapshot`, `Defragment` and `MoveLeader` of etcd's Maintenance service. Its other calls are in `unary.py`."""
 
 from __future__ import annotations
 
@@ -18,13 +18,14 @@ from coord.protocol.ops import Method
 
 _BLOB_BYTES: Final = 32 * KIB
 _SHA_BYTES: Final = 32
-"""The file ends with a SHA-256, which has a message of its own."""
+"""The size of the SHA-256 at the end of a snapshot file. The hash is sent in a separate message."""
 
 
 class Defragment(MultiStepCall):
-    """Waits for all compactions, and then repacks the store, which shrinks its file (S46).
+    """Waits for pending compactions to finish, and then repacks the store, which shrinks its file (S46).
 
-    Operators compact, defragment, and disarm NOSPACE. Their next write must then find the space.
+    To recover from NOSPACE, operators compact, defragment, and disarm the alarm. The space must be free when this call
+    returns, or their next write would fail again.
     """
 
     request_type = "DefragmentRequest"
@@ -34,7 +35,8 @@ class Defragment(MultiStepCall):
         node = self.connection.node
         node.logins.admit_root(self._login, "defragment")
         if node.has_leader:
-            # After this read, the node knows of each compaction that was acknowledged before the call.
+            # Do a linearizable read first, so that this member knows of every compaction that was acknowledged before
+            # this call.
             with suppress(Unavailable):
                 yield Request(Method.ALARM_LIST, [])
         is_free = trio.Event()
@@ -48,7 +50,7 @@ class Defragment(MultiStepCall):
 
 
 class MoveLeader(MultiStepCall):
-    """Transfers the leadership. As in etcd, only the leader takes this call."""
+    """Transfers the leadership. As in etcd, only the current leader accepts this call."""
 
     request_type = "MoveLeaderRequest"
     response_type = "MoveLeaderResponse"
@@ -63,7 +65,10 @@ class MoveLeader(MultiStepCall):
 
 
 class Snapshot(MultiStepCall):
-    """Sends the whole state in etcd's format. The node makes the file first, so a slow client holds up nobody."""
+    """Streams a snapshot of the whole store in etcd's file format.
+
+    The node writes the snapshot to a file first, so a slow client does not block anything else.
+    """
 
     request_type = "SnapshotRequest"
     response_type = "SnapshotResponse"
@@ -73,15 +78,16 @@ class Snapshot(MultiStepCall):
         backup = yield from _begin()
         size = 0
         while not size:
-            # The node holds this request while it makes the file.
+            # Poll until the snapshot has a size. This is no busy loop: the node delays each reply while it is writing
+            # the file.
             _, (_, size, _) = yield Request(Method.SNAPSHOT, [backup])
         yield from self._send(backup, size)
         self.connection.finish(self.stream, OK, "")
-        # A request for the end makes the node drop the backup.
+        # Requesting the offset at the end of the file tells the node that it can discard the backup.
         yield Request(Method.SNAPSHOT, [backup, size])
 
     def end(self) -> None:
-        """See `StreamHandler`. The backup is open between requests too."""
+        """Also end the requester, which releases the node's backup file even if no request is pending."""
         super().end()
         self._requester.end()
 
@@ -99,12 +105,16 @@ class Snapshot(MultiStepCall):
             while self.is_slow():
                 yield Wait(partial(self.connection.wait_for_capacity, self.stream), BACKUP_IDLE_S / 4)
                 if self.is_slow():
-                    # The node drops a backup that nobody asks for.
+                    # While the client is slow, touch the backup regularly, because the node discards a backup that is
+                    # idle for too long.
                     yield Request(Method.SNAPSHOT, [backup])
 
 
 def _begin() -> Steps[int]:
-    """Begin a backup with all acknowledged writes. Without a leader, it has what this member has, as in etcd."""
+    """Start a backup that includes all acknowledged writes, and return its id.
+
+    If there is no leader, back up this member's local state instead, as etcd does.
+    """
     try:
         _, (backup, *_) = yield Request(Method.SNAPSHOT, [0, 0, False, True])
     except Unavailable:
@@ -113,7 +123,7 @@ def _begin() -> Steps[int]:
 
 
 def _blobs(chunk: bytes, until_sha: int) -> Iterator[bytes]:
-    """Split a chunk of the file, also where its SHA-256 begins."""
+    """Split a chunk of the file into blobs for single messages. The trailing SHA-256 starts a new blob."""
     start = 0
     while start < len(chunk):
         stop = min(start + _BLOB_BYTES, until_sha) if start < until_sha else len(chunk)

@@ -1,7 +1,8 @@
-"""The base class of calls that need several requests to the node. Each is a generator that yields these requests.
+"""The base class of etcd calls that need several requests to the node.
 
-A reply of the node is only stored at first. The generator continues when the node's turn has ended, because only then
-can it send the next request.
+Such a call is written as a generator that yields its requests. When the node replies, the reply is only stored. The
+generator is resumed later, when the node flushes its output, because the next request cannot be submitted while the
+node is still processing.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ T = TypeVar("T")
 
 @frozen
 class Request:
-    """A request. The generator gets the revision and the result, or the error is raised in it."""
+    """A step that sends a request to the node. The `yield` returns `(revision, result)`, or raises the error."""
 
     code: int
     arguments: list[Any]
@@ -37,9 +38,10 @@ class Request:
 
 @frozen
 class AwaitChange:
-    """Waits for a change of these keys from a revision on. The generator gets its revision and its events.
+    """A step that waits until a key or range changes at revision `since` or later.
 
-    Of many it gets the first, and none if they are compacted. `CallerGone` is raised in it if the caller has gone.
+    The `yield` returns the first such revision and its events. The list of events is empty if they were compacted. The
+    `yield` raises `CallerGone` if the client has gone.
     """
 
     key: bytes
@@ -50,27 +52,31 @@ class AwaitChange:
 
 @frozen
 class Wait:
-    """Waits until a function returns, or the time is up. `CallerGone` is raised if the caller has gone."""
+    """A step that awaits `until()`, for at most `timeout_s`. The `yield` raises `CallerGone` if the client has gone."""
 
     until: Callable[[], Awaitable[object]]
     timeout_s: float = inf
 
 
 Steps = Generator[Request | AwaitChange | LockWait | Wait, tuple[int, Any], T]
-"""For a `LockWait`, the generator gets its last reply. `CallerGone` is raised in it if the caller has gone."""
+"""The generator that implements a multi-step call. Yielding a `LockWait` returns the node's final reply to that wait,
+or raises `CallerGone` if the client has gone."""
 
 
 class CallerGone(Exception):
-    """Nobody waits for the answer any more."""
+    """Raised inside `steps` when the client has cancelled the call or disconnected, or the call has otherwise ended."""
 
 
 class MultiStepCall(StreamHandler):
-    """Runs `steps`. When the caller has gone, the node drops all that they have begun, unless the call `cleans_up`."""
+    """A call that is implemented by the generator `steps`.
+
+    If the client goes away, the node cancels the call's pending requests, unless the class sets `cleans_up`.
+    """
 
     error_status = staticmethod(status_of)
     needs_login: ClassVar[bool] = True
     cleans_up: ClassVar[bool] = False
-    """True if the steps run to their end even without a caller, so that they can undo what they did."""
+    """True if `steps` keeps running after the client has gone, so that it can undo its earlier writes."""
 
     def __init__(self, connection: Connection, stream: int, metadata: Mapping[str, str]) -> None:
         super().__init__(connection, stream, metadata)
@@ -79,18 +85,20 @@ class MultiStepCall(StreamHandler):
         self._requester.activity = connection.activity
         self._requester.program = metadata.get("user-agent", "")[:PROGRAM_NAME_CHARACTERS_MAX]
         self._watcher: Requester | None = None
-        """For an `AwaitChange` or a `LockWait`. It ends with that step."""
+        """A temporary requester for the current `AwaitChange` or `LockWait` step. Ending it cancels the watch or the
+        wait in the node."""
         self._steps: Steps[None] | None = None
         self._outcome: tuple[Any, Exception | None] | None = None
-        """The result that the generator waits for."""
+        """The `(value, error)` with which to resume the generator next. None while the current step is still
+        pending."""
         self._wait_scope: trio.CancelScope | None = None
         self.is_gone = False
 
     @abstractmethod
     def steps(self, *request: Any) -> Steps[None]:
-        """Handle a request with these fields. If it raises an `ApiError`, that ends the call."""
+        """Implement the call, given the fields of its request. Raising `ApiError` ends the call with that error."""
 
-    # ---- for `steps`
+    # ---- helpers for `steps`
 
     def answer(self, revision: int, *values: Any) -> None:
         """Send the only response. Raises `CallerGone` if the caller has gone."""
@@ -104,7 +112,7 @@ class MultiStepCall(StreamHandler):
         if not self.is_gone and isinstance(error, ApiError):
             self.connection.finish(self.stream, *self.error_status(error))
 
-    # ---- the caller
+    # ---- events from the client
 
     def on_request(self, request: list[Any]) -> None:
         if self._steps is None:
@@ -122,7 +130,7 @@ class MultiStepCall(StreamHandler):
             self._outcome = None, CallerGone()
             self._resume()
 
-    # ---- the node
+    # ---- callbacks from the node
 
     def flush(self) -> None:
         self._resume()
@@ -133,7 +141,8 @@ class MultiStepCall(StreamHandler):
 
     def _resume(self) -> None:
         assert self._steps is not None
-        # If a request is refused at once, its reply arrives during `_perform`.
+        # Loop, because a step can complete immediately: if the node refuses a request, the reply arrives during
+        # `_perform`.
         while self._outcome is not None:
             (answer, error), self._outcome = self._outcome, None
             if self._watcher is not None:
@@ -163,7 +172,8 @@ class MultiStepCall(StreamHandler):
         else:
             connection = self.connection
             self._watcher = Requester(connection.node, connection.metrics, self, self._on_notification, self._login)
-            # With `fragment`, a revision of any size is no more than its first fragment here.
+            # The last argument enables `fragment`. Only the first fragment of a revision is used, which bounds the
+            # memory however large the revision is.
             arguments = [step.key, step.range_end, step.since, 0, step.only_deletes, False, False, False, True]
             self._watcher.request(Method.WATCH_CREATE, arguments, self._on_watch_created)
 

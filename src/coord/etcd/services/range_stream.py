@@ -1,6 +1,6 @@
-"""`KV.RangeStream`: a range at one revision, in chunks, as fast as its client reads.
+"""`KV.RangeStream`: sends a range at one revision in chunks, as fast as its client reads.
 
-The chunks, merged, are the response of `KV.Range`. Only the last has the header, `more` and `count`.
+Merging the chunks gives the response of `KV.Range`. Only the last chunk has the header, `more` and `count`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _FIRST_CHUNK_KEYS: Final = 10
 
 
 class RangeStream(StreamHandler, OnLargeReply):
-    """Asks the node for a view of the range, and sends that."""
+    """Serves `KV.RangeStream`: asks the node for a read view of the range, and streams its keys in chunks."""
 
     request_type = "RangeRequest"
     response_type = "RangeStreamResponse"
@@ -43,7 +43,8 @@ class RangeStream(StreamHandler, OnLargeReply):
             return
         try:
             _check(request)
-            # The connection drops the requesters of tokens that have nothing open.
+            # Look up the requester again. The connection may have discarded the one from `__init__`, because it had no
+            # open request.
             self._requester = self.connection.requester_for(self.metadata)
         except ApiError as error:
             self.connection.finish(self.stream, *status_of(error))
@@ -71,7 +72,7 @@ class RangeStream(StreamHandler, OnLargeReply):
 
 
 def _check(arguments: list[Any]) -> None:
-    """Refuse what etcd refuses. A program that works here then works there too."""
+    """Refuse the options that etcd's `RangeStream` does not support, so that programs stay portable to etcd."""
     request = parse_range(arguments)
     if request.sort_order and not is_in_key_order(request):
         raise Unimplemented("RangeStream does not support custom sort orders")
@@ -80,7 +81,7 @@ def _check(arguments: list[Any]) -> None:
 
 
 class _Chunks(LargeResponse):
-    """Sends each slice as a message of its own. So no size is needed in advance, and each record is read once."""
+    """Sends a range as many separate messages. No total size is needed in advance, so each record is read only once."""
 
     async def _send(self) -> None:
         assert self._view is not None
@@ -95,9 +96,10 @@ class _Chunks(LargeResponse):
 
 
 def _messages(encoding: Encoding, view: View) -> Iterator[bytes | None]:
-    """Yield the encoded chunks. None is a pause."""
+    """Yield the encoded `RangeStreamResponse` messages. Yield None where the caller should let other tasks run."""
     slices = view.slices(*view.ranges[0])
-    # A chunk is held back until the next one exists, because the last one has more fields.
+    # Hold back each chunk until the next one exists, because the last chunk must also carry the header, `more` and
+    # `count`.
     held = b""
     keys_max = _FIRST_CHUNK_KEYS
     while True:

@@ -11,7 +11,7 @@ from coord.etcd.status import NOT_FOUND, OK
 
 
 def _with_imports(file: File, files: Mapping[str, File]) -> dict[str, bytes]:
-    """Return a file and all that it imports. A program would ask for these next."""
+    """Return the descriptors of `file` and of all that it imports, by name, which saves the client further requests."""
     found = {file.name: file.data}
     for name in file.dependencies:
         found |= _with_imports(files[name], files)
@@ -19,7 +19,10 @@ def _with_imports(file: File, files: Mapping[str, File]) -> dict[str, bytes]:
 
 
 def _answer(request: list[Any], files: Mapping[str, File]) -> list[Any]:
-    """Return the four possible parts of the answer: files, extensions, services, error."""
+    """Answer a reflection request.
+
+    Return the four `oneof` fields (files, extensions, services, error), one of them set.
+    """
     _, name, symbol, _, extended, services = request
     if services is not None:
         return [None, None, [[[one] for file in files.values() for one in file.services]], None]
@@ -33,7 +36,10 @@ def _answer(request: list[Any], files: Mapping[str, File]) -> list[Any]:
 
 
 class Reflection(StreamHandler):
-    """Answers requests of server reflection. A subclass supplies `files`, which describe this service too."""
+    """Serves gRPC server reflection.
+
+    A subclass supplies `files`, the descriptors of all services including this one.
+    """
 
     files: ClassVar[Callable[[], Mapping[str, File]]]
 

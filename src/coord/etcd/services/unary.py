@@ -1,6 +1,6 @@
-"""The table of etcd's unary calls that map to one request of coord, with the translation both ways.
+"""The table of etcd's unary calls that map to a single coord request, with the translation in both directions.
 
-The requests and results are those of coord.cddl.
+`protocol/coord.cddl` defines the layout of coord's requests and results.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ _GET_ALARMS: Final = 0
 
 @frozen
 class UnaryCall:
-    """One method: its messages, and the translation of requests and results.
+    """Describes one unary gRPC method: its message types, and how to translate its requests and results.
 
-    `request` returns the `Op` of a write or the `Method` of another request, and its arguments. `answer` returns the
-    values of the response after its header, or is None if there are none.
+    `request` converts etcd's request to coord's `Op` (for a write) or `Method`, with its arguments. `answer` converts
+    coord's result to the response's fields after the header. If `answer` is None, the response is empty.
     """
 
     request_type: str
@@ -44,15 +44,15 @@ class UnaryCall:
     answer: Callable[[Any], Message] | None
     has_revision: bool = True
     answer_to: Callable[[Message, Any], Message] | None = None
-    """Replaces `answer` if that depends on the request."""
+    """Used instead of `answer` if the response also depends on the request. It takes the request and the result."""
 
     def bound_to(self, request: Message) -> UnaryCall:
-        """Return what translates the result of this request."""
+        """Return a `UnaryCall` whose `answer` translates the result of this particular `request`."""
         return self if self.answer_to is None else evolve(self, answer=partial(self.answer_to, request))
 
 
 def key_value(record: Message) -> Message:
-    """Convert a record of coord to a `KeyValue`."""
+    """Convert a coord record to the fields of etcd's `KeyValue`, which has value and lease in the opposite order."""
     key, create_revision, mod_revision, version, lease, value = record
     return [key, create_revision, mod_revision, version, value, lease]
 
@@ -62,7 +62,10 @@ def _optional(record: Message | None) -> Message | None:
 
 
 def _trimmed(values: Message, least: int) -> Message:
-    """Remove default values at the end. The request means the same, and is read faster."""
+    """Drop trailing default values, but keep the first `least`.
+
+    The shorter request is equivalent, and faster to parse.
+    """
     if not any(values[least:]):
         return values[:least]
     end = len(values)
@@ -74,7 +77,7 @@ def _trimmed(values: Message, least: int) -> Message:
 # ---- transactions
 
 _OPERANDS: Final = (3, 4, 5, 6, 7)
-"""The index of a compare's operand, by `CompareTarget`: version, create, mod, value, lease."""
+"""For each `CompareTarget` (version, create, mod, value, lease), the position of its operand in a `Compare` message."""
 
 
 def _compare(compare: Message) -> Message:
@@ -84,7 +87,8 @@ def _compare(compare: Message) -> Message:
     operand = compare[_OPERANDS[target]]
     if operand is None:
         if any(compare[3:8]):
-            # S42: etcd compares with zero instead, so a forgotten target lets the wrong branch run.
+            # S42: the operand belongs to a different target. etcd would silently compare with zero, so forgetting to
+            # set `target` would run the wrong branch. Refuse that instead.
             name = ENUMS["CompareTarget"][target]
             raise InvalidArgument(f"coord: a compare of {name} has the operand of another target: set its target")
         operand = b"" if target == 3 else 0
@@ -112,7 +116,7 @@ def _transaction(request: Message) -> Message:
 
 def _txn(request: Message) -> tuple[int, Message]:
     arguments = _transaction(request)
-    # A transaction that only reads needs no entry of the log.
+    # A read-only transaction is served as a read, without an entry in the Raft log.
     return _READ_TXN if only_ranges(arguments) else _TXN, arguments
 
 
@@ -147,7 +151,7 @@ def _delete_result(result: Any) -> Message:
     return [deleted, list(map(key_value, records))]
 
 
-# ---- the others
+# ---- alarms, members and status
 
 
 def _alarm(request: Message) -> tuple[int, Message]:
@@ -160,7 +164,7 @@ def _alarm(request: Message) -> tuple[int, Message]:
 
 
 def _alarms(request: Message, result: Any) -> Message:
-    """Return the alarms of the member and the type that a request names. 0 stands for all."""
+    """Build the `alarms` of an `AlarmResponse`. For GET, filter by the request's member and type, where 0 means all."""
     action, member, alarm = request
     if action == _GET_ALARMS:
         result = [one for one in result if member in (0, one[0]) and alarm in (0, one[1])]
@@ -179,7 +183,10 @@ _NO_DOWNGRADE: Final = [False, ""]
 
 
 def _status_error(text: str) -> str:
-    """Return etcd's form of an error in a status. Tools compare these texts, and parse the member of an alarm."""
+    """Convert an item of the status's `errors` to etcd's wording, with the member id of an alarm in decimal.
+
+    Tools compare these texts exactly, and parse the member id.
+    """
     if kind_of(text) is Kind.NO_LEADER:
         return NO_LEADER
     return re.sub(r"^memberID:([0-9a-f]+)", lambda found: f"memberID:{int(found[1], 16)}", text)
@@ -194,7 +201,8 @@ def _status(result: Any) -> Message:
         index,
         term,
         applied,
-        # Tools for etcd may take a member with any error for unhealthy.
+        # Leave out warnings about client certificates, because etcd's tools may treat a member with any error as
+        # unhealthy.
         [_status_error(text) for text in errors if kind_of(text) is not Kind.CLIENT_CERTIFICATE],
         in_use,
         is_learner,
@@ -205,7 +213,7 @@ def _status(result: Any) -> Message:
 
 
 def _trimmed_request(code: int) -> Callable[[Message], tuple[int, Message]]:
-    """Return a function that makes a request with this code. Its arguments are the fields of the message."""
+    """Return a translator that passes a message's fields, without trailing defaults, as the arguments of `code`."""
     least = SHAPES[code].required
     return lambda request: (int(code), _trimmed(request, least))
 
@@ -218,7 +226,7 @@ def _nothing(result: Any) -> Message:
 
 
 def _plain_request(code: int) -> Callable[[Message], tuple[int, Message]]:
-    """Return a function that makes a request with this code. Its arguments are the fields of the message."""
+    """Return a translator that passes a message's fields unchanged as the arguments of the request `code`."""
     return lambda request: (int(code), request)
 
 
@@ -346,4 +354,4 @@ UNARY_CALLS: Final[Mapping[str, UnaryCall]] = {
     ),
     **_AUTH_CALLS,
 }
-"""By the path of the method."""
+"""The translation of each unary gRPC method, by the method's path."""

@@ -34,18 +34,19 @@ from coord.node.watches.watcher import Watch
 from coord.protocol.ops import Method, Notification
 
 EVENTS_JOINED_BYTES: Final = MIB
-"""A message gets no further revision above this size. Many clients refuse messages above 4 MiB."""
+"""Events of consecutive revisions are merged into one `WatchResponse` until it exceeds this size. Many clients refuse
+messages above 4 MiB."""
 _SENT_AT_ONCE_BYTES: Final = 256 * KIB
 _NO_ID: Final = -1
 _EVENTS: Final = 7
-"""The index of the events in a `WatchResponse`."""
+"""The position of the field `events` in the value list of a `WatchResponse`."""
 _AUTH_ERRORS: Final = {Kind.PERMISSION_DENIED: PermissionDenied, Kind.LOGIN_ENDED: Unauthenticated}
-"""The reasons that cancel only one watch. The others of its stream go on."""
+"""The auth errors that cancel only the affected watch. The other watches on its stream continue."""
 _CUT: Final = "coord: a watch ended in the middle of a large revision: watch again"
 
 
 class _WatchRequester(Requester):
-    """A `Sink` that writes large revisions itself."""
+    """A `Requester` with a `write_revision` callback, through which the node lets the stream send large revisions."""
 
     __slots__ = ("write_revision",)
 
@@ -54,22 +55,23 @@ class _WatchRequester(Requester):
 
 @define
 class _Create:
-    """A request to create a watch, until its response is queued. `reply` is the node's."""
+    """A pending request to create a watch. `reply` holds the node's reply until earlier creates are answered."""
 
     start: int
     is_local: bool
-    """True if the node needs no ReadIndex round for it."""
+    """True if the node can create this watch from its local state, without a ReadIndex round."""
     reply: tuple[int, Any, ApiError | None] | None = None
 
 
 class WatchStream(StreamHandler):
-    """The watches of one stream. Each stream has its own watch ids, so it needs its own `Requester`.
+    """Serves the watches of one stream. Watch ids are per stream, so each stream needs its own `Requester`.
 
-    Each watch has messages of its own. They are made only while the stream is not slow, because one event for 100 000
-    watches could take all memory.
+    Every watch gets its own response messages. They are encoded lazily, only while the stream is not backed up, because
+    one event for 100 000 watches could otherwise exhaust the memory.
 
-    Requests take effect in order, because clients match the responses by that. The node keeps the order only among
-    creates of one kind. So these are passed on together, and any other request waits until they are answered.
+    Requests must take effect in order, because clients match responses to requests by their order. The node preserves
+    the order only among creates of the same kind: those that need a ReadIndex round, or those that do not. Consecutive
+    creates of one kind are therefore submitted together, and any other request waits until they are answered.
     """
 
     request_type = "WatchRequest"
@@ -86,20 +88,24 @@ class WatchStream(StreamHandler):
         self._ids: list[int] = []
         self._revision = 0
         self._events: list[Message] = []
-        """The events for these watches at the next flush."""
+        """The events collected for the watches in `_ids`. They are sent as one message per watch at the next flush."""
         self._event_bytes = 0
         self._backlog: deque[Iterator[bytes]] = deque()
-        """Messages that wait while the stream is slow."""
+        """Responses that are held back by back pressure. Each item is an iterator that encodes its messages on
+        demand."""
         self._starts: dict[int, int] = {}
-        """By watch: the lowest revision that its progress may name."""
+        """For each watch id, the lowest revision that a progress notification for that watch may report."""
         self._is_writing = False
-        """True during a large revision. Nothing may come between its parts, or Go's client drops some of them."""
+        """True while a large revision is being sent. No other message may come between its fragments, or Go's client
+        would drop some of them."""
         self._is_in_message = False
-        """True while a message has only some of its parts."""
+        """True while a response message has been started with `begin_message`, but not finished."""
         self._end_reason = ""
-        """Why the stream ends at the next flush. Not at once: the node may be going through its watches."""
+        """If set, the stream is ended with this error text at the next flush. It is not ended immediately, because the
+        node may be iterating over its watches."""
         self._requests: deque[list[Any]] = deque()
-        """They wait for `_creates`, or for the end of a large revision. A cancel could not end its message."""
+        """Client requests that are waiting for the pending `_creates`, or for a large revision to be sent completely. A
+        cancel must wait too, because it cannot interrupt a half-sent message."""
         self._request_bytes = 0
         self._creates: deque[_Create] = deque()
 
@@ -119,7 +125,7 @@ class WatchStream(StreamHandler):
             self._handle(request)
 
     def _is_next(self, request: list[Any]) -> bool:
-        """Return True if a request cannot overtake those that the node has."""
+        """Return True if `request` can be submitted now without overtaking the pending creates."""
         create = request[0]
         return not self._creates or (create is not None and self._is_local(create[2]) == self._creates[-1].is_local)
 
@@ -130,10 +136,11 @@ class WatchStream(StreamHandler):
         key, range_end, start, progress_notify, filters, prev_kv, watch_id, fragment = request
         self._creates.append(create := _Create(start, self._is_local(start)))
         try:
-            # As in etcd, a token that is not valid refuses one watch, not the stream. Clients then log in again.
+            # As in etcd, an invalid token fails only this watch, not the whole stream. Clients then log in again.
             self._requester.login = self.connection.requester_for(self.metadata).login
             if unknown := set(filters) - {0, 1}:
-                # S42: etcd skips it, and sends the events that the client did not want.
+                # S42: refuse an unknown filter. etcd silently ignores it, and sends events that the client did not
+                # want.
                 raise InvalidArgument(f"coord: unknown watch filter {min(unknown)}")
         except ApiError as error:
             self._on_create_reply(create, self.connection.node.revision, None, error)
@@ -142,7 +149,8 @@ class WatchStream(StreamHandler):
         self._requester.request(Method.WATCH_CREATE, arguments, partial(self._on_create_reply, create))
 
     def _on_create_reply(self, create: _Create, revision: int, result: Any, error: ApiError | None) -> None:
-        # A refusal can come at once, before the replies to earlier creates.
+        # Send the responses in the order of the requests. A refusal can arrive immediately, before the replies to
+        # earlier creates.
         create.reply = revision, result, error
         while self._creates and (reply := self._creates[0].reply) is not None:
             self._on_created(self._creates.popleft().start, *reply)
@@ -166,11 +174,13 @@ class WatchStream(StreamHandler):
     def _on_created(self, start: int, revision: int, result: Any, error: ApiError | None) -> None:
         if error is None:
             watch_id, first = result
-            # As in etcd, not even the revision before a given start: older clients resume at the one they are told.
+            # As in etcd, a watch with an explicit start revision gets no progress below it, not even `start - 1`. Older
+            # clients resume at exactly the revision that was reported.
             self._starts[watch_id] = start or first - 1
             self._respond(revision, [watch_id], True)
         elif error.code is Code.UNAVAILABLE:
-            # Clients try another member after this. An ordinary error would end the watch for good.
+            # End the whole stream with UNAVAILABLE, so that the client retries on another member. Cancelling just this
+            # watch would end it permanently.
             self.connection.finish(self.stream, UNAVAILABLE, self._why_ended(error.text))
         else:
             self._respond(revision, [_NO_ID], True, True, 0, _reason(error))
@@ -186,7 +196,8 @@ class WatchStream(StreamHandler):
 
     def _on_progress_reply(self, revision: int, result: Any, error: ApiError | None) -> None:
         if error is None:
-            # S40: a client takes this answer for all watches of the stream. Like etcd, give none if one starts later.
+            # S40: the client applies this progress response to all watches of the stream. Like etcd, send none if any
+            # watch starts after the reported revision.
             self._starts = {watch_id: start for watch_id, start in self._starts.items() if start > result}
             if not self._starts:
                 self._respond(result, [_NO_ID])
@@ -214,19 +225,26 @@ class WatchStream(StreamHandler):
             self._send_canceled(0, ids, 0, _reason(error(rest[0])))
         else:
             self._queue_events()
-            # If the stream ends, the client resumes elsewhere. If only the watch were cancelled with a reason, the
-            # client would end it.
+            # End the whole stream, so that the client resumes its watches on another member. If only the watch were
+            # cancelled with a reason, the client would give it up.
             self._end_reason = self._why_ended(rest[0])
 
     def _why_ended(self, reason: str) -> str:
-        """Go's client gives up its watches after `NO_LEADER`, so only a caller that has asked for it gets that text."""
+        """Return the error text with which to end the stream.
+
+        Go's client abandons its watches after `NO_LEADER`, so that text is sent only to a client that required a
+        leader.
+        """
         text = status_of(Unavailable(reason)).text
         if kind_of(reason) is Kind.NO_LEADER and not needs_leader(self.metadata):
             return f"coord: {reason.removeprefix('etcdserver: ')}: watch through another member"
         return text
 
     def _queue_events(self) -> None:
-        """Send the events of several revisions in one message. etcd does so too, and clients read them faster."""
+        """Queue the collected events, possibly of several revisions, as one message per watch.
+
+        etcd merges revisions too, and clients read merged messages faster.
+        """
         if self._events:
             events, self._events, self._event_bytes = self._events, [], 0
             self._queue(self.connection.encoding.events(self._revision, self._ids, events))
@@ -279,7 +297,7 @@ class WatchStream(StreamHandler):
         return None
 
     def _write_whole(self, watch_id: int, revision: int, fragments: Callable[[], Iterator[Fragment]]) -> Steps:
-        """Write one message in parts. gRPC needs its size first, so the fragments are read twice."""
+        """Send a large revision as one message, in parts. gRPC needs the size first, so the events are read twice."""
         connection = self.connection
         head, tail = self._around_events(revision, watch_id, is_fragment=False)
         size = len(head) + len(tail)
@@ -294,7 +312,8 @@ class WatchStream(StreamHandler):
                     connection.begin_message(self.stream, size, is_answer=False)
                 before = connection.encoding.separator if self._is_in_message else head
                 connection.send_part(self.stream, before + self._translated(fragment))
-                # It stays so if these steps are closed.
+                # If the watch ends and this generator is closed, the flag deliberately stays set. `flush` then sees the
+                # half-sent message and ends the stream.
                 self._is_in_message = True
             yield True
         if self._is_in_message:
@@ -304,7 +323,7 @@ class WatchStream(StreamHandler):
         return None
 
     def _around_events(self, revision: int, watch_id: int, *, is_fragment: bool) -> tuple[bytes, bytes]:
-        """Return what a message has before and after its events."""
+        """Return the encoded bytes of a `WatchResponse` that come before and after its events."""
         encoding = self.connection.encoding
         head = encoding.write(
             self.response_type, [encoding.header(revision), watch_id, False, False, 0, "", is_fragment]
@@ -324,7 +343,7 @@ class WatchStream(StreamHandler):
         events = _events(decode_trusted(array_head(fragment.count) + fragment.events()))
         return self.connection.encoding.items(self.response_type, _EVENTS, events)
 
-    # ---- the requester's output
+    # ---- the `Output` interface for this stream's requester
 
     def flush(self) -> None:
         self._queue_events()
@@ -339,7 +358,7 @@ class WatchStream(StreamHandler):
         if self._is_writing or self._is_in_message or self._end_reason or self._backlog:
             return True
         if self._requests and not self._creates:
-            return True  # or the next large revision would begin before these requests
+            return True  # let the queued requests run before the next large revision starts
         return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
 
 
