@@ -1,16 +1,15 @@
 """One memory budget for the buffers of all clients of a node, like `maxmemory-clients` of Redis.
 
-Each link reports what it holds: incomplete messages, and output that its client has not read. The more all hold
-together, the harder the node reacts:
+Each link reports how many bytes it buffers: partly received messages, and output that its client has not read. The
+larger the total, the harder the node reacts:
 
-| above | the node |
-| --- | --- |
-| half of the limit | collects no large reply, and closes connections that make no progress |
-| the limit | takes every client for a slow one: watchers and ranges wait |
-| 1.5 times the limit | closes connections at once, because requests and the replies to writes cannot wait |
+- Above half of the limit, it builds no large reply in memory, and closes connections that make no progress.
+- Above the limit, it treats every client as a slow reader, so watchers and range reads wait.
+- Above 1.5 times the limit, it closes connections immediately, because incoming requests and the replies to writes
+  cannot be held back.
 
-A connection makes progress when it holds less than before. So bytes that trickle into a message that never ends are no
-progress.
+A connection makes progress when its buffers shrink. A client that trickles bytes into a message that never ends
+therefore makes no progress.
 """
 
 from __future__ import annotations
@@ -29,39 +28,43 @@ _STALL_TICKS: Final = ticks(CLIENT_BUFFERS_STALL_S)
 
 
 class Holder(Protocol):
-    """A link, as the budget sees it."""
+    """The part of a link's interface that `BufferBudget` needs to flush or evict the link."""
 
     peer: str
 
     def send_buffered(self) -> None:
-        """Give the socket what it takes now."""
+        """Write as much buffered output as the socket accepts without blocking."""
 
     def abort(self) -> None:
-        """Drop the link and its buffers, and report that it holds nothing."""
+        """Drop the connection, free its buffers, and report a size of zero to the budget."""
 
 
 class _Held(NamedTuple):
     size_bytes: int
     since: int
-    """The tick of the last progress, or of the first byte."""
+    """The timer tick at which the link's buffers last shrank. If they never did, the tick at which it began to
+    buffer."""
     has_progressed: bool
 
 
 @define(eq=False)
 class BufferBudget:
-    """Adds up what links hold. `on_evicted(peer, held_bytes, total_bytes)` is called for each one that it closes."""
+    """Adds up the bytes that client links buffer, and evicts links when the total is too large.
+
+    `on_evicted(peer, held_bytes, total_bytes)` is called for each link that is closed for that reason.
+    """
 
     on_evicted: Callable[[str, int, int], None]
     limit_bytes: int = CLIENT_BUFFERS_BYTES_MAX
     total_bytes: int = field(default=0, init=False)
     is_tight: bool = field(default=False, init=False)
-    """True above half of the limit."""
+    """True while `total_bytes` is above half of `limit_bytes`."""
     is_full: bool = field(default=False, init=False)
-    """True above the limit."""
+    """True while `total_bytes` is above `limit_bytes`."""
     _held: dict[Holder, _Held] = field(factory=dict, init=False)
 
     def update(self, link: Holder, size_bytes: int) -> None:
-        """Note that `link` now holds `size_bytes`. This can close any link."""
+        """Record that `link` now buffers `size_bytes`. If the total is too large, this may evict any link."""
         timer = current_link_timer()
         before = self._held.pop(link, None) or _Held(0, timer.tick, False)
         if size_bytes >= before.size_bytes:
@@ -73,25 +76,32 @@ class BufferBudget:
         self.is_full = self.total_bytes > self.limit_bytes
         if self.is_tight:
             timer.add(self)
-        # This cannot wait for the timer: a crowd sends hundreds of megabytes between two ticks.
+        # Evict now instead of at the next timer tick: many clients together can send hundreds of megabytes between two
+        # ticks.
         if size_bytes > before.size_bytes and self.total_bytes > self.limit_bytes * 3 // 2:
             self._evict(sorted(self._large_holders(), key=self._eviction_order), self.total_bytes - self.limit_bytes)
 
     def on_tick(self, tick: int) -> None:
-        """Close the stalled links that hold the most, while the budget is tight."""
+        """Evict the stalled links with the largest buffers, while the total is above half of the limit."""
         for link in tuple(self._held):
-            # A socket becomes writable only when a third of its buffer is free, which takes a slow reader long.
+            # Try to write now, so that a slow reader's progress is noticed. The kernel reports a socket as writable
+            # only when a third of its buffer is free, which can take a long time.
             link.send_buffered()
         stalled = [link for link, held in self._held.items() if tick - held.since > _STALL_TICKS]
         stalled.sort(key=lambda link: -self._held[link].size_bytes)
         stalled_bytes = sum(self._held[link].size_bytes for link in stalled)
-        # Links that hold little together are not the cause, so they stay.
+        # Stalled links may keep a quarter of the limit between them. Below that, they are not the cause of the
+        # shortage.
         self._evict(stalled, min(self.total_bytes - self.limit_bytes // 2, stalled_bytes - self.limit_bytes // 4))
         if not self.is_tight:
             current_link_timer().remove(self)
 
     def _large_holders(self) -> list[Holder]:
-        """Return all links but the smallest. These hold little together, so to close them would not help."""
+        """Return the links that are worth evicting.
+
+        The smallest links, which together buffer at most a quarter of the limit, are left out, because closing them
+        would free little memory.
+        """
         links = sorted(self._held, key=lambda link: self._held[link].size_bytes)
         totals = list(accumulate(self._held[link].size_bytes for link in links))
         return links[bisect_right(totals, self.limit_bytes // 4) :]

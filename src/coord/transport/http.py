@@ -1,7 +1,10 @@
-"""Routes a new connection by its first request: to a WebSocket, to gRPC, to etcd's JSON, or to a plain HTTP answer.
+"""Routes a new connection by its first request: to a WebSocket, gRPC, etcd's JSON API, or a plain HTTP response.
 
-A client is not trusted before the handshake. It has little time and space, and must name a host and an origin that are
-allowed.
+A client is not trusted before the handshake is complete. The handshake has a short timeout and a size limit, and its
+`Host` and `Origin` headers must be allowed ones.
+
+In this module, a "page" is a plain HTTP response, such as a health check or a file of the web UI. A "head" is the
+request line with the headers.
 """
 
 from __future__ import annotations
@@ -37,12 +40,12 @@ _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\n"
 _UNAVAILABLE: Final = 14
 _READ_BYTES: Final = 4096
 _NO_METHOD: Final = tuple(bytes((byte,)) for byte in range(256) if not chr(byte).isalpha() or byte > 127)
-"""No method begins with these bytes. So TLS (0x16) and other wrong protocols are refused at once, not after a
-timeout."""
+"""The bytes that no HTTP method can start with. They let the server reject TLS (0x16) and other wrong protocols at the
+first byte, instead of after a timeout."""
 _HEALTH: Final = ("/livez", "/readyz", "/health")
 _TLS_HANDSHAKE: Final = b"\x16"
 _ABSOLUTE: Final = re.compile(r"(?:http|ws)s?://([^/?]*)(.*)", re.IGNORECASE)
-"""The target of a request from a client that takes this server for its proxy."""
+"""Matches a request target that is a full URL. A client sends that form when it takes this server for its proxy."""
 _ENCODED: Final = re.compile(r"%([0-9A-Fa-f]{2})")
 _UNRESERVED: Final = re.compile(r"[A-Za-z0-9._~-]")
 _KEY: Final = re.compile(rb"\r\nSec-WebSocket-Key: ([A-Za-z0-9+/]{22}==)\r\n", re.IGNORECASE)
@@ -51,9 +54,10 @@ _ANY_KEY: Final = "key"
 
 @frozen
 class HttpRequest:
-    """A request.
+    """The method, target and headers of an HTTP request.
 
-    Header names are in lower case. Characters of the path are decoded if that does not change its meaning.
+    Header names are in lower case. Percent-encoded characters in the path are decoded where that does not change its
+    meaning.
     """
 
     method: str
@@ -74,13 +78,15 @@ class HttpResponse:
 
 Handler = Callable[[HttpRequest, str], Awaitable[HttpResponse]]
 CheckKey = Callable[[str, bytes, str], Awaitable[None]]
-"""Answers the request of a peer within a timeout of its own, or raises `RefusedError`."""
+"""A callback `(common_name, key, peer)` that checks a client's certificate, and raises `RefusedError` to reject it. The
+callback must enforce its own timeout."""
 AnswerPlain = Callable[[HttpRequest], HttpResponse | None]
-"""Answers a request on a link, or returns None if it is a call of the API."""
+"""A callback that answers a plain HTTP request, such as a health check, on an established connection. It returns None
+if the request is a call of etcd's JSON API, which the link then handles itself."""
 
 
 class PageLink(WebSocketLink):
-    """A WebSocket that a page of this server has opened."""
+    """A WebSocket that was opened by this server's own web UI, according to its `Origin` header."""
 
     __slots__ = ()
 
@@ -122,7 +128,7 @@ def _host_names(values: Iterable[str]) -> frozenset[str]:
 
 
 def _is_same_origin(request: HttpRequest, *schemes: str) -> bool:
-    """Return True if `Origin` names the request's own host and port, with one of `schemes`."""
+    """Return True if the `Origin` header has the same host and port as the `Host` header, and one of `schemes`."""
     scheme, _, authority = request.headers.get("origin", "").lower().partition("://")
     if scheme not in schemes:
         return False
@@ -136,7 +142,11 @@ def _ignore(*_: object) -> None:
 
 @frozen
 class AllowedNames:
-    """The names that a certificate must have. An empty set allows all. `flags` is how the two settings begin."""
+    """Allow-lists for the host names and the common name in the other side's certificate.
+
+    An empty set allows every name. `flags` is the common prefix of the two command-line flags that set the lists, for
+    use in error messages.
+    """
 
     hosts: frozenset[str] = field(default=frozenset(), converter=_host_names)
     common_names: frozenset[str] = frozenset()
@@ -155,14 +165,14 @@ class AllowedNames:
 
 @define
 class Router:
-    """Decides what becomes of a new connection.
+    """Reads a new connection's first request, and then turns the connection into a link, or answers and closes it.
 
     `hosts` are the names that a `Host` header may have, besides localhost, IP addresses and `certified_hosts`. `"*"`
-    allows any. `origins` are the allowed `Origin` headers, with `"*"` for any. `hint` is added to the refusal of a
-    client that asks for another subprotocol.
+    allows any. `origins` are the allowed `Origin` headers, with `"*"` for any. `hint` is added to the error message for
+    a client that asks for another subprotocol.
 
-    `answer` handles plain requests. `on_refused(peer, status, reason)` and `on_answered(peer, path, status)` are called
-    for each connection that does not become a link, unless the other side just hangs up.
+    `answer` handles plain HTTP requests. `on_refused(peer, status, reason)` and `on_answered(peer, path, status)` are
+    called for each connection that does not become a link, unless the other side just hangs up.
     """
 
     subprotocol: str
@@ -175,41 +185,49 @@ class Router:
     on_refused: Callable[[str, int, str], None] = _ignore
     on_answered: Callable[[str, str, int], None] = _ignore
     http2: Callable[[socket.socket, bytes, AnswerPlain], Link] | None = None
-    """Makes a link from a socket with HTTP/2 and the bytes received so far. Without it, HTTP/2 gets only pages."""
+    """Creates the link for an HTTP/2 connection from its socket and the bytes received so far. If None, gRPC calls are
+    refused, and HTTP/2 clients get only plain responses such as health checks."""
     accepts_http2: bool = True
-    """If False, HTTP/2 gets no handshake. gRPC clients then avoid this address, as if its port were closed."""
+    """If False, HTTP/2 connections are refused before the HTTP/2 handshake. gRPC clients then avoid this address, as if
+    its port were closed."""
     api: Callable[[socket.socket, bytes, AnswerPlain], Link] | None = None
-    """Makes a link from a socket with calls over HTTP/1.1, like `http2`."""
+    """Creates the link for an HTTP/1.1 connection that calls etcd's JSON API. It takes the same arguments as
+    `http2`."""
     is_api: Callable[[str], bool] = lambda _: False
-    """Returns True for the path of such a call."""
+    """Returns True if a URL path belongs to etcd's JSON API."""
     tls: Callable[[], ssl.SSLContext] | None = None
-    """Returns the settings for the next connection that speaks TLS. Without it, TLS is refused."""
+    """Returns the SSL context for each new TLS connection. If None, TLS connections are refused."""
     certified_hosts: Callable[[], Iterable[str]] = tuple
     """Returns the names in this server's certificate, which may be replaced at any time."""
     allows_plain: bool = True
     """If False, connections without TLS are refused."""
     requires_certificate: bool = False
-    """If True, a client without a certificate gets only the pages for health checks."""
+    """If True, a client that presents no TLS certificate can only reach the health check endpoints."""
     waives_certificate: Callable[[], bool] = lambda: False
-    """Returns True while `requires_certificate` does not apply."""
+    """Returns True while `requires_certificate` is suspended, so that clients without a certificate are accepted."""
     handlers: Mapping[str, Handler] = field(factory=dict)
-    """By path, for requests whose answers take time. They are served only by TLS, as a connection's first request."""
+    """Async handlers by URL path, for requests that take time to answer. They are used only over TLS, and only for the
+    first request of a connection."""
     allowed: AllowedNames = field(factory=AllowedNames)
     check_key: CheckKey | None = None
-    """Gets the common name and the key of each certificate, and the peer. Whom it refuses gets not even a page."""
+    """Checks each client certificate, given its common name, the hash of its public key, and the peer's address. A
+    client that it rejects gets no service at all, not even health checks."""
     why_full: Callable[[str, bool], str] = lambda peer, is_native: ""
-    """Why a peer gets no link, or an empty string. `is_native` means `subprotocol`. Pages are still answered."""
+    """Returns the reason why the server has no capacity for another link from `peer`, or an empty string if it has.
+    `is_native` is True for a WebSocket with coord's own protocol. Plain requests, such as health checks, are answered
+    even when the server is full."""
     has_page: bool = False
-    """If True, the server's own origin is allowed too. Its WebSockets become `PageLink`s."""
+    """True if this server serves the web UI. Requests from the server's own origin are then allowed, and WebSockets
+    from that origin become `PageLink`s."""
     lets_page_call: bool = False
-    """If True, that origin may also make the calls of `is_api`."""
+    """If True, the web UI (that is, the server's own origin) may also call etcd's JSON API."""
     timeout_s: float = HANDSHAKE_TIMEOUT_S
-    """For the handshake, and then for each `PROGRESS_BYTES` of a page."""
+    """The timeout for the handshake. While a plain HTTP response is sent, it restarts after every `PROGRESS_BYTES`."""
 
     async def route(self, sock: socket.socket) -> Link | None:
-        """Return the link that `sock` becomes, or None if it was answered and closed.
+        """Turn `sock` into a link and return it. Return None if the request was answered or refused instead.
 
-        If it is cancelled, it closes the socket.
+        Unless a link is returned, the socket is closed, even if the call is cancelled.
         """
         link: Link | None = None
         peer = peer_name(sock)
@@ -220,7 +238,7 @@ class Router:
             if scope.cancelled_caught:
                 self.on_refused(peer, 408, "no complete request in time")
         except (BrokenPipeError, ConnectionResetError):
-            pass  # a starting kube-apiserver gives up dozens of its dials, and nothing is wrong
+            pass  # not worth reporting: a starting kube-apiserver abandons dozens of connection attempts
         except OSError as error:
             self.on_refused(peer, 0, error.strerror or str(error))
         finally:
@@ -229,7 +247,10 @@ class Router:
         return link
 
     async def _start_tls(self, sock: socket.socket) -> tuple[socket.socket, bytes]:
-        """Return the socket, with TLS if the other side speaks it, and what has arrived on it."""
+        """Do the TLS handshake if the client starts one.
+
+        Return the socket to use, and any data already read from it.
+        """
         if self.tls is None:
             return sock, b""
         await trio.lowlevel.wait_readable(sock)
@@ -282,7 +303,11 @@ class Router:
         await _send_and_close(sock, b"")
 
     async def _route_http2(self, sock: socket.socket, received: bytes) -> Link | None:
-        """Make a link. A client that gets none may still ask for one page, as over HTTP/1.1."""
+        """Return a link for an HTTP/2 connection, or answer one request and return None if the link is refused.
+
+        Unless its key was rejected, a refused client can still make one plain request such as a health check, as it can
+        over HTTP/1.1.
+        """
         if not self.accepts_http2:
             raise RefusedError(505, "this port takes only HTTP/1.1 now")
         has_pages = False
@@ -301,7 +326,8 @@ class Router:
     async def _answer_one_stream(
         self, sock: socket.socket, received: bytes, refusal: RefusedError, has_pages: bool
     ) -> None:
-        # A request that is too large would get that error, in place of the refusal.
+        # Allow messages of a reasonable size, although they are discarded. With a lower limit, the client would get a
+        # "message too large" error instead of the real reason for the refusal.
         server = Http2Server(message_bytes_max=HTTP_HEAD_BYTES_MAX, streams_max=1)
         is_answered = False
         while received:
@@ -323,8 +349,13 @@ class Router:
             received = await _read_some(sock)
 
     def _upgrade(self, sock: socket.socket, request: HttpRequest, received: bytes) -> Link:
-        """Accept a WebSocket. A library would parse the request again, which is a third of the cost of a new client."""
-        # Either scheme: behind a proxy that ends TLS, the page has `https` on a plain socket, and `origins` allows it.
+        """Accept a WebSocket handshake, and return the link.
+
+        The response is built by hand, because a library would parse the request again, which is a third of the cost of
+        a new client.
+        """
+        # Accept both schemes: behind a proxy that terminates TLS, the web UI's origin is `https` although this socket
+        # is plain. That origin has already been checked against `origins`.
         is_page = self.has_page and _is_same_origin(request, "http", "https")
         return (PageLink if is_page else WebSocketLink)(
             sock,
@@ -337,7 +368,10 @@ class Router:
         )
 
     def _answer_later(self, sock: socket.socket, request: HttpRequest) -> HttpResponse | None:
-        """Answer a request that is not the first head of HTTP/1.1. Return None if it is a call."""
+        """Answer a plain request that arrives over HTTP/2, or on an established HTTP/1.1 link.
+
+        Return None if the request is an allowed call of etcd's JSON API, which the link handles itself.
+        """
         try:
             self._check_request(request, sock)
         except RefusedError as error:
@@ -376,23 +410,24 @@ class Router:
     def _check_host_and_origin(self, request: HttpRequest, sock: socket.socket) -> None:
         """Refuse requests that a foreign web page sends through the browser of a user.
 
-        A page cannot forge `Origin`. If its host name was rebound to this server's address, `Host` still has that name.
-        An IP address cannot be rebound, and that of a balancer in front is not known here.
+        A page cannot forge `Origin`. After a DNS rebinding attack, `Host` still has the attacker's host name, so
+        unknown names are refused. Any IP address is accepted as `Host`, because an address cannot be rebound, and the
+        address of a load balancer in front of this server is not known here.
         """
         origin = request.headers.get("origin")
         if origin is not None and origin not in self.origins and "*" not in self.origins:
             self._check_own_origin(request, sock)
         host = request.headers.get("host")
-        if host is None or "*" in self.hosts:  # h11 allows this only for HTTP/1.0, which browsers do not use
+        if host is None or "*" in self.hosts:  # h11 accepts a missing Host only in HTTP/1.0, which browsers do not use
             return
         if not self._is_own_host(host):
             raise RefusedError(403, f"host {host!r} is not this server's: see --host-whitelist")
 
     def _check_own_origin(self, request: HttpRequest, sock: socket.socket) -> None:
-        """Refuse an origin unless it is that of this server's page.
+        """Raise `RefusedError` unless the request's origin is this server's own web UI.
 
-        A foreign page whose name was rebound has an origin equal to its host too. So the host must be known by name:
-        `"*"` in `hosts` is not enough.
+        After a DNS rebinding attack, a foreign page also has an `Origin` that equals its `Host`. The host must
+        therefore be a known name of this server: `"*"` in `hosts` is not enough.
         """
         refusal = f"origin {request.headers['origin']!r} is not allowed here"
         if not self.has_page or not _is_same_origin(request, "https" if isinstance(sock, TlsSocket) else "http"):
@@ -431,7 +466,7 @@ def check_handshake(request: HttpRequest) -> None:
 
 
 def handshake_answer(key: str, subprotocol: str) -> bytes:
-    """Return the answer that opens a WebSocket. `subprotocol` may be empty."""
+    """Return the HTTP 101 response that accepts a WebSocket handshake. `subprotocol` may be empty."""
     chosen = f"Sec-WebSocket-Protocol: {subprotocol}\r\n" if subprotocol else ""
     return (
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -440,10 +475,11 @@ def handshake_answer(key: str, subprotocol: str) -> bytes:
 
 
 def _parse(head: bytes) -> HttpRequest:
-    """Return the request that a head makes. Raises `RefusedError`."""
+    """Parse a request line and headers into an `HttpRequest`. Raises `RefusedError` if they are malformed."""
     if (key := _KEY.search(head)) is None:
         return _parse_uncached(head)
-    # The handshakes of a crowd differ only in their keys, and parsing is a seventh of what each costs.
+    # When many clients connect at once, their WebSocket handshakes differ only in `Sec-WebSocket-Key`. Parsing is a
+    # seventh of the cost of a new connection, so the parse is cached with a placeholder for the key.
     alike = _parse_cached(head[: key.start(1)] + _ANY_KEY.encode() + head[key.end(1) :])
     if alike.headers.get("sec-websocket-key") != _ANY_KEY:
         return _parse_uncached(head)
@@ -466,7 +502,7 @@ _parse_cached: Final = lru_cache(maxsize=16)(_parse_uncached)
 
 
 def request_of(event: h11.Request) -> HttpRequest:
-    """Convert a request of h11. Raises `RefusedError`."""
+    """Convert an h11 request to an `HttpRequest`. Raises `RefusedError` for a bad HTTP version or target."""
     if event.http_version not in (b"1.0", b"1.1"):
         raise RefusedError(505, "HTTP/1.1 is spoken here")
     headers: dict[str, str] = {}
@@ -482,12 +518,12 @@ def request_of(event: h11.Request) -> HttpRequest:
         if not absolute[1] or "@" in absolute[1]:
             raise RefusedError(400, "the target of the request names no host, or a user")
     if event.http_version == b"1.0":
-        headers.pop("upgrade", None)  # RFC 9110 §7.8
+        headers.pop("upgrade", None)  # RFC 9110 §7.8: ignore Upgrade in HTTP/1.0
     return _request(event.method.decode("ascii"), target, headers)
 
 
 def request_of_stream(event: Requested) -> HttpRequest:
-    """Convert a request of HTTP/2."""
+    """Convert the headers of an HTTP/2 request to an `HttpRequest`."""
     return _request(event.method, event.target, dict(event.headers))
 
 
@@ -497,7 +533,10 @@ def _request(method: str, target: str, headers: dict[str, str]) -> HttpRequest:
 
 
 def _decode_unreserved(encoded: re.Match[str]) -> str:
-    """Decode a character if that does not change the path (RFC 3986 §6.2.2.2). An encoded slash stays."""
+    """Decode a percent-encoded character, unless that could change the path's meaning (RFC 3986 §6.2.2.2).
+
+    For example, an encoded slash stays encoded.
+    """
     character = chr(int(encoded[1], 16))
     return character if _UNRESERVED.fullmatch(character) else encoded[0]
 
@@ -509,7 +548,7 @@ def _tokens(value: str) -> list[str]:
 def is_upgrade(request: HttpRequest) -> bool:
     """Return True if the request asks for a WebSocket.
 
-    `Connection` must name `Upgrade`, or it was meant for a proxy.
+    The `Connection` header must list `Upgrade`. Otherwise the `Upgrade` header was meant for a proxy, and is ignored.
     """
     upgrade, connection = (_tokens(request.headers.get(name, "").lower()) for name in ("upgrade", "connection"))
     return "websocket" in upgrade and "upgrade" in connection
@@ -527,7 +566,7 @@ def _headers_of(response: HttpResponse, *more: tuple[str, str]) -> list[tuple[st
 
 
 def respond_on(server: Http2Server, request: Requested, response: HttpResponse) -> None:
-    """Answer a request of HTTP/2, which has no header `Upgrade`."""
+    """Send `response` on the HTTP/2 stream of `request`, without any `Upgrade` header, which HTTP/2 forbids."""
     server.begin_response(
         request.stream, response.status, (one for one in _headers_of(response) if one[0] != "Upgrade")
     )
@@ -537,10 +576,10 @@ def respond_on(server: Http2Server, request: Requested, response: HttpResponse) 
 
 
 def _encode(response: HttpResponse, head: bytes) -> bytes:
-    """Return the answer to the request that begins with `head`.
+    """Serialize `response` as HTTP/1.1. `head` is the start of the request, and shows whether its method is `HEAD`.
 
-    Each connection serves one request, and the answer says so. If a health check reused a connection that is just being
-    closed, it would take the node for dead.
+    The connection is closed after one response, and `Connection: close` announces that. Otherwise a health checker
+    might reuse a connection that is just being closed, and conclude that the node is dead.
     """
     is_upgrade_named = any(name == "Upgrade" for name, _ in response.headers)
     connection = "Connection", "close, upgrade" if is_upgrade_named else "close"
@@ -553,9 +592,12 @@ def _encode(response: HttpResponse, head: bytes) -> bytes:
 
 
 async def _send_and_close(sock: socket.socket, data: bytes) -> None:
-    """Send the last data, and wait briefly until the other side has read it. A reset would lose it."""
+    """Send the final data, half-close the socket, and wait briefly until the other side closes too.
+
+    Closing the socket with unread input would reset the connection, and the client could lose the response.
+    """
     await write_all(sock, data)
-    # The other side may have hung up already. That is no second reason for a refusal.
+    # The other side may have hung up already. Ignore that error, so that `route` does not report it as another refusal.
     with suppress(OSError), trio.move_on_after(CLOSE_TIMEOUT_S):
         sock.shutdown(socket.SHUT_WR)
         while await _read_some(sock):
@@ -563,7 +605,7 @@ async def _send_and_close(sock: socket.socket, data: bytes) -> None:
 
 
 async def _read_some(sock: socket.socket) -> bytes:
-    """Return the next bytes, or none at the end of the stream."""
+    """Wait for data on the socket and return it. Return empty bytes at the end of the stream."""
     while True:
         await trio.lowlevel.wait_readable(sock)
         with suppress(BlockingIOError):

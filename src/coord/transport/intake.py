@@ -1,10 +1,10 @@
-"""Handles what a client sends in turns, so that one read with thousands of requests holds up nobody else.
+"""Processes a client's input in time slices ("turns"), so that a burst of requests does not block other clients.
 
-Nearly every read is handled at once, within the poller's call. If the time is up first, the task of the link does the
-rest. Meanwhile the link is not read, so nothing piles up. Such links take their turns one at a time, so that a crowd
-of them pauses the loop no longer than one.
+Nearly every read is processed completely inside the poller's callback. If the time slice runs out first, the link's own
+task processes the rest in further slices. The link is not read meanwhile, so no input piles up. Such links take their
+slices one at a time, so many of them stall the event loop no longer than a single one does.
 
-A decoded message can take thirty times the memory of its bytes. So large messages are handled one after the other.
+A decoded message can take thirty times as much memory as its bytes, so only one large message is processed at a time.
 """
 
 from __future__ import annotations
@@ -22,15 +22,19 @@ from coord.transport.link import Link, LinkClosed
 LARGE_MESSAGE_BYTES: Final = 16 * SHORT_MESSAGE_BYTES
 
 Steps = Iterator["float | Steps | None"]
-"""Work that yields None where it may pause, or the seconds for which it must.
+"""A generator that does work in steps. It yields None where it may be paused, or a number of seconds for which it must
+be paused.
 
-For a message above `LARGE_MESSAGE_BYTES`, it yields the steps of that message, and goes on when these have run.
-"""
+For a message above `LARGE_MESSAGE_BYTES`, it yields a nested generator that processes this message, and it is resumed
+when the nested one has finished."""
 
 
 @define
 class _Unfinished(Exception):
-    """Ends `Link.deliver`, and so the reading."""
+    """Raised when a time slice ends with work left.
+
+    It propagates out of `Link.deliver`, which stops reading the link.
+    """
 
     steps: Steps
     waits_for: float | Steps
@@ -38,16 +42,21 @@ class _Unfinished(Exception):
 
 @define
 class _Turns:
-    """What the links of one event loop share."""
+    """The state that all links of one event loop share, so that they take their time slices one at a time."""
 
     lock: trio.Lock = field(factory=trio.Lock)
     large_lock: trio.Lock = field(factory=trio.Lock)
-    """Held from the first step of a large message to the last. Its holder never waits for its client."""
+    """Held while a large message is processed, so that only one is in memory in decoded form. The holder never waits
+    for its client, so a slow client cannot block the others."""
     busy_until: float = float("-inf")
-    """A turn has just used up its time. Until then, long reads wait for a turn of their own."""
+    """Set to a time shortly ahead whenever a time slice runs out. Until that time, a large read is not processed
+    immediately, but queues for a time slice of its own."""
 
     def turn(self, steps: Steps, done: Callable[[], None], deadline: float = 0.0) -> None:
-        """Run steps until the time is up. Raises `_Unfinished` if some are left."""
+        """Run `steps` for one time slice, and then call `done`.
+
+        Raises `_Unfinished` if the time runs out, or if a step asks to wait.
+        """
         for waits_for in steps:
             now = trio.current_time()
             deadline = deadline or now + INTAKE_TURN_S
@@ -59,12 +68,12 @@ class _Turns:
         done()
 
     async def next_turn(self, steps: Steps, done: Callable[[], None]) -> None:
-        """Wait for a turn, and take it."""
+        """Wait until no other link is using a time slice, and then run `steps` for one slice."""
         async with self.lock:
             self.turn(steps, done, trio.current_time() + INTAKE_TURN_S)
 
     async def run_large(self, steps: Steps, done: Callable[[], None]) -> None:
-        """Wait for earlier large messages, and run all steps of this one in turns."""
+        """Wait until earlier large messages are finished, and then run all `steps` of this message, slice by slice."""
         async with self.large_lock:
             while True:
                 with suppress(_Unfinished):
@@ -75,15 +84,19 @@ _TURNS: Final[trio.lowlevel.RunVar[_Turns | None]] = trio.lowlevel.RunVar("coord
 
 
 def run_at_once(steps: Steps) -> None:
-    """Run steps without a pause."""
+    """Run all `steps`, including nested ones, to the end, ignoring any pauses that they ask for."""
     for waits_for in steps:
         if isinstance(waits_for, Iterator):
             run_at_once(waits_for)
 
 
 async def read_in_turns(link: Link, steps_for: Callable[[list[bytes]], Steps], done: Callable[[], None]) -> LinkClosed:
-    """Run the steps for the messages of each read until the link ends, and return how. `done` ends each turn."""
-    # A message that waits for its turn must go with its link, because the budget no longer counts it.
+    """Process the link's incoming messages in time slices until the link closes, and return why it closed.
+
+    `steps_for` returns the work for the messages of one read. `done` is called at the end of each slice.
+    """
+    # Cancel the processing when the link is aborted. That frees any message that still waits for a time slice, whose
+    # memory the buffer budget no longer counts.
     with trio.CancelScope() as scope:
         link.on_abort = scope.cancel  # type: ignore[misc]  # `Link` has no slots, its subclasses do
         return await _read(link, steps_for, done)

@@ -1,7 +1,8 @@
 """The interface between protocols and connections.
 
-A link carries whole messages in order, in both directions. Sending never waits: data is buffered until the other side
-takes it. A sender of much data checks `buffered_bytes`. Receiving waits, and reports the end of the link.
+A link carries whole messages in order, in both directions. Sending never blocks: data is buffered until the other side
+reads it, so code that sends a lot must check `buffered_bytes`. Receiving blocks until a message arrives, and raises
+`LinkClosed` when the link has ended.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from coord.reasons import Reason, code_of
 from coord.transport.budget import BufferBudget
 
 ROUND_TRIP_INTERVAL_S: Final = 5.0
-"""A link that measures round trips pings so often."""
+"""The interval between the pings of a link that measures its round-trip time."""
 
 CLOSE_NORMAL: Final = 1000
 CLOSE_GOING_AWAY: Final = 1001
 CLOSE_PROTOCOL_ERROR: Final = 1002
 CLOSE_UNSUPPORTED: Final = 1003
 CLOSE_ABNORMAL: Final = 1006
-"""Never sent. It means that there was no close message."""
+"""This close code is never sent. It means that the connection ended without a close message."""
 CLOSE_INVALID_DATA: Final = 1007
 CLOSE_POLICY: Final = 1008
 CLOSE_TOO_BIG: Final = 1009
@@ -36,11 +37,16 @@ CLOSE_RESTART: Final = 1012
 CLOSE_TRY_LATER: Final = 1013
 
 COALESCE_BYTES: Final = 16 * 1024
-"""Messages up to this size together are sent with one system call. Joining more would cost more than it saves."""
+"""Messages are joined and sent with one system call if their total size is at most this. Copying more data would cost
+more than the extra system calls."""
 
 
 class LinkEnd(Enum):
-    """How a link ended. For S10, the end of a stream is a sign that the process died, and silence is not."""
+    """How a link ended.
+
+    Fast elections (S10) need the distinction: a closed connection suggests that the other process died, but silence
+    does not.
+    """
 
     LOCAL = "local"
     """This side closed it."""
@@ -49,15 +55,15 @@ class LinkEnd(Enum):
     BROKEN = "broken"
     """A reset, or the end of the stream without a close message."""
     SILENT = "silent"
-    """Given up: pings were not answered, or the other side took no data."""
+    """This side gave up, because its pings were not answered, or because the other side stopped reading."""
     MISUSED = "misused"
-    """The other side broke the protocol. A close message has said so."""
+    """The other side violated the protocol, and this side has sent it a close message with the reason."""
 
 
 class LinkClosed(CoordError):
     """The link has ended. `code` and `reason` are those of RFC 6455 §7.4, and `end` says how it ended.
 
-    `silent_ms` is for how long pings went unanswered, if that ended it.
+    If the link was closed for unanswered pings, `silent_ms` is how long the other side was silent.
     """
 
     def __init__(self, code: int, reason: str, end: LinkEnd, silent_s: float | None = None) -> None:
@@ -70,7 +76,7 @@ class LinkClosed(CoordError):
 
 
 class TlsFailed(ConnectionError):
-    """The two sides do not agree on TLS, or the files for it cannot be read."""
+    """The TLS handshake failed, or the certificate and key files for it cannot be read."""
 
     def __init__(self, text: str, cause: ConnectionCause = ConnectionCause.CERTIFICATE_REFUSED) -> None:
         super().__init__(text)
@@ -80,9 +86,10 @@ class TlsFailed(ConnectionError):
 class LinkFailed(CoordError):
     """A link could not be opened. The message has the address and the reason.
 
-    `is_refused` is True if the host answered, but nobody listens there (S10). `status` is the HTTP status of a refused
-    handshake, or 0. `is_unanswered` is True if the host accepted the connection, but no process answered the handshake.
-    `has_hung_up` is True if it closed that connection instead.
+    `is_refused` is True if the host refused the connection, because no process listens on the port (S10). `status` is
+    the HTTP status of a rejected handshake, or 0. `is_unanswered` is True if the host accepted the connection, but no
+    process answered the handshake. `has_hung_up` is True if the host accepted the connection and then closed it without
+    an answer.
     """
 
     def __init__(
@@ -105,7 +112,7 @@ class LinkFailed(CoordError):
 
 @frozen
 class PingTimeouts:
-    """A silent link is pinged after `idle_s`, and given up after `give_up_s` (S30)."""
+    """A link is pinged after `idle_s` seconds of silence, and closed after `give_up_s` seconds of silence (S30)."""
 
     idle_s: float = PING_IDLE_S
     give_up_s: float = PING_TIMEOUT_S
@@ -119,9 +126,9 @@ MessageHandler = Callable[[list[bytes]], None]
 
 
 class Link(ABC):
-    """A message link. One task receives, and any code on the loop may send.
+    """A connection that carries whole messages. Only one task may receive, but any code on the event loop may send.
 
-    Its owner closes it, with `async with link:` or `await link.aclose()`.
+    The link's owner must close it, with `async with link:` or `await link.aclose()`.
     """
 
     __slots__ = ()
@@ -133,11 +140,12 @@ class Link(ABC):
     closed: LinkClosed | None
     """How the link ended, or None while it is open."""
     budget: BufferBudget | None = None
-    """What counts the link's buffers. Only a node's links to its clients have one."""
+    """The memory budget that this link's buffers count against. Only a node's links to its clients have a budget."""
     on_abort: Callable[[], None] | None = None
-    """Called when a link over a socket is dropped. Its owner must free what it holds for the link."""
+    """A callback for when the link's socket is closed. The link's owner must then free any memory that it holds for the
+    link."""
     on_partial: Callable[[], None] | None = None
-    """Called when more of a message has arrived, but not its end."""
+    """A callback for when more bytes of a message have arrived, but the message is still incomplete."""
 
     @property
     def names(self) -> frozenset[str] | None:
@@ -172,31 +180,34 @@ class Link(ABC):
     @property
     @abstractmethod
     def buffered_bytes(self) -> int:
-        """How many sent bytes the other side has not taken yet."""
+        """How many bytes were passed to `send`, but are still buffered because the other side has not accepted them."""
 
     def is_receiving(self) -> bool:
-        """Return whether a message has arrived in part."""
+        """Return True if a message has started to arrive but is not complete yet."""
         return False
 
     def peek(self, size_bytes: int) -> bytes:
-        """Return the start of a node's message that has arrived in part, or nothing if it is not known."""
+        """Return the first bytes of a partly received message from a node, or empty bytes if they are not available."""
         return b""
 
     def count_waiting(self, size_bytes: int) -> None:  # noqa: B027  # only links over sockets are counted
-        """Report to the budget that the protocol above the link holds back `size_bytes` of output."""
+        """Report to the memory budget that the layer above this link has `size_bytes` of output queued."""
 
     def measure_round_trips(self, observe: Callable[[float], None]) -> None:  # noqa: B027  # only peers' links do
-        """Ping the other side every few seconds, and pass the seconds until each answer to `observe`."""
+        """Ping the other side every few seconds, and pass each round-trip time, in seconds, to `observe`."""
 
     def pong(self) -> None:  # noqa: B027  # HTTP/2 has window updates instead
-        """Tell the other side, unasked, that this one lives. Its ping may wait behind much data (S45)."""
+        """Send an unsolicited pong, to show the other side that this side is alive.
+
+        The other side's own ping may be stuck behind a large amount of data that it is sending (S45).
+        """
 
     @abstractmethod
     def send(self, message: bytes) -> None:
         """Send a message without waiting.
 
-        After the end of the link, this does nothing, and the receiving task gets the error. If too much is buffered,
-        the link is closed.
+        If the link has already ended, this does nothing, and only the receiving task sees the error. If the send buffer
+        exceeds its limit, the link is closed.
         """
 
     def send_many(self, messages: Sequence[bytes]) -> None:
@@ -212,10 +223,10 @@ class Link(ABC):
         """
 
     async def deliver(self, handle: MessageHandler, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
-        """Pass the messages of each read to `handle` until the link ends, and return how. Raises what it raises.
+        """Call `handle` with the messages of each read until the link ends, and return why it ended.
 
-        If more than `pause_bytes` wait to be sent, nothing is read until half of them are gone. So a peer that does not
-        read its answers cannot send more requests.
+        Exceptions from `handle` propagate. If more than `pause_bytes` are waiting to be sent, reading pauses until the
+        buffer has drained to half of that. A peer that does not read its responses therefore cannot send more requests.
         """
         try:
             while True:
@@ -231,7 +242,10 @@ class Link(ABC):
         """Return the next message. This is slower than `recv_many`, and is for handshakes and tests."""
 
     async def recv_short(self, bytes_max: int) -> bytes:
-        """Return the first message of an unknown caller. A link over a socket ends if it is longer."""
+        """Return the first message of a peer that is not identified yet.
+
+        A link over a socket is closed if that message is longer than `bytes_max`.
+        """
         return await self.recv()
 
     @abstractmethod
@@ -240,7 +254,7 @@ class Link(ABC):
 
     @abstractmethod
     def close(self, code: int = CLOSE_NORMAL, reason: str = "") -> None:
-        """Send a close message after the sent data, without waiting. The receiving task gets `LinkClosed`."""
+        """Queue a close message behind the buffered data, without waiting. The receiving task gets `LinkClosed`."""
 
     @abstractmethod
     def abort(self) -> None:
@@ -248,7 +262,7 @@ class Link(ABC):
 
     @abstractmethod
     async def aclose(self, code: int = CLOSE_NORMAL, reason: str = "") -> None:
-        """Close the link, and wait briefly until the sent data is gone. If it is cancelled, it aborts."""
+        """Close the link, and wait briefly until the buffered data is sent. If cancelled, abort the link."""
 
     async def __aenter__(self) -> Self:
         return self

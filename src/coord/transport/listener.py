@@ -1,7 +1,8 @@
 """Opens listening sockets and accepts connections.
 
-A new connection costs the loop up to a millisecond, as much as a hundred requests. So a crowd waits in the kernel's
-queue, and comes in a few at a time, with pauses for the clients that are there.
+A new connection costs the event loop up to a millisecond, as much as a hundred requests. When many clients connect at
+once, they therefore wait in the kernel's accept queue and are accepted in small batches. The pauses between batches
+leave time for the clients that are already connected.
 """
 
 from __future__ import annotations
@@ -19,19 +20,23 @@ from attrs import define
 
 _BACKLOG: Final = 4096
 _CROWD: Final = 16
-"""If fewer wait, there are no pauses. A program that connects for each request keeps its speed."""
+"""Accepting is throttled only when at least this many connections are queued. A program that opens a new connection for
+each request is therefore not slowed down."""
 _RATE_MIN: Final = 200
-"""So many connections a second come in at least."""
+"""Even when throttled, at least this many connections are accepted per second."""
 _WAIT_S: Final = 3.5
-"""A long queue moves so fast that its last one waits this long. Clients give up after five seconds."""
+"""The accept rate is raised so that the last connection in a long queue waits at most about this long. Clients give up
+after five seconds."""
 _BATCH_MIN: Final = 4
-"""They share a timer and the passes of the loop. More would keep other clients waiting."""
+"""Queued connections are accepted this many at a time, so that they share the cost of one sleep and of the event loop's
+iterations. Larger batches would delay the clients that are already connected."""
 _BATCH_MAX: Final = 16
 _QUEUE_LENGTH: Final = struct.Struct("24xI")
-"""In Linux's `tcp_info` of a listening socket."""
+"""Extracts the length of the accept queue from the `tcp_info` struct that Linux returns for a listening socket."""
 _PAUSE_S: Final = 0.1
 _PAUSE_MAX_S: Final = 1.0
-"""Pauses while the process has no descriptors or memory. Connections wait in the kernel meanwhile."""
+"""The longest backoff between attempts to accept while the process is out of file descriptors or memory. New
+connections wait in the kernel's queue meanwhile."""
 _EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC))
 _ADDRESS_MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT))
 
@@ -39,8 +44,8 @@ _ADDRESS_MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT))
 def listen(host: str | None, port: int) -> list[socket.socket]:
     """Return listening sockets for all addresses of `host`, with the same port. With port 0, the kernel chooses it.
 
-    None stands for the wildcards of both address families. Addresses that this machine lacks are skipped if there is
-    another, for example `::1` without IPv6. Raises `OSError`, and then leaves nothing open.
+    A `host` of None means the IPv4 and IPv6 wildcard addresses. An address that this machine lacks, such as `::1`
+    without IPv6, is skipped as long as another address works. Raises `OSError`, and then leaves no socket open.
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     sockets: list[socket.socket] = []
@@ -61,7 +66,10 @@ def listen(host: str | None, port: int) -> list[socket.socket]:
 
 
 def listen_unix(path: str) -> socket.socket:
-    """Return a listening Unix socket. It replaces that of a dead process, and no other file. Raises `OSError`."""
+    """Return a Unix socket that listens at `path`. Raises `OSError`.
+
+    A stale socket file left by a dead process is replaced. Any other existing file is left alone.
+    """
     if Path(path).is_socket():
         with socket.socket(socket.AF_UNIX) as probe:
             probe.setblocking(False)
@@ -92,7 +100,8 @@ async def accept_all(
 ) -> None:
     """Pass each connection to `on_accept`, until cancelled. `on_accept` then owns the socket, which is non-blocking.
 
-    If the process or the host has no descriptors or memory left, it calls `on_pause(why, seconds)`, waits and goes on.
+    If the process or the host runs out of file descriptors or memory, call `on_pause(why, seconds)`, and retry after
+    that many seconds.
     """
     pause_s = _PAUSE_S
     while True:
@@ -107,11 +116,12 @@ async def accept_all(
                 pause_s = min(2 * pause_s, _PAUSE_MAX_S)
             elif listener.fileno() < 0:
                 raise
-            # Any other error concerns one connection, which was closed before it was accepted.
+            # Any other error affects only a single connection, which was closed before it was accepted, so keep
+            # accepting.
 
 
 async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
-    """Accept connections until none waits. Raises `OSError`."""
+    """Accept connections, at a throttled rate, until the kernel's queue is empty. Raises `OSError`."""
     count = 1
     throttle = AcceptThrottle()
     while True:
@@ -128,7 +138,10 @@ async def _accept_queued(listener: socket.socket, on_accept: Callable[[socket.so
 
 @define
 class AcceptThrottle:
-    """The rate at which queued connections are accepted. It is even, so that a crowd does not begin with a burst."""
+    """Limits the rate at which queued connections are accepted.
+
+    The rate is steady from the start, so that a flood of new connections does not begin with a burst.
+    """
 
     _longest: int = 0
     _next_at: float = 0.0
@@ -138,7 +151,7 @@ class AcceptThrottle:
         return 1 / max(_RATE_MIN, self._longest / _WAIT_S)
 
     def pause_s(self, waiting: int, now: float) -> float:
-        """Return how long to leave the loop to others, if so many connections wait."""
+        """Return how many seconds to pause before accepting more, given that `waiting` connections are queued."""
         if waiting < _CROWD:
             self._longest = 0
             self._next_at = now
@@ -149,14 +162,14 @@ class AcceptThrottle:
         return max(0.0, self._next_at - now)
 
     def due(self, now: float) -> int:
-        """Return how many connections to accept now. A slow loop has to accept more."""
+        """Return how many connections to accept now. The batch is larger if a busy event loop has fallen behind."""
         count = min(_BATCH_MIN + int(max(0.0, now - self._next_at) / self._each_s), _BATCH_MAX)
         self._next_at += count * self._each_s
         return count
 
 
 def _queue_length(listener: socket.socket) -> int:
-    """Return how many connections wait, or 0 if the system does not say."""
+    """Return how many connections are in the kernel's accept queue, or 0 if the system does not report that."""
     if sys.platform != "linux" or listener.family == socket.AF_UNIX:
         return 0
     (waiting,) = _QUEUE_LENGTH.unpack(listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size))
@@ -164,7 +177,7 @@ def _queue_length(listener: socket.socket) -> int:
 
 
 def _prepare(sock: socket.socket) -> bool:
-    """Set the options of a connection. Return False if it is closed already."""
+    """Set the socket options of an accepted connection. Return False if the connection is already closed."""
     try:
         sock.setblocking(False)
         if sock.family != socket.AF_UNIX:

@@ -16,17 +16,19 @@ Addresses = list[Address]
 """The result of `socket.getaddrinfo`."""
 
 DESCRIPTORS: Final = socket if IS_WINDOWS else os
-"""Has `dup` and `close` for the file of a lookup. Windows can wait only for sockets, which `os` does not know there."""
+"""The module whose `dup` and `close` work on the file descriptor of a `Lookup`. On Windows that descriptor is a socket,
+because only sockets can be waited for there, and the functions of `os` do not accept sockets."""
 _LIBRARIES: Final = ("coord.transport", "socket", "websockets")
 _pending: Final[dict[tuple[str, int], Lookup]] = {}
-"""Lookups in progress. Others join them, so a silent name server blocks one thread for each host, not for each call."""
+"""The DNS lookups in progress, by host and port. Later callers share a pending lookup, so an unresponsive name server
+blocks one thread per host instead of one per call."""
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:
-    """Return True if a network error was really raised by a signal handler.
+    """Return True if what looks like a network error was really raised by a signal handler.
 
-    Python can run such a handler at any time, for example one that raises `TimeoutError` as a time limit. That error
-    must reach the program. Its traceback has frames of other modules.
+    Python can run a signal handler at any time, for example one that raises `TimeoutError` to enforce a time limit.
+    Such an error must not be swallowed. It is recognized by traceback frames from outside the networking modules.
     """
     trace = error.__traceback__
     while trace is not None:
@@ -37,7 +39,7 @@ def _is_from_signal_handler(error: BaseException) -> bool:
 
 
 def address_of(host: str, port: int) -> Addresses:
-    """Return the address if `host` is one, or an empty list if it is a name."""
+    """Return a `getaddrinfo`-style result if `host` is a literal IP address, or an empty list if it is a name."""
     for family, more in ((socket.AF_INET, ()), (socket.AF_INET6, (0, 0))):
         try:
             socket.inet_pton(family, host)
@@ -50,13 +52,13 @@ def address_of(host: str, port: int) -> Addresses:
 
 
 def numeric(found: Address) -> tuple[str, int]:
-    """Return the IP address and the port in a result of `socket.getaddrinfo`, with the scope of a link-local one."""
+    """Return the IP address and port of a `getaddrinfo` result. A link-local IPv6 address includes its `%scope`."""
     host, port, *more = found[4]
     return (f"{host}%{more[1]}" if more and more[1] and "%" not in host else host), port
 
 
 class Lookup:
-    """The lookup of a name. Its file becomes readable when it is done, and `result` then has the result."""
+    """A DNS lookup that runs in a thread. When it is done, `fileno()` becomes readable and `result` is set."""
 
     def __init__(self, host: str, port: int) -> None:
         self._key = host, port
@@ -67,12 +69,16 @@ class Lookup:
         DESCRIPTORS.close(self._read_fd)
 
     def fileno(self) -> int:
-        """The file descriptor."""
+        """Return the file descriptor that becomes readable when the lookup is done."""
         return self._read_fd
 
     def start(self, may_block: bool) -> None:
-        """Start the lookup in a thread. If none can be started, do it here, or raise `OSError`."""
-        # While the interpreter ends, a new thread would never run.
+        """Start the lookup in a new thread.
+
+        If no thread can be started, do the lookup in the calling thread if `may_block` is True, and otherwise raise
+        `OSError`.
+        """
+        # A thread that is started during interpreter shutdown would never run.
         if not sys.is_finalizing():
             try:
                 _thread.start_new_thread(self._run, ())
@@ -86,7 +92,8 @@ class Lookup:
         self._run()
 
     def _run(self) -> None:
-        # This is set here, so that nobody joins a lookup whose thread never started.
+        # Register the lookup only once it is running, so that no other caller waits for a lookup whose thread never
+        # started.
         _pending[self._key] = self
         try:
             self.result = [*socket.getaddrinfo(*self._key, type=socket.SOCK_STREAM)]
@@ -101,14 +108,14 @@ class Lookup:
 
 
 def is_resolving(host: str, port: int) -> bool:
-    """Return True if a name server is being asked for a host."""
+    """Return True if a DNS lookup for this host and port is in progress."""
     return (host, port) in _pending
 
 
 def look_up(host: str, port: int, may_block: bool) -> Lookup:
-    """Return the lookup of a name, and start it unless it is in progress. Raises `OSError`.
+    """Return the pending lookup for this host and port, or start a new one. Raises `OSError`.
 
-    With `may_block`, a process that is out of threads waits for the name server in this one.
+    With `may_block`, a process that cannot start another thread does the lookup in the calling thread.
     """
     if (lookup := _pending.get((host, port))) is None:
         lookup = Lookup(host, port)
@@ -116,5 +123,5 @@ def look_up(host: str, port: int, may_block: bool) -> Lookup:
     return lookup
 
 
-# The lookup threads run only in the parent.
+# Threads do not survive a fork, so the child process must forget the lookups that were in progress.
 forks.after_fork(_pending.clear)

@@ -1,4 +1,4 @@
-"""What comes before a link on a TCP socket, with any event loop: to connect, to write, and to read an HTTP head."""
+"""TCP helpers for setting up a link, on any event loop: connecting, writing, and reading HTTP headers."""
 
 from __future__ import annotations
 
@@ -17,23 +17,25 @@ from coord.runtime.loop import Event
 from coord.transport.resolver import DESCRIPTORS, Address, Addresses, Lookup, address_of, look_up
 
 Resolver = Callable[[str, int], Awaitable[Addresses]]
-"""Takes the place of `resolve`."""
+"""A custom DNS lookup `(host, port)` that `connect` uses instead of `resolve`."""
 STAGGER_S: Final = 0.25
-"""As in RFC 8305. The earlier attempt goes on."""
+"""How long to wait for a connection attempt before also trying the host's next address, as in RFC 8305 (Happy
+Eyeballs). The earlier attempt keeps running."""
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
-"""RFC 9112 §2.2: a line may end without a carriage return, for example if somebody types a request."""
+"""Matches the empty line that ends the HTTP headers. RFC 9112 §2.2 allows lines without a carriage return, as in a
+request that is typed by hand."""
 _READ_BYTES: Final = 4096
 
 
 class HeadTooLargeError(Exception):
-    """The other side sent more than an HTTP head may have."""
+    """The other side's HTTP start line and headers exceed `HTTP_HEAD_BYTES_MAX`."""
 
 
 async def connect(host: str, port: int, *, may_block: bool = True, resolver: Resolver | None = None) -> socket.socket:
     """Return a socket that is connected to the first address of the host that answers. Raises `OSError`.
 
-    Each next address is tried after `STAGGER_S`, or as soon as the one before fails. So one that drops all packets
-    delays nobody. `may_block` is for `resolver.look_up`.
+    The next address is tried after `STAGGER_S`, or as soon as the previous attempt fails, so an address that drops all
+    packets causes little delay. `may_block` is passed to `resolver.look_up`.
     """
     addresses = address_of(host, port) or await (resolver(host, port) if resolver else resolve(host, port, may_block))
     if len(addresses) == 1:
@@ -69,20 +71,21 @@ async def connect(host: str, port: int, *, may_block: bool = True, resolver: Res
 
 
 def is_refused(error: OSError) -> bool:
-    """Return True if `connect` failed because nobody listens, at any address of the host (S10)."""
+    """Return True if `connect` failed because every address of the host refused the connection (S10)."""
     errors = error.__cause__.exceptions if isinstance(error.__cause__, ExceptionGroup) else (error,)
     return all(isinstance(one, ConnectionRefusedError) for one in errors)
 
 
 async def resolve(host: str, port: int, may_block: bool = True) -> Addresses:
-    """Return the addresses of a name. Raises `OSError`. `may_block` is for `resolver.look_up`."""
+    """Look up the addresses of a host name. Raises `OSError`. `may_block` is passed to `resolver.look_up`."""
     return await result_of(look_up(host, port, may_block))
 
 
 async def result_of(lookup: Lookup) -> Addresses:
-    """Wait for the end of a lookup. Raises `OSError`."""
+    """Wait for a DNS lookup to finish, and return its addresses. Raises `OSError`."""
     while lookup.result is None:
-        # Others may wait for the same lookup, and a file can have only one reader.
+        # Wait on a duplicate of the descriptor. Other tasks may wait for the same lookup, and the event loop allows
+        # only one waiter per descriptor.
         fd = DESCRIPTORS.dup(lookup.fileno())
         try:
             await current_loop().wait_readable(fd)
@@ -103,7 +106,8 @@ async def _connect_to(found: Address) -> socket.socket:
         except BlockingIOError:
             await current_loop().wait_writable(sock.fileno())
             if status := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                # On Windows, `strerror` calls each error of a socket unknown.
+                # On Windows, `os.strerror` returns "Unknown error" for every socket error, so use the error's symbolic
+                # name there.
                 raise OSError(status, errno.errorcode.get(status) if IS_WINDOWS else os.strerror(status)) from None
     except BaseException:
         sock.close()
@@ -114,10 +118,11 @@ async def _connect_to(found: Address) -> socket.socket:
 async def read_head(
     sock: socket.socket, bad_prefixes: tuple[bytes, ...] = (), received: bytes = b""
 ) -> tuple[bytes, bytes]:
-    """Return an HTTP head including its empty line, and the bytes after it. `received` are bytes that were read before.
+    """Read an HTTP head (start line, headers and the empty line), and return it and the bytes that follow it.
 
-    An empty line before it is ignored (RFC 9112 §2.2). An incomplete head is returned if the stream ended, or if it
-    begins with one of `bad_prefixes`. Raises `HeadTooLargeError` and `OSError`.
+    `received` has any bytes that were already read from the socket. A leading empty line is ignored (RFC 9112 §2.2). An
+    incomplete head is returned if the stream ended, or if the head begins with one of `bad_prefixes`. Raises
+    `HeadTooLargeError` and `OSError`.
     """
     data = bytearray(received)
     loop = current_loop()
@@ -155,9 +160,9 @@ async def write_all(sock: socket.socket, data: bytes) -> None:
 
 
 def unacknowledged_bytes(sock: socket.socket) -> int:
-    """Return how many sent bytes the kernel still holds, or 0 on a system that does not tell."""
+    """Return how many sent bytes the kernel still holds, or 0 on a system that does not report this."""
     try:
-        from fcntl import ioctl  # most clients never get here
+        from fcntl import ioctl  # imported lazily: most clients never need it
         from termios import TIOCOUTQ
 
         return int.from_bytes(ioctl(sock, TIOCOUTQ, bytes(4)), sys.byteorder)
@@ -171,7 +176,8 @@ def peer_name(sock: socket.socket) -> str:
         name = sock.getpeername()
     except OSError:
         return "?"
-    # The callers of a Unix socket have no names, but tables of connections need one for each.
+    # The clients of a Unix socket have no address, but connection tables need a unique name for each. Use the file
+    # descriptor.
     return host_and_port(*name[:2]) if isinstance(name, tuple) else f"unix:{sock.fileno()}"
 
 

@@ -1,7 +1,7 @@
-"""One timer for all links: for pings, incomplete messages, stalled writes and closing links.
+"""One timer that drives the timeouts of all links: for pings, incomplete messages, stalled writes and closing.
 
-A deadline for each message would need a cancel scope. Here, a link only notes the number of the current tick.
-A node has thousands of idle links, so those sleep until their next ping is due.
+A deadline for each message would need a cancel scope, which is expensive. Instead, a link only records the number of
+the current tick. A node has thousands of idle links, so the timer skips an idle link until its next ping is due.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ from coord.runtime.current import current_loop
 from coord.runtime.loop import Loop
 
 TICK_S: Final = 0.5
-"""Half of the shortest time that a link counts."""
+"""The interval between timer ticks. It is half of the shortest timeout that a link uses."""
 
 
 def ticks(seconds: float) -> int:
-    """Return how many ticks are at least `seconds`."""
+    """Convert `seconds` to a number of timer ticks, rounding up."""
     return math.ceil(seconds / TICK_S)
 
 
 class Ticked(Protocol):
-    """A link, or the budget of their buffers."""
+    """An object that `LinkTimer` calls at each tick: a link, or the `BufferBudget`."""
 
     def on_tick(self, tick: int) -> None:
-        """Check what is overdue at `tick`."""
+        """Handle any timeouts that have expired by tick number `tick`."""
 
 
 class LinkTimer:
-    """Calls each link that is awake once a tick.
+    """Calls `on_tick` of every registered link once per tick, except for links that were put to sleep.
 
-    Time is counted in ticks, not read from a clock. After a pause of this process, only one tick has passed. So no link
-    is given up while its data waits unread in the socket (S11).
+    Time is counted in ticks, not read from a clock. However long this process is paused, only one tick passes. A link
+    is therefore never closed as silent while its data waits unread in the socket (S11).
     """
 
     def __init__(self, loop: Loop) -> None:
@@ -54,18 +54,18 @@ class LinkTimer:
             self._loop.spawn(self._run, name="link timer")
 
     def remove(self, link: Ticked) -> None:
-        """Stop calling `link`. Unknown ones are ignored."""
+        """Stop calling `link`. Do nothing if it is not registered."""
         self._links.pop(link, None)
         self._end_sleep(link)
 
     def sleep(self, link: Ticked, until: int) -> None:
-        """Do not call `link` before a later tick, unless it is added again."""
+        """Stop calling `link` until tick number `until`, or until it is passed to `add` again."""
         self.remove(link)
         self._sleeping[link] = until
         self._waking.setdefault(until, {})[link] = None
 
     def wake_all(self) -> None:
-        """Call all links at the next tick."""
+        """Wake all sleeping links, so that every link is called at the next tick."""
         for link in tuple(self._sleeping):
             self.add(link)
 
@@ -88,7 +88,8 @@ class LinkTimer:
 
 
 _TIMERS: Final[WeakKeyDictionary[object, ref[LinkTimer]]] = WeakKeyDictionary()
-"""A timer refers to its event loop, so a strong value would keep its key for good. Its links and its task keep it."""
+"""The timer of each run of an event loop. The values are weak references too: a timer refers to its event loop, so a
+strong reference would keep the key alive forever. A timer is kept alive by its links and its task."""
 
 
 def current_link_timer() -> LinkTimer:

@@ -1,7 +1,8 @@
-"""A small HTTP/2 server for gRPC clients and plain requests, without I/O.
+"""A small HTTP/2 server for gRPC calls and plain HTTP requests, which does no I/O itself.
 
-`Http2Server` takes the bytes of a connection, and returns calls and messages. It is given the answers, and returns the
-bytes to write.
+Read `server.py` first. The caller feeds `Http2Server` the bytes of a connection, and gets back the events in
+`events.py`, such as new calls and messages. The caller then passes in its responses, and gets back the bytes to write.
+`output.py` does the flow control for outgoing data.
 """
 
 from coord.transport.http2.events import Called, Cancelled, Ended, Event, HalfClosed, Message

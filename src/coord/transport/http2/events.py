@@ -1,4 +1,4 @@
-"""The events that `Http2Server.receive` returns. A stream's number is used once in a connection."""
+"""The events that `Http2Server.receive` returns. A stream id is never reused within a connection."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import NamedTuple
 
 
 class Called(NamedTuple):
-    """A new call. Do not change `metadata`, which is shared by calls with equal headers.
+    """The client has started a new gRPC call.
 
-    It has all headers except the path and the timeout. If a name is repeated, the first value counts. Values of `-bin`
-    keys stay in base64.
+    `metadata` has the request headers, except for the method, scheme, path and timeout. Do not modify it, because calls
+    with equal headers share the object. If a header is repeated, its first value is used. Values of `-bin` keys stay in
+    base64.
     """
 
     stream: int
@@ -28,14 +29,20 @@ class Message(NamedTuple):
 
 
 class Compressed(NamedTuple):
-    """One whole gRPC message in gzip. One read can hold dozens of bombs, so whoever handles it inflates it."""
+    """One whole gRPC message that is still compressed with gzip.
+
+    The consumer decompresses it later, because a single read could contain dozens of decompression bombs.
+    """
 
     stream: int
     data: bytes
 
 
 class Requested(NamedTuple):
-    """A request that is no gRPC call. `Body` follows, at least once. `headers` have `host` for `:authority`."""
+    """The client has started a plain HTTP request, as opposed to a gRPC call.
+
+    One or more `Body` events follow. In `headers`, the pseudo-header `:authority` is renamed to `host`.
+    """
 
     stream: int
     method: str
@@ -44,7 +51,7 @@ class Requested(NamedTuple):
 
 
 class Body(NamedTuple):
-    """The next bytes of such a request."""
+    """The next chunk of the body of a plain (non-gRPC) HTTP request."""
 
     stream: int
     data: bytes
@@ -58,19 +65,19 @@ class HalfClosed(NamedTuple):
 
 
 class TooLarge(NamedTuple):
-    """A message was refused for its size, before all of it was read. The end of its stream or connection follows."""
+    """A message was rejected as too large before it was fully read. Its stream or connection is ended next."""
 
     stream: int
 
 
 class Cancelled(NamedTuple):
-    """The stream was cancelled, or ended by an error of the client. Nothing more can be sent on it."""
+    """The stream was cancelled, or was ended because of an error. Nothing more can be sent on it."""
 
     stream: int
 
 
 class Ended(NamedTuple):
-    """The connection ends with all its streams. Write what `data_to_send` returns, and close it."""
+    """The connection and all its streams have ended. The caller must write `data_to_send()` and close the socket."""
 
     reason: str
 

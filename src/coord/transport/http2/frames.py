@@ -6,7 +6,7 @@ import struct
 from typing import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""The first bytes from a client (§3.4)."""
+"""The connection preface that every HTTP/2 client sends first (RFC 9113 §3.4)."""
 
 DATA: Final = 0x0
 HEADERS: Final = 0x1
@@ -21,7 +21,7 @@ CONTINUATION: Final = 0x9
 
 END_STREAM: Final = 0x01
 ACK: Final = 0x01
-"""This flag has the same bit, but is for SETTINGS and PING."""
+"""The flag that acknowledges a SETTINGS or PING frame. It uses the same bit as `END_STREAM` does in other frames."""
 END_HEADERS: Final = 0x04
 PADDED: Final = 0x08
 WITH_PRIORITY: Final = 0x20
@@ -33,7 +33,8 @@ FLOW_CONTROL_ERROR: Final = 0x3
 STREAM_CLOSED: Final = 0x5
 FRAME_SIZE_ERROR: Final = 0x6
 REFUSED_STREAM: Final = 0x7
-"""Nothing was done for the stream. gRPC clients repeat the call by themselves."""
+"""The error code for a stream that the server has not processed at all. gRPC clients retry such a call
+automatically."""
 COMPRESSION_ERROR: Final = 0x9
 ENHANCE_YOUR_CALM: Final = 0xB
 
@@ -46,7 +47,7 @@ SETTING_HEADER_LIST_BYTES_MAX: Final = 0x6
 
 HEAD_BYTES: Final = 9
 FRAME_BYTES_MAX: Final = 16_384
-"""The largest frame that a side accepts by default. This server does not raise it."""
+"""HTTP/2's default limit on the payload of a frame. This server never announces a higher limit."""
 WINDOW_BYTES_DEFAULT: Final = 65_535
 WINDOW_BYTES_MAX: Final = 2**31 - 1
 SETTING_BOUNDS: Final = {
@@ -54,13 +55,14 @@ SETTING_BOUNDS: Final = {
     SETTING_WINDOW_BYTES: (0, WINDOW_BYTES_MAX),
     SETTING_FRAME_BYTES_MAX: (FRAME_BYTES_MAX, 2**24 - 1),
 }
-"""The allowed ranges of a client's settings. Other settings have none."""
+"""The lowest and highest valid values for a client's SETTINGS. Settings that are not listed may have any value."""
 STREAM_BITS: Final = 0x7FFF_FFFF
 HEADER_TABLE_BYTES: Final = 4_096
 """The default size of a header table (RFC 7541 §4.2)."""
 
 _HEAD: Final = struct.Struct("!HBBBL")
-"""The upper two bytes and the lowest byte of the payload's length, then kind, flags and stream."""
+"""The 9-byte frame header: the 24-bit payload length (as two high bytes and one low byte), type, flags and stream
+id."""
 unpack_head: Final = _HEAD.unpack_from
 unpack_settings: Final = struct.Struct("!HL").iter_unpack
 _WORD: Final = struct.Struct("!L")
@@ -76,7 +78,7 @@ class ConnectionFault(Exception):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """Return a whole frame."""
+    """Return an encoded frame: the 9-byte header followed by `payload`."""
     size = len(payload)
     return _HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream) + payload
 
@@ -92,7 +94,7 @@ def window_update(stream: int, size: int) -> bytes:
 
 
 def reset(stream: int, code: int) -> bytes:
-    """Return a frame that ends a stream at once."""
+    """Return an RST_STREAM frame, which aborts `stream` with the error `code`."""
     return frame(RST_STREAM, 0, stream, _WORD.pack(code))
 
 
@@ -103,14 +105,14 @@ def goaway(last_stream: int, code: int, reason: str) -> bytes:
 
 
 def word(payload: bytes) -> int:
-    """Return the number in a payload of four bytes."""
+    """Return the integer in a four-byte payload. Raises `ConnectionFault` if the payload has another size."""
     if len(payload) != _WORD.size:
         raise ConnectionFault(FRAME_SIZE_ERROR, f"a frame that holds one number has {len(payload)} bytes, not 4")
     return int.from_bytes(payload, "big")
 
 
 def depends_on_itself(stream: int, priority: bytes) -> bool:
-    """Return True if the priority at the start of these bytes names its own stream (RFC 7540 §5.3.1)."""
+    """Return True if the priority field makes `stream` depend on itself, which RFC 7540 §5.3.1 forbids."""
     return int.from_bytes(priority[:4], "big") & STREAM_BITS == stream
 
 

@@ -1,6 +1,6 @@
 """Decodes HPACK header blocks (RFC 7541).
 
-It does not encode, because the headers of answers are constants.
+There is no general encoder, because response headers are nearly constant. `response_headers.py` builds them.
 """
 
 from __future__ import annotations
@@ -28,13 +28,15 @@ _STATIC: Final[tuple[Field, ...]] = (
     ("strict-transport-security", ""), ("transfer-encoding", ""), ("user-agent", ""), ("vary", ""), ("via", ""),
     ("www-authenticate", ""),
 )  # fmt: skip
-"""Appendix A. The numbers begin with 1."""
+"""HPACK's static table (RFC 7541, appendix A). Its indexes start at 1, so the first item is a placeholder."""
 _NEWEST: Final = len(_STATIC)
-"""The number of the newest field in the dynamic table. Older ones follow."""
+"""The index of the newest entry of the dynamic table, right after the static table. Older entries have higher
+indexes."""
 _FIELD_BYTES: Final = 32
-"""The size of a field in the table, besides its name and value (§4.1)."""
+"""The overhead that HPACK counts for each table entry, on top of its name and value (RFC 7541 §4.1)."""
 _FIELDS_MAX: Final = HTTP2_HEADER_BYTES_MAX // _FIELD_BYTES
-"""The most fields of a call, if all were empty. Without a limit, one byte could stand for a field of 4 KiB."""
+"""The most fields that a header block may have: as many empty fields as fit into the header size limit. Without this
+bound, each byte of a block could expand to a 4 KiB field from the table."""
 _INTEGER_BITS_MAX: Final = 28
 
 
@@ -43,14 +45,15 @@ class HeaderTable:
 
     def __init__(self) -> None:
         self.changes = 0
-        """Counts changes of the table. While it is the same, equal blocks have the same meaning."""
+        """Counts modifications of the dynamic table. As long as the count is unchanged, identical header blocks decode
+        to identical fields, so results can be cached."""
         self._fields = list(_STATIC)
-        """The fields by number."""
+        """The static table followed by the dynamic table, so that an HPACK index is an index into this list."""
         self._bytes = 0
         self._bytes_max = HEADER_TABLE_BYTES
 
     def decode(self, block: bytes) -> list[Field]:
-        """Decode a whole header block, and add the fields that it marks to the dynamic table."""
+        """Decode a whole header block, and add the fields that are marked for indexing to the dynamic table."""
         try:
             return self._decode(block)
         except (ValueError, IndexError) as error:
@@ -89,7 +92,11 @@ class HeaderTable:
         raise ValueError(f"it has more than {_FIELDS_MAX} fields")
 
     def _literal(self, block: bytes, at: int, index: int, most: int) -> tuple[Field, int]:
-        """Return the field at `at`, and where the next one begins. Its name can be given by a number."""
+        """Decode the literal header field at offset `at`, and return it with the offset that follows it.
+
+        A non-zero `index` refers to the field's name in the table. If `index` equals `most`, the index continues in the
+        next bytes.
+        """
         if index == most:
             index, at = _long_integer(block, at, most)
         if index:
@@ -112,7 +119,7 @@ class HeaderTable:
 
 
 def _long_integer(block: bytes, at: int, number: int) -> tuple[int, int]:
-    """Return the rest of a number that did not fit into its first byte (§5.1)."""
+    """Decode the continuation bytes of an HPACK integer (RFC 7541 §5.1). Return its value and the next offset."""
     for shift in range(0, _INTEGER_BITS_MAX, 7):
         byte = block[at]
         at += 1
@@ -123,7 +130,7 @@ def _long_integer(block: bytes, at: int, number: int) -> tuple[int, int]:
 
 
 def _string(block: bytes, at: int) -> tuple[str, int]:
-    """Return the string at `at`, and where the next one begins."""
+    """Decode the HPACK string at offset `at`, and return it with the offset that follows it."""
     byte = block[at]
     size = byte & 0x7F
     at = at + 1

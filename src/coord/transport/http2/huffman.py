@@ -32,11 +32,11 @@ _BY_LENGTH: Final = {
     b"\x1d\x1e\x1f\x7f\xdc\xf9",
     30: b"\n\r\x16",
 }
-"""The bytes for each code length in bits, in the order of their codes."""
+"""For each Huffman code length in bits, the bytes whose codes have that length, in the order of their codes."""
 
 
 def _codes() -> dict[int, str]:
-    """Return the byte for each code. Each code has an extra leading 1, so that leading zeros are kept."""
+    """Map each Huffman code to its character. Each code gets an extra leading 1 bit, to preserve its leading zeros."""
     codes = {}
     code = 0
     length = 0
@@ -51,13 +51,15 @@ def _codes() -> dict[int, str]:
 
 _CODES: Final = _codes()
 _PADDINGS: Final = frozenset((1 << length) - 1 for length in range(1, 9))
-"""What may remain at the end: up to seven ones, after the leading 1."""
+"""The valid leftover bits at the end of a string: up to seven 1 bits of padding, after the decoder's leading marker
+bit."""
 
 
 class _Steps(dict[int, tuple[int, str]]):
-    """The effect of a byte after the remaining bits of the last one.
+    """A lazily filled transition table for decoding Huffman code one byte at a time.
 
-    There are up to 65 536 pairs, of which some hundred are used.
+    The key combines the bits left over from earlier bytes with the next byte. The value is the new leftover bits and
+    the decoded text. There are up to 65 536 keys, but only a few hundred occur in practice.
     """
 
     def __missing__(self, key: int) -> tuple[int, str]:

@@ -1,4 +1,4 @@
-"""Reads the headers of a request: a gRPC call with path, metadata and timeout, another request, or an error."""
+"""Decodes and validates the headers of an HTTP/2 request, which is a gRPC call, a plain request, or invalid."""
 
 from __future__ import annotations
 
@@ -14,27 +14,30 @@ from coord.transport.http2.hpack import Field, HeaderTable
 RESOURCE_EXHAUSTED: Final = 8
 UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
-"""gRPC codes of calls that are refused here."""
+"""A gRPC status code, like the two above. This module uses them to refuse calls with bad headers."""
 
 _CACHED_BLOCK_BYTES_MAX: Final = 1_024
 _TIMEOUT: Final = re.compile(r"([0-9]{1,19})([HMSmun])")
 _GRPC_TIMEOUT_CHARACTERS_MAX: Final = 9
-"""gRPC allows 8 digits. etcd's JSON gateway takes more."""
+"""gRPC limits `grpc-timeout` to 8 digits and a unit letter. The pattern above allows more, because etcd's JSON gateway
+does."""
 _NANOSECONDS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m": 10**6, "u": 10**3, "n": 1}
 _CONNECTION_HEADERS: Final = frozenset({"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"})
 _PSEUDO: Final = frozenset({":method", ":scheme", ":path", ":authority"})
 _FORBIDDEN_IN_VALUE: Final = re.compile(r"[\0\r\n]")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _FIELD_BYTES: Final = 32
-"""The extra size of each field, besides its name and value (RFC 9113 §6.5.2)."""
+"""The overhead that counts against the header size limit for each field, on top of its name and value (RFC 9113
+§6.5.2)."""
 
 
 Request = tuple[str, Mapping[str, str], int | None, str]
-"""The headers of a call as in `Called`: path, metadata, timeout in milliseconds, content type."""
+"""The parsed headers of a gRPC call, as in the `Called` event: path, metadata, timeout in milliseconds, content
+type."""
 
 
 class Refusal(NamedTuple):
-    """The answer to invalid headers: a gRPC status, or a reset if they are not a request at all."""
+    """How to reject a request with invalid headers: with a gRPC status, or with RST_STREAM if `reset_code` is set."""
 
     status: int
     text: str
@@ -43,7 +46,7 @@ class Refusal(NamedTuple):
 
 
 class PlainRequest(NamedTuple):
-    """The headers of a request that is no gRPC call, as in `Requested`."""
+    """The parsed headers of a plain (non-gRPC) HTTP request, with the same fields as the `Requested` event."""
 
     method: str
     target: str
@@ -52,14 +55,16 @@ class PlainRequest(NamedTuple):
 
 Head = Request | PlainRequest | Refusal
 TRAILERS: Final = Refusal(INTERNAL, "a request needs pseudo-headers", reset_code=PROTOCOL_ERROR)
-"""Stands for each valid block without pseudo-headers. It can end a request, but not begin one."""
+"""The sentinel for any valid header block without pseudo-headers. Such a block is fine as a request's trailers, but is
+refused as its first block."""
 
 
 class RequestReader:
-    """Reads all header blocks of one connection, in order.
+    """Decodes the header blocks of one connection, which must be passed in order, and caches the results.
 
-    Clients repeat their blocks, so known blocks are only looked up, while the client's table stays the same. The table
-    changes with each new timeout. Then the fields are looked up without the timeout.
+    Clients send identical blocks over and over, so results are cached by the raw block for as long as the HPACK table
+    does not change. Each new `grpc-timeout` value changes that table, so a second cache is keyed by the decoded fields
+    without the timeout.
     """
 
     def __init__(self) -> None:
@@ -112,13 +117,16 @@ def _with_timeout(request: Head, timeout: str | None) -> Head:
 
 @functools.lru_cache(maxsize=1_024)
 def timeout_ms_of(timeout: str) -> int | None:
-    """Return a `grpc-timeout`, rounded up, or None if it is malformed. Few different values occur."""
+    """Convert a `grpc-timeout` value to milliseconds, rounded up. Return None if it is malformed.
+
+    The result is cached, because few distinct values occur.
+    """
     match = _TIMEOUT.fullmatch(timeout)
     return -(-int(match[1]) * _NANOSECONDS[match[2]] // 10**6) if match else None
 
 
 def _interpret(fields: list[Field]) -> Head:
-    """Check the headers without the timeout."""
+    """Validate decoded header fields, from which `grpc-timeout` was removed, and return the request or a refusal."""
     size_bytes = sum(len(name) + len(value) + _FIELD_BYTES for name, value in fields)
     if size_bytes > HTTP2_HEADER_BYTES_MAX:
         return Refusal(RESOURCE_EXHAUSTED, f"the headers of a call may take {HTTP2_HEADER_BYTES_MAX} bytes")

@@ -1,6 +1,7 @@
-"""The header blocks of answers. They are constants for successful calls, and do not use the client's header table.
+"""Encodes the HPACK header blocks of responses.
 
-Strings are not compressed. They are short, and clients read them faster this way.
+The blocks never use the dynamic table, so those of successful calls are constants. Strings are not Huffman-coded: they
+are short, and clients decode them faster this way.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ CONTENT_TYPE: Final = "application/grpc"
 _STATUS_200: Final = b"\x88"
 """`:status: 200`, number 8 of the static table."""
 _TEXT_BYTES_MAX: Final = 4_096
-"""The longest `grpc-message`. Java clients accept 8 KiB of headers."""
+"""A `grpc-message` is truncated to this many bytes, because Java clients accept only 8 KiB of headers in total."""
 _EXPLANATION_BYTES_MAX: Final = 1_024
 DEBUG_INFO: Final = "type.googleapis.com/google.rpc.DebugInfo"
-"""The type of the details that carry an explanation."""
+"""The protobuf type URL of the gRPC error detail in which coord sends its longer explanation of an error."""
 _UNSAFE: Final = re.compile(rb"[^ -$&-~]")
 
 
@@ -37,7 +38,7 @@ def _string(data: bytes) -> bytes:
 
 
 def _field(name: bytes, value: bytes) -> bytes:
-    """Return a field that the client does not add to its table (§6.2.2)."""
+    """Encode a header as an HPACK literal that the client does not add to its table (RFC 7541 §6.2.2)."""
     return b"\x00" + _string(name) + _string(value)
 
 
@@ -55,13 +56,16 @@ def plain_header_block(status: int, headers: Iterable[tuple[str, str]]) -> bytes
 
 
 def _protobuf_field(number: int, data: bytes) -> bytes:
-    """Return a field of protobuf with less than 16 KiB."""
+    """Encode `data`, which must be shorter than 16 KiB, as a length-delimited protobuf field."""
     size = len(data)
     return bytes((number << 3 | 2, size) if size < 0x80 else (number << 3 | 2, size & 0x7F | 0x80, size >> 7)) + data
 
 
 def _details(status: int, text: str, explanation: str) -> bytes:
-    """Return a `google.rpc.Status` with one `DebugInfo`. Clients refuse it unless it repeats the code and the text."""
+    """Return the value of `grpc-status-details-bin`: a `google.rpc.Status` with `explanation` in a `DebugInfo`.
+
+    Clients reject the details unless they repeat the call's status code and message.
+    """
     cut = explanation.encode("utf-8", "replace")[:_EXPLANATION_BYTES_MAX].decode("utf-8", "ignore").encode()
     detail = _protobuf_field(1, DEBUG_INFO.encode()) + _protobuf_field(2, _protobuf_field(2, cut))
     message = bytes((1 << 3, status)) + _protobuf_field(2, text.encode()) + _protobuf_field(3, detail)
@@ -69,13 +73,14 @@ def _details(status: int, text: str, explanation: str) -> bytes:
 
 
 def trailer_block(status: int, text: str, explanation: str = "") -> bytes:
-    """Return the header block at the end of an answer. A text over 4 KiB is cut."""
+    """Return the trailers that end a gRPC response. A `text` of more than 4 KiB is truncated."""
     block = _field(b"grpc-status", b"%d" % status)
     if not text:
         return block
     if explanation:
         block += _field(b"grpc-status-details-bin", _details(status, text, explanation))
-    # gRPC encodes the percent sign and characters that are not printable, for example as `%0A`.
+    # gRPC requires percent-encoding for `%` and for bytes outside printable ASCII. For example, a newline becomes
+    # `%0A`.
     encoded = _UNSAFE.sub(lambda match: b"%%%02X" % match[0][0], text.encode("utf-8", "replace"))
     if len(encoded) > _TEXT_BYTES_MAX:
         encoded = re.sub(rb"%.?$", b"", encoded[:_TEXT_BYTES_MAX])

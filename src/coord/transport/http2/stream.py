@@ -1,4 +1,4 @@
-"""The state of one call, and the gRPC messages in its DATA frames, which can cut them anywhere."""
+"""The state of one HTTP/2 stream, and the reassembly of gRPC messages, which DATA frames may split anywhere."""
 
 from __future__ import annotations
 
@@ -18,40 +18,46 @@ pack_prefix: Final = struct.Struct("!BL").pack
 unpack_prefix: Final = struct.Struct("!BL").unpack_from
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _INFLATE_STEP_BYTES: Final = 8 * 1024
-"""Deflate makes at most 1 032 bytes of one. So this bounds the time of a step, whatever the data."""
+"""Compressed input is inflated this many bytes at a time. Deflate expands data by a factor of at most 1 032, so this
+bounds the time of one step for any input."""
 
 
 class Stream:
-    """Defaults are on the class, so that most calls need only a small object."""
+    """The state of one HTTP/2 stream. Defaults are class attributes, which keeps most instances small."""
 
     is_grpc = True
 
-    # From the client.
+    # State of the incoming direction, from the client.
     is_half_closed = False
     takes_gzip = False
     announced_bytes: int | None = None
-    """What is left of the `content-length` of a request that is no gRPC call."""
+    """How many body bytes of a plain (non-gRPC) request are still expected, by its `content-length`. None if it has no
+    such header."""
     incomplete: bytearray | None = None
     """The start of an incomplete message."""
     needed_bytes = 0
-    """The size that `incomplete` needs before it is worth reading again."""
+    """How many bytes `incomplete` must have before it is parsed again: the size of the prefix, or of the whole
+    message."""
     received_bytes = 0
-    """How much was received since the window was last renewed."""
+    """The bytes received on this stream since the server last sent a WINDOW_UPDATE for it."""
 
-    # To the client.
+    # State of the outgoing direction, to the client.
     headers = HEADERS_OK
-    """The header block to begin with. It is empty after it was sent."""
+    """The header block that the response starts with. It is set to empty bytes once it has been sent."""
     credit = 0
-    """The stream's window, relative to the initial window of all streams."""
+    """Window updates received minus bytes sent. The stream's send window is this plus the initial window that all
+    streams share."""
     waiting: deque[memoryview] | None = None
-    """Data that flow control holds back, without frame heads."""
+    """Outgoing data that is queued because of flow control or its size. It is not split into frames yet."""
     waiting_bytes = 0
     moved_at = 0
-    """The tick at which waiting data was last sent, or began to wait."""
+    """The tick at which this stream last sent some of its queued data, or began to queue data. Used to detect stalled
+    streams."""
     is_queued = False
-    """True if the stream is in the queue of those that can send."""
+    """True while the stream is in the connection's round-robin queue of streams that are ready to send."""
     trailers = b""
-    """The last frames, for when nothing waits any more. The answer is complete."""
+    """The header block that ends the stream once its queued data is sent. If it is not empty, the response is
+    complete."""
 
 
 class CallFault(Exception):
@@ -68,7 +74,7 @@ class MessageTooLarge(CallFault):
 
 
 def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -> list[Message | Compressed]:
-    """Return the messages that end in `payload`, and keep the start of the next one in `stream`."""
+    """Return the gRPC messages that `payload` completes, and buffer any partial message in `stream`."""
     if stream.incomplete is not None:
         stream.incomplete += payload
         if len(stream.incomplete) < stream.needed_bytes:
@@ -101,7 +107,10 @@ def read_messages(number: int, stream: Stream, payload: bytes, bytes_max: int) -
 
 
 def inflate(data: bytes, bytes_max: int) -> Generator[None, None, bytes | None]:
-    """Return the message in gzip `data`, in steps, or None if it is above `bytes_max`. Raises `CallFault`."""
+    """Decompress a gzip message, yielding between steps so that other work can run.
+
+    Return the message, or None if it is larger than `bytes_max`. Raises `CallFault` if the data is corrupt.
+    """
     inflater = zlib.decompressobj(_GZIP)
     message = bytearray()
     try:

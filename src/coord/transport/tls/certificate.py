@@ -1,4 +1,7 @@
-"""Reads a node's own certificate. Python shows only certificates that the other side of a handshake has sent."""
+"""Reads a node's own certificate, by means of a TLS handshake with itself in memory.
+
+Python's `ssl` module only parses certificates that were received from the other side of a handshake.
+"""
 
 from __future__ import annotations
 
@@ -10,26 +13,28 @@ from typing import Any, Final
 from attrs import frozen
 
 _RSA: Final = bytes.fromhex("06092a864886f70d01010105000382")
-"""The length of the key follows, in two bytes."""
+"""The DER bytes that introduce an RSA public key in a certificate. The next two bytes are the length of the encoded
+key."""
 _RSA_2048_BYTES: Final = 300
 _SLOW_CURVES: Final = {bytes.fromhex("06052b81040022"): "P-384", bytes.fromhex("06052b81040023"): "P-521"}
 
 
 @frozen
 class CertificateInfo:
-    """What a certificate says. `expires_at` is in seconds since 1970."""
+    """The facts that coord needs about a certificate. `expires_at` is in seconds since 1970."""
 
     expires_at: float
     hosts: frozenset[str]
     slow_key: str = ""
-    """The kind of its key, if a handshake takes several times as long with that."""
+    """The name of the certificate's key type, such as "P-384", if that type makes handshakes several times slower.
+    Otherwise empty."""
 
 
 def read_certificate(cert_file: str, key_file: str, *, as_client: bool = False) -> CertificateInfo | None:
-    """Return what a certificate says; None if it cannot be used now. Raises `OSError` for invalid files.
+    """Return the details of a certificate, or None if it fails verification, for example because it has expired.
 
-    A handshake in memory, with the certificate itself as the CA, takes some milliseconds. With `as_client`,
-    the certificate is verified as that of a client.
+    This does a handshake in memory, with the certificate as its own CA, which takes a few milliseconds. With
+    `as_client`, the certificate is verified as a client certificate. Raises `OSError` for invalid files.
     """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(cert_file, key_file)
@@ -63,7 +68,7 @@ def read_certificate(cert_file: str, key_file: str, *, as_client: bool = False) 
 
 
 def _slow_key(certificate: bytes) -> str:
-    # Python does not give the kind of a key. Its object identifier is easy to find in the bytes.
+    # Python's `ssl` module does not expose the key type, so search the DER bytes for the algorithm's object identifier.
     _, is_rsa, rest = certificate.partition(_RSA)
     if is_rsa and int.from_bytes(rest[:2], "big") > _RSA_2048_BYTES:
         return "RSA with more than 2048 bits"
@@ -71,7 +76,7 @@ def _slow_key(certificate: bytes) -> str:
 
 
 def normalize_host(host: str) -> str:
-    """Return a host name or an address in the one form that can be compared."""
+    """Return the canonical form of a host name or IP address, so that different spellings compare equal."""
     try:
         return str(ip_address(host))
     except ValueError:

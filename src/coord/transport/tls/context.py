@@ -1,4 +1,4 @@
-"""SSL contexts from files of certificates, keys, CAs and CRLs. They are reloaded when the files change."""
+"""Builds SSL contexts from certificate, key, CA and CRL files, and reloads them when the files change."""
 
 from __future__ import annotations
 
@@ -21,11 +21,13 @@ from coord.transport.tls.revocation import revoked_serials
 
 _FILE_BYTES_MAX: Final = 16 * MIB
 _ALPN_OF_SERVERS: Final = ["h2", "http/1.1"]
-"""In this order: a proxy that offers both may carry gRPC, which needs h2."""
+"""The protocols that a server offers by ALPN. h2 comes first, because a proxy that supports both may carry gRPC, which
+needs h2."""
 _CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""For TLS 1.2. Python would also take those with CBC, which scanners report as weak."""
+"""The cipher suites for TLS 1.2. Python's default also includes CBC suites, which security scanners report as weak."""
 _RETRY_S: Final = 2.0
-"""Files that failed to load are not read again for each connection."""
+"""If the files failed to load and have not changed, wait this long before retrying, instead of retrying for every
+connection."""
 
 
 @frozen(kw_only=True)
@@ -70,38 +72,44 @@ class ServerTls:
     cert_file: str
     key_file: str
     trusted_ca_file: str = ""
-    """The CAs that may sign certificates of callers."""
+    """The file with the CAs that may sign the certificates of connecting clients or members."""
     rotated_ca_file: str = ""
-    """Has the CAs of a rotation. Once it exists, it counts in place of `trusted_ca_file`."""
+    """The file that a CA rotation writes. Once it exists, it is used instead of `trusted_ca_file`."""
     keeps_trusted_ca: bool = False
-    """If True, both count: the operator has chosen other CAs than the cluster's."""
+    """If True, `trusted_ca_file` stays trusted in addition to `rotated_ca_file`, because the operator has configured
+    CAs other than the cluster's own."""
     requires_certificate: bool = False
-    """True if every caller needs a certificate. Clients without one get a clear refusal later, or a health page."""
+    """If True, the TLS handshake fails for a caller without a certificate. If False, such a caller can still be refused
+    later with a clear HTTP error, or be served a health check."""
 
     crl_file: str = ""
-    """Lists the revoked certificates of callers. An expired CRL refuses everybody."""
+    """The certificate revocation list for incoming connections. If OpenSSL checks it and it has expired, every
+    certificate is refused."""
     reads_serials_only: bool = False
-    """If True, the dates, the issuer and the signature of the CRL do not count, as in etcd."""
+    """If True, only the serial numbers in the CRL are used, as in etcd. Its dates, issuer and signature are not
+    checked."""
     requires_tls_1_3: bool = False
     """If True, TLS 1.2 is refused. Older versions always are."""
     cipher_suites: tuple[str, ...] = ()
-    """For TLS 1.2, by OpenSSL's names. If empty, all that are strong."""
+    """The allowed cipher suites for TLS 1.2, by their OpenSSL names. If empty, coord's default list of strong suites is
+    used."""
 
     @property
     def files(self) -> tuple[str, ...]:
-        """The files that are read."""
+        """The paths of all configured certificate, key, CA and CRL files."""
         files = self.cert_file, self.key_file, self.trusted_ca_file, self.rotated_ca_file, self.crl_file
         return tuple(filter(None, files))
 
     @property
     def ca_file(self) -> str:
-        """The file with the current CAs."""
+        """The CA file in effect: `rotated_ca_file` if it exists, and otherwise `trusted_ca_file`."""
         return self.rotated_ca_file if self.rotated_ca_file and _stamp(self.rotated_ca_file) else self.trusted_ca_file
 
     def context(self) -> ssl.SSLContext:
         """Return a new context from the files. Raises `ValueError`, which names the file and what is wrong."""
         context = _new_context(ssl.PROTOCOL_TLS_SERVER)
-        # A resumed session would not check the client's certificate again.
+        # Send no TLS 1.3 session tickets, because a resumed session would skip the verification of the client's
+        # certificate.
         context.num_tickets = 0
         context.set_ciphers(":".join(self.cipher_suites) or _CIPHERS)
         context.set_alpn_protocols(_ALPN_OF_SERVERS)
@@ -117,16 +125,17 @@ class ServerTls:
 
 @cache
 def _context_class(base: type[ssl.SSLContext]) -> type[ssl.SSLContext]:
-    """Return coord's subclass of `base`.
+    """Return coord's subclass of `base`, which is the current `ssl.SSLContext`.
 
-    gevent may replace `ssl.SSLContext` after this module was loaded. The setters of the first class then recurse.
+    The subclass is created at run time, because gevent may replace `ssl.SSLContext` after this module was imported. The
+    property setters of the original class would then recurse endlessly.
     """
 
     class Context(base):  # type: ignore[valid-type, misc]
-        """Drops the final dot of a server's name. It is for the resolver: neither certificates nor SNI have it."""
+        """An SSL context that strips a trailing dot from server names. Only DNS uses it, not certificates or SNI."""
 
         revoked: frozenset[int] = frozenset()
-        """Serial numbers that `TlsSocket` refuses."""
+        """The serial numbers of revoked certificates, which `TlsSocket` rejects after the handshake."""
 
         def wrap_bio(self, *arguments: Any, server_hostname: Any = None, **options: Any) -> Any:
             options["server_hostname"] = server_hostname and server_hostname.removesuffix(".")
@@ -141,21 +150,22 @@ def _context_class(base: type[ssl.SSLContext]) -> type[ssl.SSLContext]:
 
 def _new_context(protocol: int) -> ssl.SSLContext:
     context = _context_class(ssl.SSLContext)(protocol)
-    # Each certificate in a CA file is trusted, as in Go. OpenSSL alone would want the root above an intermediate CA,
-    # and with it everything else that this root has signed.
+    # Trust every certificate in the CA file directly, as Go does. By default, OpenSSL would also require the root above
+    # an intermediate CA, and trusting that root would admit everything else that it has signed.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
 def load_crl(context: ssl.SSLContext, settings: ServerTls) -> ssl.SSLContext:
-    """Add the CRL of the settings, if there is one. Raises `ValueError`."""
+    """Load `settings.crl_file` into `context`, if it is set, and return the context. Raises `ValueError`."""
     crl_file = settings.crl_file
     if crl_file and settings.reads_serials_only:
         try:
             context.revoked = revoked_serials(read_pem(crl_file))  # type: ignore[attr-defined]
         except (OSError, ValueError) as error:
             raise ValueError(f"{crl_file}: {_why(error, '')}") from None
-        # A ticket of TLS 1.2 lacks the chain, in which a CA may be revoked.
+        # Disable session tickets. A session resumed from a TLS 1.2 ticket lacks the certificate chain, so a revoked
+        # intermediate CA would go unnoticed.
         context.options |= ssl.OP_NO_TICKET
     elif crl_file:
         _load_ca(context, crl_file, "it holds no CRL")
@@ -165,7 +175,10 @@ def load_crl(context: ssl.SSLContext, settings: ServerTls) -> ssl.SSLContext:
 
 @define(eq=False)
 class ReloadingContext:
-    """A context that is made again when its files change. Invalid files change nothing, and are reported once."""
+    """Holds an SSL context, and rebuilds it when its files change.
+
+    If the new files are invalid, the previous context stays in use, and `on_error` is called once for each new error.
+    """
 
     make: Callable[[], ssl.SSLContext]
     files: Sequence[str]
@@ -180,14 +193,15 @@ class ReloadingContext:
     """Returns the names in the certificate that is in use."""
 
     def __attrs_post_init__(self) -> None:
-        # In this order: if a file changes in between, it is read again.
+        # Record the files' modification stamps before loading them, so that a change in between triggers a reload.
         self._seen = self._stamps()
         self._context = self.make()
 
     def context(self) -> ssl.SSLContext:
         """Return the context for the next connection."""
         found = self._stamps()
-        # Invalid files can become valid without a change of their content: by their mode, or by the date.
+        # After an error, also retry periodically. Files can become valid without being modified: their permissions may
+        # be fixed, or a certificate's start date may arrive.
         if found != self._seen or (self.error and self.clock() >= self._retry_at):
             self._seen = found
             self._retry_at = self.clock() + _RETRY_S
@@ -205,7 +219,10 @@ class ReloadingContext:
 
 
 def read_pem(file: str | Path) -> bytes:
-    """Return a file of certificates or keys. Raises `OSError`, also if it is too large: OpenSSL would read forever."""
+    """Return the content of a certificate or key file. Raises `OSError`, also if the file is too large.
+
+    The size limit guards against endless files such as devices, which OpenSSL would read forever.
+    """
     with Path(file).open("rb") as opened:
         data = opened.read(_FILE_BYTES_MAX + 1)
     if len(data) > _FILE_BYTES_MAX:
@@ -214,7 +231,10 @@ def read_pem(file: str | Path) -> bytes:
 
 
 def certificates_in(pem: str) -> str:
-    """Return what others may get of a CA file. Such a file can have a private key too."""
+    """Return only the certificates in a PEM text.
+
+    A CA file may also contain a private key, which must not be shared.
+    """
     blocks = re.finditer(r"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]*-----END \1-----", pem)
     return "".join(f"{block[0]}\n" for block in blocks)
 
@@ -232,7 +252,7 @@ def _load_ca(context: ssl.SSLContext, file: str, otherwise: str = "it holds no C
         data = read_pem(file)
         otherwise = pem_flaw(data) or otherwise
         if Path(file).is_file():
-            # Only this way loads CRLs too.
+            # Load a regular file by its path, because OpenSSL loads CRLs only that way, and not from `cadata`.
             context.load_verify_locations(file)
         else:
             context.load_verify_locations(cadata=data.decode("ascii", "ignore") or "\n")

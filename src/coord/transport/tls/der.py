@@ -1,8 +1,8 @@
-"""Reads DER, for what Python does not tell of certificates and CRLs. Pure.
+"""A minimal DER reader, for the fields of certificates and CRLs that Python's `ssl` does not expose. It does no I/O.
 
-`cryptography` could do this, but importing `cryptography.x509` costs too much. A node with TLS grows from 66 to 75 MiB,
-and a client with a certificate starts 0.1 s later, which is a fifth. So only a node that signs its own certificate
-loads that library. OpenSSL does all verifying: this code only finds fields.
+`cryptography` could do this, but importing `cryptography.x509` costs too much: a node with TLS grows from 66 to 75 MiB,
+and a client with a certificate starts 0.1 s (a fifth) slower. Only a node that signs its own certificate loads that
+library. This code only locates fields, and leaves all verification to OpenSSL.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ _BLOCK: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----"
 
 
 def key_of(certificate: bytes) -> bytes:
-    """Return the SHA-256 of a certificate's SubjectPublicKeyInfo, or nothing if it is no certificate in DER."""
+    """Return the SHA-256 of a certificate's SubjectPublicKeyInfo, or empty bytes if it is not a DER certificate."""
     try:
         signed = next(items(next(items(certificate))[1]))[1]
-        # RFC 5280 §4.1: the sequences before it are the algorithm, the issuer, the validity and the subject.
+        # The public key is the fifth SEQUENCE, after the signature algorithm, issuer, validity and subject (RFC 5280
+        # §4.1).
         info = [content for tag, content in items(signed) if tag == SEQUENCE][4]
     except (ValueError, IndexError, StopIteration):
         return b""
@@ -32,12 +33,12 @@ def key_of(certificate: bytes) -> bytes:
 
 
 def key_in(pem: bytes) -> bytes:
-    """Return `key_of` the first certificate in a file."""
+    """Return the SHA-256 of the public key of the first certificate in the content of a PEM (or DER) file."""
     return key_of(next(blocks(pem, b"CERTIFICATE"), pem))
 
 
 def items(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the tag and the content of each item that follows another."""
+    """Yield the tag and content of each consecutive DER item in `der`, without descending into nested items."""
     at = 0
     while at < len(der):
         tag = der[at]
@@ -53,9 +54,10 @@ def items(der: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def blocks(text: bytes, wanted: bytes) -> Iterator[bytes]:
-    """Yield what PEM blocks of one kind hold. Others may be there too, such as keys."""
+    """Yield the decoded content of each PEM block whose label ends with `wanted`. Other blocks are skipped."""
     for kind, content in _BLOCK.findall(text):
         if kind.endswith(wanted):
-            # A file may be read while it is written. It is read again when that has ended.
+            # Skip a block with invalid base64. The file may be in the middle of being written, and is read again once
+            # it has changed.
             with suppress(ValueError):
                 yield a2b_base64(content)

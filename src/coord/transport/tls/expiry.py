@@ -1,4 +1,4 @@
-"""When the certificate of a client expires, and from when its program and the nodes warn of that. Pure."""
+"""Computes when a client certificate expires, and when clients and nodes should start to warn. It does no I/O."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ from coord.transport.tls.der import SEQUENCE, items
 DAY_S: Final = 86_400.0
 WARN_S: Final = 90 * DAY_S
 _LIFETIME_DIVISOR: Final = 4
-"""Tools that issue short certificates mostly renew them when a third is left. That needs no warning."""
+"""Warn only in the last quarter of a certificate's lifetime. Tools that issue short-lived certificates usually renew
+them when a third is left, so they never trigger the warning."""
 _OWN_CA: Final = b"coord CA "
-"""What `coord cert client` has signed, only a person renews."""
+"""Identifies coord's own CA in a certificate's issuer. Certificates from `coord cert client` are renewed only by hand,
+so they always get the full warning period."""
 _UTC_TIME: Final = 0x17
 
 
 @frozen
 class Expiry:
-    """Both times are in seconds since 1970."""
+    """When a certificate expires, and when warnings about that begin. Both times are in seconds since 1970."""
 
     expires_at: float
     warn_at: float
@@ -30,7 +32,7 @@ class Expiry:
         return max(int((self.expires_at - now) / DAY_S), 0)
 
     def describe(self, now: float) -> str:
-        """Return the predicate of a sentence about the certificate."""
+        """Return a phrase such as "expires in 12 days" or "has expired", for a message about the certificate."""
         if now > self.expires_at:
             return "has expired"
         days = self.days_left(now)
@@ -41,7 +43,7 @@ def expiry_of(certificate: bytes) -> Expiry | None:
     """Return the expiry of a certificate in DER, or None if it is no certificate."""
     try:
         signed = next(items(next(items(certificate))[1]))[1]
-        # RFC 5280 §4.1
+        # RFC 5280 §4.1: the first three SEQUENCEs are the signature algorithm, the issuer and the validity period.
         _, issuer, validity, *_ = (content for tag, content in items(signed) if tag == SEQUENCE)
         start, end = (_seconds(tag, text.decode()) for tag, text in items(validity))
     except (ValueError, IndexError, StopIteration):

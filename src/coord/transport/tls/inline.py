@@ -1,4 +1,4 @@
-"""TLS for a client whose certificates or key are texts, and not files."""
+"""TLS settings for a client whose certificates or key are given as PEM strings instead of files."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ from coord.transport.tls.context import Tls
 
 @frozen(kw_only=True)
 class InlineTls(Tls):
-    """Some of its files are only names for messages. `texts` has each such name with its content."""
+    """`Tls` settings in which some of the file names are only labels for error messages.
+
+    `texts` pairs each such label with the PEM text to use in place of a file.
+    """
 
     texts: tuple[tuple[str, str], ...] = field(repr=False)
 
     def context(self) -> ssl.SSLContext:
-        """Return the context for one connection. Raises `ValueError`, which names the text and what is wrong."""
+        """Return the context for one connection. Raises `ValueError`, which names the bad PEM text and its flaw."""
         with ExitStack() as stack:
             paths = {name: stack.enter_context(_as_file(text)) for name, text in self.texts}
             ca, cert, key = (paths.get(name, name) for name in (self.ca_file, self.cert_file, self.key_file))
@@ -28,7 +31,8 @@ class InlineTls(Tls):
                 return Tls(ca_file=ca, cert_file=cert, key_file=key, verify=self.verify).context()
             except ValueError as error:
                 message = str(error)
-                # One path can be the beginning of another.
+                # Replace the temporary paths in the message with their labels. Use reverse order, because one path can
+                # be a prefix of another (`fd/1` and `fd/10`).
                 for name in sorted(paths, key=paths.__getitem__, reverse=True):
                     message = message.replace(paths[name], name)
                 raise ValueError(message) from None
@@ -36,7 +40,10 @@ class InlineTls(Tls):
 
 @contextmanager
 def _as_file(text: str) -> Iterator[str]:
-    """Python loads a key only by a path. On Linux the file is in memory, so the key reaches no disk."""
+    """Yield the path of a temporary file with `text`, because Python's `ssl` can load a key only from a path.
+
+    On Linux the file is in memory, so the key never reaches a disk.
+    """
     if hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir():
         with os.fdopen(os.memfd_create("pem"), "wb", buffering=0) as memory:
             memory.write(text.encode())
@@ -44,7 +51,8 @@ def _as_file(text: str) -> Iterator[str]:
     else:
         from tempfile import TemporaryDirectory
 
-        # Windows lets nobody else open a `NamedTemporaryFile`. Only this user can enter the directory.
+        # Use a temporary directory, because on Windows an open `NamedTemporaryFile` cannot be opened a second time.
+        # Only the current user can access the directory.
         with TemporaryDirectory() as directory:
             path = Path(directory, "pem")
             path.write_bytes(text.encode())

@@ -1,4 +1,4 @@
-"""Says why OpenSSL cannot read a file of certificates or keys. Its own errors name no cause. Pure."""
+"""Diagnoses why OpenSSL cannot read a certificate or key file, because OpenSSL's own errors give no cause."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _FLAWS: Final = (
 
 
 def pem_flaw(data: bytes) -> str:
-    """Return what keeps OpenSSL from reading all of `data`, and what to do. It is empty if no such flaw is known."""
+    """Describe the formatting mistake that keeps OpenSSL from reading `data`, and how to fix it.
+
+    Return an empty string if no known mistake is found.
+    """
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"-\0-\0-\0" in data:
         return "it is in UTF-16: save it as UTF-8"
     if data.startswith((b"\x30\x81", b"\x30\x82", b"\x30\x77", b"\x30\x2e")) and b"-----BEGIN" not in data:

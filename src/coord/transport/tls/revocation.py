@@ -1,7 +1,7 @@
-"""Decides which open connections lose their certificate when the CA file or the CRL changes. Pure.
+"""Decides which open connections are no longer trusted after the CA file or the CRL changes. It does no I/O.
 
-TLS checks a certificate only when a connection begins. Python has no parser for certificates, but it gives the serial
-number of the other side's. That is found in a CRL by its encoding.
+TLS checks a certificate only during the handshake. Python has no certificate parser, but it does expose the serial
+number of the other side's certificate. This module searches the CRL for the DER encoding of that number.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from coord.transport.tls.der import SEQUENCE, blocks, items
 _INTEGER: Final = b"\x02"
 _NO_CRL: Final = "it holds no whole CRL, in DER or PEM"
 _TIMES: Final = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}
-"""The tags of DER for a time, and their forms."""
+"""The DER tags of UTCTime and GeneralizedTime, each with its `strptime` format."""
 
 
 @frozen
@@ -29,15 +29,16 @@ class Trust:
     crls: bytes = b""
 
     def revokes(self, serial: int, before: Trust) -> bool:
-        """Return True if a certificate that `before` accepted may be invalid now.
+        """Return True if the certificate with `serial`, accepted under the old trust `before`, may be invalid now.
 
-        If a CA is gone, each certificate may be one of its own. Those that are still valid can connect again.
+        That is the case if a CRL lists the serial number, or if any CA was removed, because that CA may have signed the
+        certificate. A peer whose certificate is still valid can simply reconnect.
         """
         return not before.cas <= self.cas or _encoded(serial) in self.crls
 
 
 def read_trust(cas: bytes, crls: bytes) -> Trust:
-    """Read the contents of the two files."""
+    """Build a `Trust` from the contents of the CA file and the CRL file."""
     return Trust(frozenset(blocks(cas, b"CERTIFICATE")), b"".join(_crls(crls)))
 
 
@@ -50,7 +51,8 @@ def revoked_serials(crls: bytes) -> frozenset[int]:
     try:
         for _, crl in (item for block in lists for item in items(block)):
             (_, signed), _, _ = items(crl)
-            # RFC 5280 §5.1: the list is the only sequence after thisUpdate. A certificate has no time at this level.
+            # RFC 5280 §5.1: the list of revoked certificates is the only SEQUENCE after the `thisUpdate` time. If the
+            # file is a certificate instead of a CRL, it has no time at this level, so the unpacking fails.
             _, *after = dropwhile(lambda item: item[0] not in _TIMES, items(signed))
             for _, entry in items(b"".join(content for tag, content in after if tag == SEQUENCE)):
                 found.add(int.from_bytes(next(items(entry))[1], "big", signed=True))
@@ -64,10 +66,11 @@ def _crls(data: bytes) -> list[bytes]:
 
 
 def crl_expires_at(crls: bytes) -> float | None:
-    """Return when the first CRL in a PEM file expires, in seconds since 1970; None if none says so."""
+    """Return the earliest `nextUpdate` of the CRLs in a PEM file, in seconds since 1970, or None if none has one."""
     ends = []
     for block in blocks(crls, b"X509 CRL"):
-        # OpenSSL checks that the file is a CRL. RFC 5280 §5.1: nextUpdate is the second time in the signed part.
+        # Malformed blocks are skipped, because OpenSSL validates the file when it loads it. By RFC 5280 §5.1,
+        # `nextUpdate` is the second timestamp in the signed part.
         with suppress(ValueError, IndexError, StopIteration):
             signed = next(items(next(items(block))[1]))[1]
             form, text = [(_TIMES[tag], text) for tag, text in items(signed) if tag in _TIMES][1]
@@ -76,6 +79,6 @@ def crl_expires_at(crls: bytes) -> float | None:
 
 
 def _encoded(serial: int) -> bytes:
-    """Return a positive integer in DER."""
+    """Return the DER encoding of a positive integer, as a serial number appears in a CRL."""
     size = serial.bit_length() // 8 + 1
     return _INTEGER + bytes((size,)) + serial.to_bytes(size, "big")

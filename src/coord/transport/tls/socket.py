@@ -1,4 +1,4 @@
-"""TLS for the sockets of links, clients and HTTP pages."""
+"""A non-blocking TLS socket, and plain-language explanations of TLS errors."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from coord.transport.tls.der import key_of
 
 _READ_BYTES: Final = 64 * 1024
 _RECORD_BYTES: Final = 16 * 1024
-"""No record holds more."""
+"""The maximum plaintext size of one TLS record."""
 _ENCRYPT_BYTES_MAX: Final = 64 * 1024
-"""So much is encrypted at a time. The rest stays in the link's buffer, where back pressure and the budget see it."""
+"""At most this many bytes are encrypted at a time. Unsent data thus stays in the link's buffer, where it counts for
+back pressure and the memory budget."""
 _receive: Final = socket.socket.recv
 _send: Final = socket.socket.send
 _HOSTS: Final = ("DNS", "IP Address")
 _NAME_CHARACTERS_MAX: Final = 200
-"""So many characters of an unverified peer's names go into an error."""
+"""The names from a certificate that failed verification are cut to this many characters in error messages."""
 _UNKNOWN_CA: Final = "is signed by a CA that is not trusted here: add the certificate of that CA to the CA file"
 _VERIFY_ERRORS: Final = {
     3: "cannot be checked, because there is no CRL of its CA here",
@@ -38,11 +39,12 @@ _VERIFY_ERRORS: Final = {
     23: "was revoked",
     26: "is not made for this use: members need one for both servers and clients, as 'coord cert' makes",
 }
-"""What OpenSSL's codes say about the other side's certificate."""
+"""Maps OpenSSL's certificate verification codes to phrases that follow "the certificate of the other side"."""
 _NAME_MISMATCH: Final = (62, 64)
 _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "the other side wants a certificate, and got none",
-    # Programs in Go send this one alert whatever they dislike, and a wrong CA file is the most common cause.
+    # Go programs send this alert for any problem with a certificate. The text lists the most common cause first: a
+    # wrong CA file.
     "BAD_CERTIFICATE": (
         "the other side refused this side's certificate: it does not trust the CA that signed it, "
         "or the certificate lacks the name that was called, or it is not valid yet or has expired"
@@ -59,15 +61,18 @@ _REASONS: Final = {
     "UNSUPPORTED_PROTOCOL": "the other side speaks only versions of TLS that are too old",
     "NO_SHARED_CIPHER": "the two sides have no cipher in common",
 }
-"""What the reasons of OpenSSL mean. Those of alerts have the alert's name at their end."""
+"""Plain-language explanations for OpenSSL's reason strings. Keys are matched as suffixes, because the reason for a TLS
+alert ends with the alert's name."""
 _CAUSES: Final = {
     "CERTIFICATE_REQUIRED|DID_NOT_RETURN_A_CERTIFICATE": ConnectionCause.CERTIFICATE_REQUIRED,
     "CERTIFICATE|UNKNOWN_CA": ConnectionCause.CERTIFICATE_REFUSED,
     "WRONG_VERSION|RECORD_LAYER|PROTOCOL|NO_SHARED_CIPHER|HANDSHAKE_FAILURE": ConnectionCause.TLS_UNSUPPORTED,
 }
-"""By parts of those reasons. Any other may pass, such as the internal error of a proxy that is starting."""
+"""Maps patterns in OpenSSL's reason strings to the cause of a connection failure. Any other reason is treated as
+transient, such as an internal error from a proxy that is still starting."""
 HANG_UPS: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
-"""A Python that sets `OP_IGNORE_UNEXPECTED_EOF`, as that of Debian 12 does, raises the second for any hang-up."""
+"""The errors that mean that the other side closed the connection. A Python that sets `OP_IGNORE_UNEXPECTED_EOF`, like
+Debian 12's, raises `SSLZeroReturnError` even for an unclean close."""
 
 
 def explain(error: ssl.SSLError, host: str | None = None) -> str:
@@ -102,9 +107,9 @@ def _refuse_certificate(why: str) -> TlsFailed:
 
 
 def _describe_certificate(tls: Any) -> str:
-    """Describe the certificate that the other side has shown and this one has refused, if Python gives it."""
+    """Describe the peer certificate that was rejected, for an error message. Return "" if it is not available."""
     try:
-        # No public method gives it after a failed handshake.
+        # Use a private API, because no public method returns the certificate after a failed handshake.
         found = tls._sslobj.get_verified_chain()[0].get_info()
     except (AttributeError, TypeError, IndexError, ssl.SSLError):
         return ""
@@ -115,13 +120,17 @@ def _describe_certificate(tls: Any) -> str:
 
 
 class TlsSocket(socket.socket):
-    """A non-blocking socket whose bytes are encrypted. Links use it like any other socket.
+    """A non-blocking socket that encrypts with TLS. Links use it like any other socket.
 
-    `handshake` comes first. OpenSSL works in memory, so one system call reads any number of records.
+    Call `handshake` before anything else. OpenSSL works on memory buffers here, so one system call can read many TLS
+    records.
     """
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
-        """Take over `sock`. `host` is the name that the certificate must have; None means that this is the server."""
+        """Take over `sock`.
+
+        On a client, `host` is the name that the server's certificate must have. A server passes None.
+        """
         family = sock.family
         kind = sock.type
         number = sock.proto
@@ -132,12 +141,13 @@ class TlsSocket(socket.socket):
         self._host = host
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=host is None, server_hostname=host)
         self._unsent = b""
-        """Encrypted bytes that the system has not taken yet."""
+        """Encrypted bytes that the kernel has not accepted yet."""
         self._has_byte_pending = False
-        """True if they have a last byte that the caller was told to send again."""
+        """True if `send` has encrypted one more byte than it reported, to make the caller come back and flush
+        `_unsent`. When the caller sends that byte again, it must be skipped."""
 
     async def handshake(self) -> bytes:
-        """Agree on keys, and check certificates. Return what the other side has sent after that.
+        """Do the TLS handshake and verify certificates. Return any application data that arrived with the handshake.
 
         Raises `OSError`, which says in plain words what is wrong.
         """
@@ -148,7 +158,8 @@ class TlsSocket(socket.socket):
             except ssl.SSLWantReadError:
                 self._push()
             except ssl.SSLError as error:
-                # An alert tells the other side why. If that has hung up, the reason still belongs in the log.
+                # Try to send the TLS alert that tells the other side why the handshake failed. If the other side has
+                # already hung up, ignore that, so that the original error is the one reported.
                 with suppress(OSError):
                     self._push()
                 is_verify_error = isinstance(error, ssl.SSLCertVerificationError)
@@ -178,7 +189,7 @@ class TlsSocket(socket.socket):
         """Refuse the other side if a certificate that it has sent is among those that the context lists as revoked."""
         tls: Any = self._tls
         if revoked := getattr(tls.context, "revoked", None):
-            # The method is public only from Python 3.13 on.
+            # Use the private `_sslobj`, because `get_unverified_chain` is public only from Python 3.13 on.
             chain = [int(one.get_info()["serialNumber"], 16) for one in tls._sslobj.get_unverified_chain() or ()]
             if not revoked.isdisjoint((self.serial(), *chain)):
                 raise _refuse_certificate(_VERIFY_ERRORS[23] + _describe_certificate(tls))
@@ -202,11 +213,11 @@ class TlsSocket(socket.socket):
         return names[0] if len(names) == 1 and names[0].isprintable() else ""
 
     def key(self) -> bytes:
-        """See `Link.key`."""
+        """Return the SHA-256 of the public key in the other side's certificate; empty if it has shown none."""
         return key_of(self.certificate())
 
     def certificate(self) -> bytes:
-        """See `Link.certificate`."""
+        """Return the other side's certificate in DER; empty if it has shown none."""
         return self._tls.getpeercert(binary_form=True) or b""
 
     def serial(self) -> int | None:
@@ -215,7 +226,10 @@ class TlsSocket(socket.socket):
         return int(certificate["serialNumber"], 16) if certificate else None
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        """Return what has arrived, at most about `size` bytes; empty at the end. Raises `OSError`."""
+        """Return the decrypted data of one read of up to `size` bytes; empty at the end of the stream.
+
+        Raises `OSError`.
+        """
         received = _receive(self, size, flags)
         if not received:
             return b""
@@ -229,17 +243,18 @@ class TlsSocket(socket.socket):
         if plain is None:
             return b""
         if not plain:
-            # The record is incomplete, or has nothing for the caller.
+            # No application data is available yet: the TLS record is incomplete, or was a control message.
             raise BlockingIOError
         return plain
 
     def _decrypt(self) -> bytes | None:
-        """Return what has arrived in whole records; None if the other side has sent close_notify."""
+        """Decrypt and return all complete TLS records. Return None if there is no data but the peer's close_notify."""
         incoming = self._incoming
         read = self._tls.read
         parts: list[bytes] = []
         try:
-            # OpenSSL takes whole records. To ask it for one that is not there costs more than to decrypt one.
+            # Read only while encrypted input remains. A read that finds nothing raises an exception, which costs more
+            # than decrypting a record.
             while incoming.pending:
                 if not (part := read(_RECORD_BYTES)):
                     return b"".join(parts) or None
@@ -251,10 +266,11 @@ class TlsSocket(socket.socket):
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def send(self, data: bytes | bytearray | memoryview, flags: int = 0) -> int:  # type: ignore[override]
-        """Send `data`, and return how much was taken. Raises `OSError`.
+        """Encrypt and send `data`, and return how many of its bytes were consumed. Raises `OSError`.
 
-        Encrypted bytes cannot be taken back. If the system does not take them all, the caller is told to send the last
-        byte again, and so comes back when the socket is writable. That call only sends the rest.
+        Encryption cannot be undone, so encrypted bytes that the kernel does not accept are kept in `_unsent`. The
+        method then reports one byte less than it consumed, which makes the caller call again when the socket is
+        writable. That next call only flushes `_unsent`, and skips the repeated byte.
         """
         if self._unsent:
             self._push()
@@ -286,7 +302,7 @@ class TlsSocket(socket.socket):
             self._unsent = encrypted
 
     def shutdown(self, how: int) -> None:
-        """Send close_notify, and close a direction."""
+        """Send TLS's close_notify alert, and then shut down the socket in the direction `how`."""
         with suppress(ssl.SSLError):
             self._tls.unwrap()
         with suppress(OSError):
@@ -295,9 +311,9 @@ class TlsSocket(socket.socket):
 
 
 async def secure(sock: socket.socket, context: ssl.SSLContext, host: str | None = None) -> tuple[TlsSocket, bytes]:
-    """Return a socket that speaks TLS over `sock`, and what has arrived on it. Closes `sock` if that fails.
+    """Do a TLS handshake on `sock`. Return the TLS socket, and any data that arrived with the handshake.
 
-    A client names the server's `host`. Raises `OSError`.
+    A client passes the server's name as `host`. If the handshake fails, the socket is closed and `OSError` is raised.
     """
     secured = TlsSocket(sock, context, host)
     try:

@@ -22,20 +22,23 @@ if TYPE_CHECKING:
     from coord.transport.tls.context import ReloadingContext, Tls
 
 Handshake = Callable[[socket.socket, str, int, str], Awaitable[tuple[bool, bytes, bytes]]]
-"""Asks a host and port for a subprotocol. Returns whether the server agreed, its HTTP head, and the bytes after it."""
+"""A function `(sock, host, port, subprotocol)` that does the client's WebSocket handshake. It returns whether the
+server accepted, the status line and headers of the response, and any bytes received after them."""
 _ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _NO_HTTP: Final = tuple(bytes([first]) for first in range(256) if first not in b"H\r")
-"""A server of another protocol may greet and then wait, and would pass for one that is slow."""
+"""The bytes that an HTTP response cannot start with. They expose a server of another protocol that sends a greeting and
+then waits, which would otherwise look like a slow HTTP server."""
 _HEAD_ENDS: Final = (b"\n\r\n", b"\n\n")
 _TLS_ALERT: Final = b"\x15\x03"
 _WANTS_TLS: Final = re.compile(rb"takes only TLS|HTTP request (?:to an|was sent to) HTTPS")
-"""The words of coord, Go and nginx. HTTP has no status for it."""
+"""Matches the error texts with which coord, Go and nginx reject plain HTTP on a TLS port. There is no HTTP status code
+for that."""
 _BUSY: Final = {408, 429, 500, 502, 503, 504}
-"""Of a node that is full, or of a proxy whose nodes are away."""
+"""The HTTP statuses that mean a temporary failure: the node is at its capacity, or a proxy cannot reach its nodes."""
 
 
 async def _handshake(sock: socket.socket, host: str, port: int, subprotocol: str) -> tuple[bool, bytes, bytes]:
-    """RFC 6455 §4.1, without `websockets`: see `library.py`."""
+    """Do the client's WebSocket handshake (RFC 6455 §4.1) by hand, to avoid the slow import of `websockets`."""
     key = b2a_base64(os.urandom(16), newline=False)
     request = (
         f"GET / HTTP/1.1\r\nHost: {host_and_port(host, port).removesuffix(':80')}\r\n"
@@ -48,7 +51,7 @@ async def _handshake(sock: socket.socket, host: str, port: int, subprotocol: str
 
 
 def is_accepted(answer: bytes, key: bytes, subprotocol: str) -> bool:
-    """Return whether an HTTP head opens the WebSocket that was asked for with `key`."""
+    """Return True if the HTTP response `answer` validly accepts the WebSocket handshake that was sent with `key`."""
     fields = [line.partition(b":") for line in answer.splitlines()[1:]]
 
     def values(name: bytes) -> list[bytes]:
@@ -81,11 +84,11 @@ async def open_link(
     connect_timeout: float = inf,
     resolver: Resolver | None = None,
 ) -> Link:
-    """Return a link to a server, within `timeout` seconds. `may_block` is for `resolver.look_up`.
+    """Connect to a server, and return a WebSocket link within `timeout` seconds.
 
-    With `address`, only that address of the host is dialed. `connect_timeout` limits TCP alone.
-
-    Raises `LinkFailed` if the address cannot be reached, or the server refuses or does not answer in time.
+    If `address` is given, it is dialed instead of resolving `host`. `connect_timeout` limits only the name lookup and
+    the TCP connect. `may_block` is passed to `resolver.look_up`. Raises `LinkFailed` if the address cannot be reached,
+    or if the server refuses or does not answer in time.
     """
     where = host_and_port(host, port)
     sock: socket.socket | None = None
@@ -138,7 +141,7 @@ def _failure(where: str, error: OSError, cert_file: str) -> LinkFailed:
 
 
 async def _secure(sock: socket.socket, host: str, tls: Tls | ReloadingContext) -> socket.socket:
-    from coord.transport.tls.socket import secure  # loads OpenSSL, which plain connections do without
+    from coord.transport.tls.socket import secure  # imported lazily: plain connections avoid loading OpenSSL
 
     try:
         context = tls.context()
@@ -158,7 +161,7 @@ def _cause_of(answer: bytes, received: bytes) -> ConnectionCause:
     """Classify the answer of a server that has declined the handshake. `received` is the start of its body."""
     status = status_of(answer)
     if b"HTTP/1.".startswith(answer[:7]) and not answer.endswith(_HEAD_ENDS):
-        return ConnectionCause.UNREACHABLE  # it has hung up early, as does a proxy without a node behind it
+        return ConnectionCause.UNREACHABLE  # the server hung up early, like a proxy with no live backend
     if answer.startswith(_TLS_ALERT) or _WANTS_TLS.search(received):
         return ConnectionCause.TLS_REQUIRED
     if status == 403 and b"wants a certificate" in received:

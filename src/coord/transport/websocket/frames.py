@@ -1,4 +1,4 @@
-"""Fast encoding of whole binary messages as frames (RFC 6455). Nearly all messages are of this kind.
+"""Fast encoding of WebSocket frames (RFC 6455) for unfragmented binary messages, which nearly all messages are.
 
 A small message takes 4 µs from one side to the other, including two system calls. With the general code of
 `websockets`, it takes 8 µs.
@@ -17,25 +17,26 @@ BINARY: Final = 0x82
 """The first byte of a frame with a whole binary message."""
 _CLOSE: Final = b"\x88"
 MASKED: Final = 0x80
-"""A bit of the second byte: the payload is masked."""
+"""The bit in a frame's second byte that says that the payload is masked."""
 LENGTH_16: Final = 126
 LENGTH_64: Final = 127
-"""Values of the second byte: the length follows in 16 or 64 bits."""
+"""This value in a frame's second byte means that a 64-bit payload length follows. `LENGTH_16` means a 16-bit length."""
 MASK_BYTES: Final = 4
 _REASON_BYTES_MAX: Final = 123
-"""A control frame has up to 125 bytes, and the first two of a close frame are its code (RFC 6455 §5.5)."""
+"""The longest reason in a close frame: a control frame has at most 125 bytes, and the close code takes two (RFC 6455
+§5.5)."""
 
 _MASKS_AT_ONCE: Final = 1024
 _HEADS: Final = tuple(bytes((BINARY, length)) for length in range(LENGTH_16))
 _MASKED_HEADS: Final = tuple(bytes((BINARY, MASKED | length)) for length in range(LENGTH_16))
 _masks: list[bytes] = []
 
-# Two processes must not use the same masks.
+# A forked child must not reuse the random masks that its parent has pre-generated.
 forks.after_fork(_masks.clear)
 
 
 def new_mask() -> bytes:
-    """Return four unpredictable bytes (RFC 6455 §5.3). They are used once."""
+    """Return a fresh, unpredictable four-byte masking key for one frame (RFC 6455 §5.3)."""
     if not _masks:
         pool = os.urandom(MASK_BYTES * _MASKS_AT_ONCE)
         _masks.extend([pool[at : at + MASK_BYTES] for at in range(0, len(pool), MASK_BYTES)])
@@ -43,7 +44,7 @@ def new_mask() -> bytes:
 
 
 def binary_frame(message: bytes) -> bytes:
-    """Return a server's frame with `message`."""
+    """Return `message` as an unmasked binary frame, as a server sends it."""
     length = len(message)
     if length < LENGTH_16:
         return _HEADS[length] + message
@@ -53,12 +54,12 @@ def binary_frame(message: bytes) -> bytes:
 
 
 def long_frame_head(length: int) -> bytes:
-    """Return the head of a server's frame with a message of 64 KiB or more."""
+    """Return the header of an unmasked binary frame for a message of 64 KiB or more."""
     return struct.pack("!BBQ", BINARY, LENGTH_64, length)
 
 
 def masked_binary_frame(message: bytes) -> bytes:
-    """Return a client's frame with `message`."""
+    """Return `message` as a masked binary frame, as a client sends it."""
     length = len(message)
     mask = _masks.pop() if _masks else new_mask()
     if length < LENGTH_16:
@@ -82,9 +83,9 @@ def close_frame(code: int, reason: str, *, is_masked: bool) -> bytes:
 
 
 def frame_size(data: bytes | bytearray, start: int) -> tuple[int, int]:
-    """Return the size of the head without its mask, and of the payload, of the frame at `start`.
+    """Return the header size (without the masking key) and the payload size of the frame at offset `start`.
 
-    The size of the head is 0 if the head is incomplete.
+    Both are 0 if the header has not fully arrived yet.
     """
     left = len(data) - start
     if left < 2:

@@ -1,6 +1,6 @@
-"""Loads `websockets` late, because that takes a sixth of the time of `coord get`.
+"""Imports the `websockets` library lazily, because the import would take a sixth of the run time of `coord get`.
 
-A link needs it only for long messages, and for frames that are no whole messages.
+A link needs the library only to mask long messages, and for control frames and fragmented messages.
 """
 
 from __future__ import annotations
@@ -12,17 +12,22 @@ from importlib import import_module
 from typing import Final
 
 _SHORT_BYTES_MAX: Final = 16 * 1024
-"""Python masks so many in about 50 µs."""
+"""Payloads up to this size are masked in pure Python, which takes up to about 50 µs. A larger payload triggers the
+import of `websockets`."""
 
 
 @cache
 def load() -> None:
-    """Load it now. Do so before a program's client has a thread: a fork in the middle of an import hangs the child."""
+    """Import `websockets` now, and switch to its faster masking function.
+
+    Call this before a client starts its background thread. If the program forked while that thread was in the middle of
+    the import, the child would hang.
+    """
     global apply_mask  # noqa: PLW0603
     import_module("websockets.protocol")
     try:
         apply_mask = import_module("websockets.speedups").apply_mask
-    except ImportError:  # no wheel for this platform
+    except ImportError:  # the C extension is not built for this platform
         apply_mask = import_module("websockets.utils").apply_mask
 
 
@@ -35,4 +40,4 @@ def _apply_mask_at_first(data: bytes, mask: bytes) -> bytes:
 
 
 apply_mask: Callable[[bytes, bytes], bytes] = _apply_mask_at_first
-"""Masks or unmasks a payload (RFC 6455 §5.3). `load` replaces it, so do not import it by name."""
+"""Masks or unmasks a payload (RFC 6455 §5.3). `load` rebinds this name, so always call it as `library.apply_mask`."""

@@ -53,12 +53,13 @@ if TYPE_CHECKING:
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
 _ROUND_TRIP_TICKS: Final = ticks(ROUND_TRIP_INTERVAL_S)
-"""How often the metric gets a sample. Nothing waits for it."""
+"""The number of timer ticks between the pings that measure the round-trip time. The samples only feed a metric."""
 _LIBRARY_TICKS: Final = ticks(2.0)
-"""A command that runs on loads `websockets` now. At a first ping after days, its files might be gone."""
+"""A process whose links have run for this many ticks imports `websockets` even if it is not needed yet. If the import
+waited for the first ping, perhaps days later, the package's files might be gone by then."""
 _TIMED_PING: Final = b"timed"
 
-# `websockets` logs each connection. coord has its own events for that.
+# The `websockets` library logs every connection. Silence it, because coord logs its own events for connections.
 SILENT_LOGGER: Final = logging.getLogger("coord.transport.machine")
 SILENT_LOGGER.setLevel(logging.CRITICAL + 1)
 
@@ -66,7 +67,7 @@ SILENT_LOGGER.setLevel(logging.CRITICAL + 1)
 class WebSocketLink(SocketStream):
     """A WebSocket after its handshake. It owns `sock`, which must be non-blocking.
 
-    `answer` is the end of the handshake, if that is still to be sent. `received` are bytes that came after the
+    `answer` is the server's handshake response, if that still has to be sent. `received` are bytes that came after the
     handshake in the same read. A message above `max_message_bytes` ends the link with code 1009.
     """
 
@@ -100,15 +101,17 @@ class WebSocketLink(SocketStream):
         self._lazy_protocol: Protocol | None = None
         self._max_message_bytes = max_message_bytes
         self._mask_bit = 0 if is_client else MASKED
-        """The mask bit of received frames. Only clients mask their frames."""
+        """The value that the mask bit must have in received frames: set on a server and clear on a client, because only
+        clients mask."""
         self._rest = bytearray()
-        """The start of an incomplete frame. It is read again when there are `_needed` bytes."""
+        """The bytes of a frame that has only partly arrived. They are parsed again once there are `_needed` of them."""
         self._needed = 0
         self._fragments: list[bytes] | None = None
         self._control_frames = 0
         self._partial_since: int | None = None
         self._partial_bytes = 0
-        """The tick when the incomplete message began or last made progress, and its size then."""
+        """The size of the partly received message at tick `_partial_since`, when it began or last made progress. Used
+        to detect a stalled message."""
         self._observe_round_trip: Callable[[float], None] | None = None
         self._timed_ping_at: float | None = None
         if answer:
@@ -118,7 +121,7 @@ class WebSocketLink(SocketStream):
 
     @property
     def _protocol(self) -> Protocol:
-        """It is made when it is first needed, so that a crowd of new links costs less."""
+        """The `websockets` state machine for control frames and fragments. Created lazily, to keep new links cheap."""
         if self._lazy_protocol is None:
             from websockets.protocol import Protocol, Side
 
@@ -137,12 +140,13 @@ class WebSocketLink(SocketStream):
         elif len(message) <= SEND_BUFFER_HIGH_BYTES:
             self._push(binary_frame(message))
         else:
-            # S39: to join the head and a reply of 64 MiB can take a third of the longest pause that is allowed.
+            # S39: send the header and a large payload separately. Concatenating them for a 64 MiB reply can take a
+            # third of the longest allowed event loop stall.
             self._push(long_frame_head(len(message)))
             self._push(message)
 
     def send_many(self, messages: Sequence[bytes]) -> None:
-        """Send short messages with one system call."""
+        """Send messages in order, with a single system call if their total size is small."""
         if len(messages) == 1 or sum(map(len, messages)) > COALESCE_BYTES:
             super().send_many(messages)
         elif self.closed is None:
@@ -155,9 +159,10 @@ class WebSocketLink(SocketStream):
     # ---- receiving
 
     async def recv_short(self, bytes_max: int) -> bytes:
-        """Return the first message of an unknown caller. End the link rather than buffer a longer one."""
+        """Return the first message of an unidentified peer. Close the link if it is longer than `bytes_max`."""
         default, self._max_message_bytes = self._max_message_bytes, bytes_max
-        # The head of a frame may have come with the handshake. It is checked again.
+        # A frame header may already have arrived together with the handshake. Force it to be parsed again, against the
+        # lower size limit.
         self._needed = 0
         self._reset_protocol()
         try:
@@ -167,14 +172,18 @@ class WebSocketLink(SocketStream):
             self._reset_protocol()
 
     def _reset_protocol(self) -> None:
-        """Have `_protocol` take over a new limit. A message that has begun in fragments ends the link."""
+        """Discard `_protocol`, so that it is recreated with the current message size limit.
+
+        If a fragmented message is in progress, its next fragment will be a protocol error that ends the link.
+        """
         if self.closed is None:
             self._lazy_protocol = None
 
     def _feed(self, data: bytes | bytearray) -> None:
-        """Read the messages in `data`. Whole ones are decoded here, and other frames by `_protocol`.
+        """Parse received bytes, and add complete messages to the inbox.
 
-        `_protocol` gets only whole frames, so it is never in the middle of one.
+        Unfragmented binary messages are decoded here. Other frames go to `_protocol`, which is given only whole frames,
+        so that it is never left in the middle of one.
         """
         rest = self._rest
         if rest:
@@ -194,7 +203,8 @@ class WebSocketLink(SocketStream):
         while start < end:
             head, length = frame_size(data, start)
             if head and (data[start + 1] & MASKED != mask_bit or length > self._max_message_bytes):
-                # `_protocol` refuses the frame and gives the reason. What follows is not read.
+                # The frame is wrongly masked or too large. Let `_protocol` reject it with the proper reason, which
+                # closes the link.
                 self._feed_protocol(bytes(data[start:]))
                 return
             body = start + head + mask_bytes
@@ -205,7 +215,8 @@ class WebSocketLink(SocketStream):
                 break
             has_frames = True
             if data[start] == BINARY and self._fragments is None:
-                # A long message arrives in many reads. Avoiding one copy makes a difference.
+                # `data` is a bytearray if the message arrived in several reads. Slice it through a memoryview, to avoid
+                # copying a long message twice.
                 message = data[body:after] if type(data) is bytes else bytes(memoryview(data)[body:after])
                 if mask_bit:
                     message = library.apply_mask(message, bytes(data[body - mask_bytes : body]))
@@ -222,11 +233,11 @@ class WebSocketLink(SocketStream):
             self._partial_since = self._timer.tick
 
     def is_receiving(self) -> bool:
-        """Return whether a message has arrived in part."""
+        """Return True if a message has started to arrive but is not complete yet."""
         return self._partial_since is not None
 
     def peek(self, size_bytes: int) -> bytes:
-        """See `Link`."""
+        """Return the first bytes of a partly received message from a node, or empty bytes if they are not available."""
         if self._fragments:
             return self._fragments[0][:size_bytes]
         head, _ = frame_size(self._rest, 0)
@@ -274,7 +285,10 @@ class WebSocketLink(SocketStream):
     # ---- round trips
 
     def measure_round_trips(self, observe: Callable[[float], None]) -> None:
-        """See `Link`. Each WebSocket answers pings, so older releases do too."""
+        """Ping the other side every few seconds, and pass each round-trip time, in seconds, to `observe`.
+
+        Every WebSocket implementation answers pings, so this also works with peers that run older releases.
+        """
         self._observe_round_trip = observe
         self._send_timed_ping()
 
@@ -289,7 +303,7 @@ class WebSocketLink(SocketStream):
             self._observe_round_trip(time.perf_counter() - self._timed_ping_at)
             self._timed_ping_at = None
 
-    # ---- the end
+    # ---- closing
 
     def _fail(self, code: int, reason: str) -> None:
         self._protocol.fail(code, close_reason(reason))
@@ -297,7 +311,7 @@ class WebSocketLink(SocketStream):
         self._finish(code, reason, LinkEnd.MISUSED)
 
     def _finish_by_protocol(self) -> None:
-        """Note that `_protocol` has closed the link: a close message came, or the other side broke the rules."""
+        """Record that `_protocol` has closed the link, because the other side sent a close frame or a bad frame."""
         from websockets.exceptions import PayloadTooBig
 
         protocol = self._protocol
@@ -322,7 +336,10 @@ class WebSocketLink(SocketStream):
         self._push_protocol()
 
     def pong(self) -> None:
-        """See `Link`. RFC 6455 §5.5.3 allows that, so browsers and older releases take it."""
+        """Send an unsolicited pong, to show that this side is alive.
+
+        RFC 6455 §5.5.3 allows unsolicited pongs, so browsers and older releases accept them.
+        """
         if self.closed is None:
             self._protocol.send_pong(b"")
             self._push_protocol()
@@ -331,7 +348,7 @@ class WebSocketLink(SocketStream):
         return self._partial_since is not None or self._observe_round_trip is not None
 
     def on_tick(self, tick: int) -> None:
-        """End the link if a message makes no progress, and check the other timeouts."""
+        """Close the link if a partly received message has stalled, and check the other timeouts."""
         self._control_frames = 0
         if tick > _LIBRARY_TICKS:
             library.load()

@@ -1,6 +1,6 @@
-"""A WebSocket that carries the body of a request and that of its answer, without I/O.
+"""Carries one call of etcd's JSON API over a WebSocket. It does no I/O itself.
 
-Each line of the answer is a text message.
+Incoming messages form the request body. Each line of the response is sent as one text message.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from coord.transport.websocket.link import SILENT_LOGGER
 
 
 class WebSocketResponse:
-    """A WebSocket after its handshake. It passes its bytes to `send`, and at last calls `on_end`.
+    """The server's side of a WebSocket that carries one call, after the handshake.
 
-    If a message above `message_bytes_max` is what ends it, it calls `on_too_large` first.
+    It passes outgoing bytes to `send`, and calls `on_end` when the WebSocket has closed. If the reason is a message
+    above `message_bytes_max`, it calls `on_too_large` first.
     """
 
     def __init__(
@@ -35,10 +36,10 @@ class WebSocketResponse:
         self._is_in_message = False
         self._is_whole = False
         self.incomplete_bytes = 0
-        """About the size of the frame that has begun to arrive."""
+        """The approximate number of bytes buffered for a frame that has only partly arrived."""
 
     def receive(self, data: bytes) -> list[tuple[bytes, bool]]:
-        """Return the parts of messages in `data`, each with True if it ends its message."""
+        """Parse received bytes, and return message fragments as `(data, is_last_fragment)` pairs."""
         if not data or self._protocol.state is not State.OPEN:
             return []
         self._protocol.receive_data(data)
@@ -50,21 +51,24 @@ class WebSocketResponse:
         return [(bytes(frame.data), frame.fin) for frame in frames if frame.opcode in DATA_OPCODES]
 
     def begin(self, status: int, headers: Sequence[tuple[str, str]], size_bytes: int | None) -> None:
-        """A WebSocket has no place for a head. An error has its code in the body too."""
+        """Start the response. `status` and `headers` are dropped, because a WebSocket message cannot carry them.
+
+        Clients can still detect an error, because its code is in the body too.
+        """
         self._is_whole = size_bytes is not None
 
     def write(self, data: bytes) -> None:
-        """Send a part of the answer. A newline at its end ends the message."""
+        """Send part of the response. If `data` ends with a newline, that completes the current WebSocket message."""
         self._write(data.removesuffix(b"\n"), is_last=self._is_whole or data.endswith(b"\n"))
 
     def end(self) -> None:
-        """Close the WebSocket after a whole answer."""
+        """Close the WebSocket normally, after the complete response was written."""
         if self._is_in_message:
             self._write(b"", is_last=True)
         self._close(CLOSE_NORMAL)
 
     def abort(self) -> None:
-        """Close the WebSocket with an error. A message that has begun never ends."""
+        """Close the WebSocket with an error code. A partly sent message is left unfinished."""
         self._close(CLOSE_INTERNAL)
 
     def _write(self, data: bytes, *, is_last: bool) -> None:
@@ -75,7 +79,8 @@ class WebSocketResponse:
 
     def _close(self, code: int) -> None:
         if self._protocol.state is State.OPEN:
-            # `send_close` refuses in the middle of a message.
+            # Use `fail` to send the close frame, because `send_close` raises an error in the middle of a fragmented
+            # message.
             self._protocol.fail(code)
             self._flush()
 

@@ -1,8 +1,8 @@
-"""The opening handshake by trio-websocket, with which a member dials another.
+"""The client's WebSocket handshake by means of trio-websocket, which a member uses to dial another member.
 
-The library works on a stream in memory. That is given the head that was read from the socket, and its output is
-captured. So coord does all reading and writing, with its own limits and deadlines. The link then begins at the first
-byte after the handshake.
+The library runs on an in-memory stream: coord captures the request that it writes, and feeds it the response headers
+from the real socket. coord thus does all socket I/O itself, with its own limits and deadlines, and the link takes over
+at the first byte after the handshake.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class _HandshakeStream(trio.abc.Stream):
         self.sent = bytearray()
         self.has_sent = trio.Event()
         self.is_done = trio.Event()
-        """Set when the library has given up, or has succeeded."""
+        """Set when trio-websocket has finished the handshake, successfully or not."""
         self._has_received = trio.Event()
 
     def feed(self, data: bytes) -> None:
-        """Make `data` readable."""
+        """Provide `data` as the server's response, for trio-websocket to read from this stream."""
         self._received = data
         self._has_received.set()
 
@@ -62,7 +62,8 @@ class _HandshakeStream(trio.abc.Stream):
 
 async def trio_handshake(sock: socket.socket, host: str, port: int, subprotocol: str) -> tuple[bool, bytes, bytes]:
     """Do the handshake for `dial.open_link`."""
-    # As for all streams of Trio: unsent data waits in the link, where back pressure sees it, and not in the kernel.
+    # Limit the unsent data in the kernel, as Trio does for its own streams. The backlog then stays in the link's
+    # buffer, where it counts for back pressure.
     with suppress(AttributeError, OSError):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 16 * KIB)
     stream = _HandshakeStream()
@@ -84,7 +85,8 @@ async def trio_handshake(sock: socket.socket, host: str, port: int, subprotocol:
                 agreed = connection.subprotocol
                 library.cancel_scope.cancel()
         except* Exception:
-            # The library fails on answers that are not a handshake. They have no other use.
+            # trio-websocket raises various errors if the response is not a valid handshake. All of them just mean that
+            # the server did not accept.
             agreed = None
         stream.is_done.set()
 
