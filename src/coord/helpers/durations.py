@@ -1,4 +1,4 @@
-"""The one parser of durations. It reads Go's syntax, as etcd does, and days and words: `1h30m`, `1d`, `2 h 5 min`."""
+"""Parses durations for all of coord: Go's syntax, as in etcd, plus days and words (`1h30m`, `1d`, `2 h 5 min`)."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ _DIGITS_MAX: Final = 18
 
 
 def duration_ns(text: str, quote: Callable[[str], str] = repr) -> int:
-    """Return the nanoseconds of a duration, which may have a sign.
+    """Parse a duration, which may have a sign, and return it in nanoseconds.
 
-    Raises `ValueError` with Go's text, in which `quote` quotes the input.
+    Raises `ValueError` with the same message as Go's parser. `quote` is used to quote the input in that message.
     """
     rest = text[1:] if text.startswith(("-", "+")) else text
     if rest == "0":
         return 0
     total_ns = 0
-    # The pattern also matches the empty end of the text.
+    # The pattern also yields an empty match at the end of the text. Skip that match, unless the whole text is empty and
+    # must be rejected.
     for whole, fraction, name in (part.groups() for part in _PART.finditer(rest) if part[0] or not rest):
         if not (whole or fraction) or len(whole) > _DIGITS_MAX:
             raise ValueError(f"time: invalid duration {quote(text)}")

@@ -1,4 +1,4 @@
-"""The file in which a node lists the members of its cluster, for the time when its data directory is empty."""
+"""The file in which a node lists its cluster's members, so that it can find them if its data directory is wiped."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ _CHARACTERS_MAX: Final = 1 << 20
 
 
 class MemberUrls(NamedTuple):
-    """Where a member is reached."""
+    """The URLs at which other members and clients can reach a member."""
 
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
 
 
 def render_members(members: Mapping[str, MemberUrls]) -> str:
-    """Return the text of the file."""
+    """Return the content of the members file: a JSON object that maps each member's name to its URLs."""
     return json.dumps({name: members[name]._asdict() for name in sorted(members)}, indent=2) + "\n"
 
 
 def read_members(path: Path) -> dict[str, MemberUrls]:
-    """Return the members by name, and none if the file is missing. Raises `ValueError`."""
+    """Return the members by name, or an empty dict if the file is missing. Raises `ValueError` for a bad file."""
     try:
         with path.open(encoding="utf-8") as file:
             found = json.loads(file.read(_CHARACTERS_MAX))

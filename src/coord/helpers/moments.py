@@ -20,48 +20,56 @@ _SHORT_HOUR: Final = re.compile(r"(?<![^ T])(?=[0-9]:)")
 
 
 def parse_time_ms(text: str, now_ms: int) -> int:
-    """Return the Unix time that a text names. Raises `ValueError`, which says what is allowed.
+    """Parse a point in time, and return it in Unix milliseconds. Raises `ValueError`, with examples of valid input.
 
-    A time without a zone is one of this host. A time without a date is the last such one. `ago` may be left out.
-    A plain number is no time, so that callers can take it for a revision.
+    A time without a zone is in this host's zone. A time without a date means its most recent occurrence. A duration
+    such as `10m` means that long ago, even without `ago`. A plain number is rejected, so that callers can treat it as a
+    revision.
     """
     try:
         time_ms = _parse(_SHORT_HOUR.sub("0", " ".join(text.upper().split())), now_ms)
-        local_time(time_ms)  # callers print it
+        local_time(time_ms)  # raises if the time is out of range: callers must be able to print it
     except (ValueError, OverflowError, OSError):
         raise ValueError(f"allowed is a time such as {TIME_EXAMPLES}") from None
     return time_ms
 
 
 def end_of_second_ms(time_ms: int) -> int:
-    """Return the end of a whole second, and any other time as it is. A printed time then includes its event."""
+    """Move a time that is on a whole second to that second's last millisecond. Return other times unchanged.
+
+    coord prints times to the second. If a user passes a printed time back as an upper bound, the bound then includes
+    the event that it was printed for.
+    """
     return time_ms if time_ms % 1000 else time_ms + 999
 
 
 def rfc3339(time_ms: int) -> str:
-    """Return a Unix time in UTC, to the second."""
+    """Format Unix milliseconds as an RFC 3339 timestamp in UTC, to the second."""
     return _moment(time_ms).isoformat("T", "seconds").replace("+00:00", "Z")
 
 
 def local_time(time_ms: int) -> str:
-    """Return a Unix time in this host's zone, to the second. So its time of day can be typed back alone."""
+    """Format Unix milliseconds as an ISO 8601 timestamp in this host's zone, to the second.
+
+    Using the local zone lets a user pass just the printed time of day to another command.
+    """
     return _moment(time_ms).astimezone().isoformat("T", "seconds").replace("+00:00", "Z")
 
 
 def short_time(time_ms: int, now_ms: int) -> str:
-    """Return the time of day if `parse_time_ms` reads that as the same second, and else the whole time."""
+    """Format a time as `HH:MM:SS` if `parse_time_ms` would read that back as the same second, or else in full."""
     of_day = f"{_moment(time_ms).astimezone():%H:%M:%S}"
     return of_day if parse_time_ms(of_day, now_ms) // 1000 == time_ms // 1000 else local_time(time_ms)
 
 
 def understood(flag: str, time_ms: int, now_ms: int) -> str:
-    """Return the sentence with which a command says what moment it has read from a flag."""
+    """Return a sentence that tells the user which point in time the value of `--<flag>` was understood as."""
     distance = f"{age_text(now_ms - time_ms)} ago" if time_ms < now_ms + 1000 else "which is in the future"
     return f"--{flag} is {local_time(time_ms)}, {distance}."
 
 
 def age_text(age_ms: int) -> str:
-    """Return a duration in its two largest units."""
+    """Format a duration with its two largest units, such as `3d4h` or `5m07s`."""
     minutes, seconds = divmod(max(age_ms, 0) // 1000, 60)
     hours, minutes = divmod(minutes, 60)
     days, hours = divmod(hours, 24)
@@ -86,7 +94,10 @@ def _parse(words: str, now_ms: int) -> int:
 
 
 def _dated(words: str) -> datetime:
-    """Read ISO 8601. Names of zones are ambiguous in the world, so only UTC and those of this host count."""
+    """Parse an ISO 8601 date and time, which may have a zone abbreviation such as CET.
+
+    Abbreviations are ambiguous worldwide, so only UTC, GMT and those of this host's zone are accepted.
+    """
     moment = datetime.fromisoformat(re.sub(r" (?=[-+Z])", "", _ZONE_NAME.sub("", words, 1)))
     if (name := _ZONE_NAME.search(words)) is None:
         return moment

@@ -1,7 +1,7 @@
-"""Keeps text from outside on its line: in reports, errors and the log.
+"""Escapes untrusted text, so that it stays on one line in reports, errors and the log.
 
-A key, a name or a file's name can hold a line break or an escape sequence. Printed as it is, it would forge a line of a
-report, or control the reader's terminal.
+A key, a name or a file name can contain a line break or an escape sequence. Printed unescaped, it could forge a line of
+a report, or control the reader's terminal.
 """
 
 from __future__ import annotations
@@ -14,17 +14,20 @@ _ESCAPES: Final = {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\
 
 
 class Lines(str):
-    """A text whose line breaks are coord's own: see `join_lines`."""
+    """A string whose line breaks were put there by coord itself, and so are not escaped. `join_lines` creates it."""
 
     __slots__ = ()
 
     def __str__(self) -> str:
-        # So the text of an exception keeps this class.
+        # Return the object itself, so that `str(error)` is still a `Lines` when an exception's message is one.
         return self
 
 
 def printable(text: str) -> str:
-    """Return `text` with Go's escapes for all that is not printable. A surrogate stands for an invalid byte."""
+    """Return `text` with unprintable characters escaped as in Go.
+
+    A surrogate from `surrogateescape` is shown as the invalid byte that it stands for.
+    """
     return text if text.isprintable() else "".join(map(_escaped, text))
 
 
@@ -34,13 +37,13 @@ def width_of(text: str) -> int:
 
 
 def pad(text: str, width: int, *, is_right: bool = False) -> str:
-    """Return `text` with the spaces that fill `width` columns of a terminal."""
+    """Pad `text` with spaces to `width` terminal columns. With `is_right`, the text is right-aligned."""
     gap = " " * (width - width_of(text))
     return gap + text if is_right else text + gap
 
 
 def join_lines(lines: Iterable[str]) -> Lines:
-    """Return the text of an error with several lines. Any other line break in an error is shown as an escape."""
+    """Join `lines` into a multi-line error message. Line breaks within the individual lines are escaped."""
     return Lines("\n".join(map(printable, lines)))
 
 

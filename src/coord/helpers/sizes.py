@@ -15,9 +15,9 @@ _SIZE: Final = re.compile(r"(\d{1,18}(?:\.\d{1,9})?) ?([KMGT]i?|)B?", re.ASCII |
 
 
 def size_bytes(text: str) -> int:
-    """Return the bytes of a size such as `1536KiB`, `8Gi` or `10MB`; a number without a unit is bytes.
+    """Parse a size such as `1536KiB`, `8Gi` or `10MB` into bytes. A number without a unit is in bytes.
 
-    Raises ValueError saying what is allowed.
+    Raises `ValueError`, with examples of valid input.
     """
     match = _SIZE.fullmatch(text)
     if match is None:
@@ -26,7 +26,7 @@ def size_bytes(text: str) -> int:
 
 
 def size_text(size: int) -> str:
-    """Return a size as `size_bytes` reads it, in the largest unit that leaves a whole number."""
+    """Format a size in the largest binary unit that divides it evenly, so that `size_bytes` can parse it back."""
     for unit in ("Ti", "Gi", "Mi", "Ki"):
         count, rest = divmod(size, _UNITS_BYTES[unit])
         if count and not rest:

@@ -30,9 +30,9 @@ _ASSIGNMENT: Final = re.compile(r"""\s*["']?([\w-]+)["']?\s*=""")
 
 
 def decode_text(data: bytes) -> str:
-    """Return the text of a file: UTF-8, or what its byte order mark says.
+    """Decode a file as UTF-8, or in the encoding that its byte order mark indicates, and normalize line endings.
 
-    Raises `ValueError` that says what to do about a file without a mark that is no UTF-8.
+    Raises `ValueError`, with advice for the user, if the file cannot be decoded.
     """
     encoding = next((encoding for mark, encoding in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8")
     try:
@@ -42,13 +42,14 @@ def decode_text(data: bytes) -> str:
         raise ValueError(f"line {line} is not UTF-8; save the file in that encoding") from None
     if "\0" in text:
         raise ValueError("it has zero bytes, as UTF-16 without a byte order mark has; save the file as UTF-8")
-    # Old editors end a line with a carriage return alone, which TOML does not know.
+    # Old editors end lines with a bare carriage return, which TOML does not accept.
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """Return the table of settings, a profile or a file of users. Raises `ValueError`, which repeats no value."""
-    # Python's parser recurses into lists and tables, and takes quadratic memory for the parts of a dotted name.
+    """Parse the TOML of a settings, profile or users file. Raises `ValueError`, which never quotes a value."""
+    # Guard against deeply nested input: `tomllib` recurses into lists and tables, and needs memory that is quadratic in
+    # the number of parts of a dotted key.
     if all(line.count(".") <= _LINE_DOTS_MAX for line in _STRINGS_AND_COMMENTS.sub("", text).split("\n")):
         try:
             with suppress(RecursionError):
@@ -59,7 +60,7 @@ def parse_toml(text: str) -> dict[str, Any]:
 
 
 def _repetition_hint(text: str) -> str:
-    """Return a hint about the first setting that is set twice, or an empty string. TOML's error has no name."""
+    """Return a hint that names the first duplicate setting, or an empty string. `tomllib`'s error does not name it."""
     first_lines: dict[str, int] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if line.lstrip().startswith("["):

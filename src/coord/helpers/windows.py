@@ -1,4 +1,7 @@
-"""On Windows, only the client works. All else says so, before it fails for a name that Python lacks there."""
+"""Detects Windows, where only coord's Python client works.
+
+Other entry points raise a clear error there, instead of failing later on a POSIX function that Python lacks on Windows.
+"""
 
 from __future__ import annotations
 
