@@ -1,4 +1,4 @@
-// The part of CBOR (RFC 8949) that coord's protocol uses: definite lengths, no tags, no maps.
+// Encodes and decodes the subset of CBOR (RFC 8949) that coord's protocol uses: definite lengths, no tags, no maps.
 
 const UNSIGNED = 0, NEGATIVE = 1, BYTES = 2, TEXT = 3, ARRAY = 4, SIMPLE = 7;
 const FALSE = 20, TRUE = 21, NULL = 22, FLOAT16 = 25, FLOAT32 = 26, FLOAT64 = 27;

@@ -1,4 +1,5 @@
-// One WebSocket to one node: requests, their replies, and the end of it. docs/protocol.md has the messages.
+// One WebSocket connection to one node. It sends requests and matches their replies. docs/protocol.md defines the
+// messages.
 
 import { decode, encode } from "./cbor.js";
 
@@ -6,10 +7,13 @@ const HELLO = 0, REQUESTS = 1, WRITES = 2;
 const CANCEL = 40;
 const REPLIES = 1, NOTIFICATIONS = 2, GOODBYE = 3;
 const HANDSHAKE_TIMEOUT_MS = 5000;
-/** A node answers within a request's timeout. One that is later by this much is paused or cut off. */
+/**
+ * A healthy node replies within a request's timeout. If a reply is this much later, the node is assumed to be paused or
+ * unreachable, and the connection is closed.
+ */
 const LATE_MS = 1000;
 
-/** The refusals that the wire tells apart only by how their texts begin. */
+/** Errors that have no code of their own in the protocol, and are recognized by the start of their message. */
 const REFUSALS = {
   NoLogin: "etcdserver: user name is empty",
   WrongPassword: "etcdserver: authentication failed",
@@ -18,8 +22,8 @@ const REFUSALS = {
 };
 
 /**
- * An error of a node or of the client. `code` is gRPC's name, and `kind` the more exact outcome, if there is one.
- * `refusal` is a name of `REFUSALS`, or empty.
+ * An error from a node or from this client. `code` is the name of the gRPC status, and `kind` a more specific cause, if
+ * there is one. `refusal` is the key of `REFUSALS` that matches the message, or "".
  */
 export class CoordError extends Error {
   constructor(code, message, details = []) {
@@ -33,11 +37,11 @@ export class CoordError extends Error {
 }
 
 export class Connection {
-  /** The node's hello, once `opened` has resolved. */
+  /** The facts about the node from its hello message. They are set once `opened` has resolved to true. */
   node = null;
-  /** False before the hello, after the node has announced its shutdown, and after the end. */
+  /** True from the node's hello until the node announces its shutdown or the connection ends. */
   isUsable = false;
-  /** Resolves to true at the hello, or to false if none comes. */
+  /** A promise that resolves to true when the node's hello arrives, or to false if the connection ends first. */
   opened;
   /** Resolves to the reason when the connection has ended. */
   ended;
@@ -60,7 +64,7 @@ export class Connection {
     this.opened.then(() => clearTimeout(timer));
   }
 
-  /** Sends a request that is no write. Resolves to `{revision, result}`. */
+  /** Sends any request other than a write. Resolves to `{revision, result}`. Aborting `signal` cancels the request. */
   request(method, args, timeoutMs, signal) {
     const reply = this.#send((id) => [REQUESTS, [[id, method, timeoutMs, args]]], timeoutMs), sent = this.#lastId;
     if (!signal) return reply;
@@ -69,7 +73,9 @@ export class Connection {
     return reply.finally(() => signal.removeEventListener("abort", cancel));
   }
 
-  /** Sends a write, without a sequence number. So it must never be sent again. */
+  /**
+   * Sends a write. It has no sequence number by which the node could detect a duplicate, so it must never be retried.
+   */
   write(op, args, timeoutMs) {
     return this.#send((id) => [WRITES, 0, 0, [[id, timeoutMs]], encode([[0, op, null, args]])], timeoutMs);
   }
@@ -89,7 +95,8 @@ export class Connection {
       const id = ++this.#lastId;
       const bytes = encode(message(id));
       if (!this.isUsable) throw new CoordError("Unavailable", "there is no connection to the node");
-      // A node closes the connection for a message that is far too large, and the outcome would seem unknown.
+      // Reject an oversized request here. The node would close the connection, and the caller would then be told that
+      // the outcome is unknown.
       if (bytes.length > this.node.maxRequestBytes + 1024) throw new CoordError("InvalidArgument", "request is too large");
       const timer = setTimeout(() => this.close("the node does not answer"), timeoutMs + LATE_MS);
       this.#open.set(id, { resolve, reject, timer });
@@ -112,7 +119,8 @@ export class Connection {
       this.#onOpened(true);
     } else if (kind === REPLIES) {
       for (const [id, revision, result, error] of items[4]) {
-        // Id 0 does not say which request the node could not read.
+        // An error with id 0 means that the node could not parse a request. It is not known which, so close the
+        // connection.
         if (id === 0 && error) this.close(error[1]);
         else if (error) this.#take(id)?.reject(new CoordError(...error));
         else this.#take(id)?.resolve({ revision, result });

@@ -10,7 +10,10 @@ const EVENTS = 0, PROGRESS = 1, CANCELED = 2;
 const TARGETS = ["version", "createRevision", "modRevision", "value", "lease"];
 const RELATIONS = ["=", ">", "<", "!="];
 const PAUSE_MS_MIN = 100, PAUSE_MS_MAX = 2000;
-/** A page cannot see pings. Without requests, a watch would wait for ever on a connection that is silently gone. */
+/**
+ * While there are watches, a dummy request is sent at this interval. Browsers do not expose WebSocket pings, so a watch
+ * would otherwise wait forever on a dead connection.
+ */
 const PROBE_INTERVAL_MS = 5000;
 const NOTHING = new Uint8Array();
 
@@ -19,7 +22,7 @@ export function connect(options) {
   return new Client(options);
 }
 
-/** Returns a string as UTF-8, and bytes as they are. */
+/** Encodes a string as UTF-8. A Uint8Array is returned unchanged. */
 export function bytes(data) {
   if (typeof data === "string") return new TextEncoder().encode(data);
   if (data instanceof Uint8Array) return data;
@@ -59,13 +62,16 @@ class Client {
   state = "connecting";
   /** Why the last connection ended, or why the client is closed. */
   reason = "";
-  /** The node of the last connection: `{name, member, cluster, version, maxRequestBytes, maxTxnOps}`. */
+  /**
+   * The node that the client is, or was last, connected to: `{name, member, cluster, version, maxRequestBytes,
+   * maxTxnOps}`.
+   */
   node = null;
   #options;
   #login;
   #connection = null;
   #waiting = new Set();
-  /** By the id that each has on the node. */
+  /** The active watches, by the watch id that the node knows them under. */
   #watches = new Map();
   #lastWatchId = 0;
   #probe;
@@ -85,14 +91,14 @@ class Client {
     return this.#login?.user ?? "";
   }
 
-  /** Logs in, now and after each reconnect. Resolves to a token, which `connect` takes in place of the password. */
+  /** Logs in, now and after each reconnect. Resolves to a token, which `connect` accepts in place of the password. */
   async login(user, password) {
     const { result } = await this.request(AUTHENTICATE, [user, password]);
     this.#login = { user, password };
     return result;
   }
 
-  /** Resolves to the pair of a key, or to null. */
+  /** Resolves to the key-value pair of `key`, or to null if the key does not exist. */
   async get(key, options) {
     return (await this.range(key, options)).pairs[0] ?? null;
   }
@@ -120,7 +126,7 @@ class Client {
     return { succeeded: result[0], results: result[1].map(([code, , one]) => RESULTS[code](one)), revision };
   }
 
-  /** Sends any request of coord.cddl that is no write, once. Resolves to `{revision, result}`. */
+  /** Sends any request of coord.cddl other than a write, without retries. Resolves to `{revision, result}`. */
   request(method, args = [], { timeoutMs, signal } = {}) {
     return this.#call("request", method, args, { timeoutMs, signal });
   }
@@ -164,12 +170,16 @@ class Client {
     }
   }
 
-  /** Checks the cluster and logs in. Resolves to true if the connection can be used. */
+  /**
+   * Checks that the node belongs to the same cluster as before, and logs in. Resolves to true if the connection is
+   * usable.
+   */
   async #prepare(connection) {
     const known = this.node?.cluster, found = connection.node.cluster;
     if (known && !found) connection.close("the node has no cluster yet");
     if (known && found && known !== found) {
-      // Revisions mean something else there, so no watch may resume and no guarded write be sent.
+      // Another cluster's revisions are unrelated to those seen so far. So no watch may resume, and no write that
+      // compares revisions may be sent.
       const error = new CoordError("FailedPrecondition", "the node belongs to another cluster now");
       for (const watch of [...this.#watches.values()]) this.#endWatch(watch, error);
       this.close(error.message);
@@ -179,7 +189,8 @@ class Client {
       try {
         await connection.request(AUTHENTICATE, token ? [user, "", token] : [user, password], this.#options.timeoutMs);
       } catch (error) {
-        // A wrong password that is tried again and again would lock its user out.
+        // After a temporary error, reconnect and try again. Otherwise forget the credentials, because retrying a wrong
+        // password would get the user locked out.
         if (error.code === "Unavailable" || error.code === "ResourceExhausted") connection.close(error.message);
         else this.#login = null;
       }
@@ -194,7 +205,9 @@ class Client {
     guarded(this.#options.onState, state, reason);
   }
 
-  /** Waits for a connection, and sends. Only a call that `repeats` is ever sent twice. */
+  /**
+   * Waits for a connection, and sends a call. If the connection breaks, the call is retried only if `repeats` is set.
+   */
   async #call(kind, code, args, { timeoutMs = this.#options.timeoutMs, repeats = false, signal } = {}) {
     const deadline = performance.now() + timeoutMs;
     for (let leftMs = timeoutMs; leftMs > 0; leftMs = Math.ceil(deadline - performance.now())) {
@@ -228,7 +241,9 @@ class Client {
 
   // ---- watches
 
-  /** Creates a watch under a new id, so that nothing that was sent for its last one counts. */
+  /**
+   * Creates or recreates a watch on the node. It gets a new id, so that late notifications for its old id are ignored.
+   */
   async #startWatch(watch) {
     this.#watches.delete(watch.id);
     const id = (watch.id = ++this.#lastWatchId);
@@ -251,7 +266,7 @@ class Client {
   async #retryWatch(watch) {
     const id = watch.id;
     watch.isCreated = false;
-    // Another node may have a leader. With one endpoint, a new connection would gain nothing.
+    // Reconnect, because another node may have a leader. With only one endpoint, reconnecting would not help.
     if (this.#options.hasChoice) this.#connection.close("the node cannot serve a watch");
     await sleep(PAUSE_MS_MAX / 2);
     if (this.#watches.has(id)) this.#startWatch(watch);
@@ -277,7 +292,8 @@ class Client {
         watch.next = revision + 1;
         guarded(watch.onEvents, watch.events.splice(0), revision);
       } else if (kind === PROGRESS && watch.isCreated) {
-        // Progress for all watches does not hold for one that the node does not have.
+        // A progress notification for all watches does not apply to a watch that the node has not created yet, hence
+        // the check of `isCreated`.
         watch.next = Math.max(watch.next, revision + 1);
       } else if (kind === CANCELED && revision > 0) {
         this.#endWatch(watch, new CoordError("OutOfRange", "the revision is compacted", ["Compacted", revision]));
@@ -304,17 +320,19 @@ function eventOf([type, pair, previous]) {
   return { type: type ? "delete" : "put", pair: pairOf(pair), previous: previous ? pairOf(previous) : null };
 }
 
-/** Returns a key and its `range-end`. The byte 0 stands for the first key, and for the end of all keys. */
+/**
+ * Returns `[key, rangeEnd]` for a key or a prefix. A zero byte means the first key as a start, and no limit as an end.
+ */
 function interval(key, isPrefix) {
   const start = bytes(key);
   if (!isPrefix) return [start, NOTHING];
-  // Not `slice`: that of a Buffer of Node.js makes no copy.
+  // Copy with `Uint8Array.from`, because `slice` does not copy if the key is a Node.js Buffer.
   const end = Uint8Array.from(start.subarray(0, start.findLastIndex((byte) => byte < 255) + 1));
   if (end.length) end[end.length - 1]++;
   return [start.length ? start : Uint8Array.of(0), end.length ? end : Uint8Array.of(0)];
 }
 
-/** A node serves this file in `ui/`, and a proxy may put a path in front of that. */
+/** Returns the URL of the node that served this script, including any path that a proxy has put in front of `ui/`. */
 function ownNode() {
   const url = new URL(import.meta.url);
   return url.pathname.endsWith("/ui/coord.js") ? new URL(".", url).href : url.origin;
@@ -325,13 +343,16 @@ function socketUrl(endpoint) {
   return `${/^(https|wss):$/.test(url.protocol) ? "wss" : "ws"}://${url.host}${url.pathname.replace(/(\/ui)?\/?$/, "/")}`;
 }
 
-/** A misspelled `compares` must not make a transaction unconditional. */
+/**
+ * Throws if there are unknown options. Ignoring a misspelled `compares`, for example, would make a transaction
+ * unconditional.
+ */
 function refuse(options) {
   const [name] = Object.keys(options);
   if (name) throw new TypeError(`there is no option ${name}`);
 }
 
-/** An error in a caller's function must not cost other watches their events. */
+/** Calls a user's callback and only logs its exception, so that other watches still get their events. */
 function guarded(callback, ...args) {
   try {
     callback?.(...args);

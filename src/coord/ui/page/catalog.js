@@ -1,4 +1,4 @@
-// Which queues and jobs the user may see. client/layout/catalog.py defines their markers.
+// Finds the queues and jobs that the user may see, by their marker keys. client/layout/catalog.py defines those keys.
 
 import { bytes } from "../coord.js";
 import { keyList } from "./methods.js";
@@ -9,7 +9,9 @@ const JOB = /^(.*)\/once\/~coord-job$/s, QUEUE = /^(.*?)\/?~coord-queue$/s;
 const QUEUE_KEY = /^((records\/)?[0-9a-f]{16}$|held\/|waiting\/|set-aside\/)/;
 const LISTED_MAX = 50;
 
-/** Here a name has one character for each byte, so that any key can be compared and joined. */
+/**
+ * Converts a key to a string with one character per byte, so that even binary keys can be compared and concatenated.
+ */
 export function nameOf(key) {
   return Array.from(bytes(key), (byte) => String.fromCharCode(byte)).join("");
 }
@@ -22,11 +24,13 @@ function unlessDenied(error) {
   if (error.code !== "PermissionDenied") throw error;
 }
 
-/** Resolves to what `read` gives for each name that the user may read. All ask at once, to share their round trips. */
+/**
+ * Calls `read` for all names concurrently, and resolves to the results. Names that the user may not read are left out.
+ */
 export async function readEach(names, read) {
   const ask = (name) => read(name).catch(unlessDenied), found = [];
   for (const [place, { status, value }] of (await Promise.allSettled(names.map(ask))).entries()) {
-    // A user's limit may let only some through in time. One after another, all get through.
+    // Retry failed reads one at a time: the user's rate limit may have made some of the concurrent reads time out.
     found.push(status === "fulfilled" ? value : await ask(names[place]));
   }
   return found.filter(Boolean);
@@ -37,7 +41,10 @@ export function queues(search) {
   return declared(QUEUE, search);
 }
 
-/** Resolves to the same for jobs, with those that only the index of 0.4 names. */
+/**
+ * Resolves to `{names, more}`: the first jobs whose names begin with `search`. This includes jobs without a marker key,
+ * which are listed only in the index that release 0.4 wrote.
+ */
 export async function jobs(search) {
   const { names, more } = await declared(JOB, search);
   const index = await session.client.range(keyOf(INDEX + search), { prefix: true, keysOnly: true, limit: LISTED_MAX }).catch(unlessDenied);

@@ -1,14 +1,15 @@
-// Describes elements, and changes the document to match. Elements that stay keep their focus, selection and scroll.
-// A string always becomes a text node: nothing here parses HTML.
+// A minimal virtual DOM: `h` describes elements, and `patch` updates the document to match. Elements that are reused
+// keep their focus, selection and scroll position. A string always becomes a text node: nothing here parses HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 const PROPERTIES = new Set(["value", "checked"]);
 const described = new WeakMap();
 
 /**
- * Describes an element. `h("td.number", {title}, "7")` has a class, an attribute and a child.
- * Among the optional properties, `key` identifies it among its siblings, `mounted` is called when it is new, `on…` are
- * event handlers, and `--…` are variables of CSS.
+ * Describes an element. For example, `h("td.number", {title}, "7")` is a `td` with a class, an attribute and a child.
+ *
+ * Some properties are special: `key` identifies the element among its siblings, `mounted` is called once it has been
+ * created, `on…` are event handlers, and `--…` are CSS variables.
  */
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split(".");
@@ -27,7 +28,10 @@ function isProperties(value) {
   return value?.constructor === Object;
 }
 
-/** Makes the children of `parent` match these descriptions. `null`, `undefined` and `false` only keep a place. */
+/**
+ * Updates the child nodes of `parent` to match the descriptions in `children`. `null`, `undefined`, `false` and ""
+ * render nothing, but occupy a position, so that later siblings keep their identity.
+ */
 export function patch(parent, children) {
   const old = new Map([...parent.childNodes].map((node) => [described.get(node)?.identity ?? node, node]));
   const wanted = [];
@@ -40,7 +44,8 @@ export function patch(parent, children) {
   for (const node of old.values()) node.remove();
   let next = parent.firstChild;
   for (const [node, child, identity] of wanted) {
-    // An element loses the focus if it is moved, so the others move around it.
+    // Moving an element would make it lose the focus. So leave the focused one in place, and move its siblings around
+    // it.
     if (node !== next && node.contains(document.activeElement)) next = node;
     if (node === next) next = next.nextSibling;
     else parent.insertBefore(node, next);
@@ -75,7 +80,7 @@ function set(element, name, value) {
   } else if (name.startsWith("--")) {
     element.style.setProperty(name, value);
   } else if (PROPERTIES.has(name)) {
-    // Setting the same text again would move the cursor.
+    // Assign only if the value differs, because assigning the same text again would move the cursor.
     if (element[name] !== value) element[name] = value;
   } else if (value === null || value === undefined || (value === false && !name.startsWith("aria-"))) {
     element.removeAttribute(name);

@@ -1,7 +1,10 @@
-// Numbers, times and names as people read them.
+// Formats numbers, times and names for display.
 
 const UTF8 = /[\0-\x7f]+|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./gs;
-/** These are invisible, or change the direction of the text around them. One name could then pose as another. */
+/**
+ * Matches characters that are invisible or change the text direction. Unescaped, they could make one name look like
+ * another.
+ */
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const whole = new Intl.NumberFormat("en");
@@ -58,7 +61,7 @@ export function size(bytes) {
   return `${power ? rough.format(bytes / 1024 ** power) : Math.round(bytes)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
-/** Returns a short time exactly, and a long one in its two largest units. */
+/** Formats a duration: in milliseconds or fractional seconds below 10 s, and otherwise in its two largest units. */
 export function duration(ms) {
   if (ms < 999.5) return `${rough.format(ms)} ms`;
   return ms < 10_000 ? `${rough.format(ms / 1000)} s` : seconds(ms / 1000);
@@ -72,7 +75,7 @@ export function seconds(value) {
   return all ? shown.map(([amount, unit]) => `${Math.floor(amount)} ${unit}`).join(" ") : "0 s";
 }
 
-/** Returns the local time of day, with the date unless it is today. Commands read both forms. */
+/** Formats a local time of day, with the date unless it is today. coord's command line accepts both forms. */
 export function clock(timeMs, { hasSeconds = true, hasMs = false } = {}) {
   const time = new Date(timeMs);
   const isToday = time.toDateString() === new Date().toDateString();
@@ -81,7 +84,9 @@ export function clock(timeMs, { hasSeconds = true, hasMs = false } = {}) {
   return day + time.toTimeString().slice(0, hasSeconds ? 8 : 5) + fraction;
 }
 
-/** Returns a node's text as a sentence. */
+/**
+ * Turns a node's message into a sentence: removes a prefix such as "etcdserver: ", capitalizes it and adds a period.
+ */
 export function sentence(text) {
   const bare = printable(text).replace(/^(etcdserver|coord): (mvcc: )?/, "");
   return bare.charAt(0).toUpperCase() + bare.slice(1) + (/[.!?]$/.test(bare) ? "" : ".");

@@ -1,4 +1,4 @@
-// Icons of 16 by 16 units, drawn as lines. Each state has a shape of its own, so none depends on its colour.
+// Line icons on a 16 by 16 grid. Each status has its own shape, so that it can be recognized without its colour.
 
 import { h } from "./dom.js";
 

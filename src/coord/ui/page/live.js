@@ -1,7 +1,11 @@
-// Keeps the page's data fresh. A view says what it needs while it is drawn, and what no view needs is not asked for.
+// Keeps the page's data fresh. While a view is drawn, it calls `live` for each data source that it needs. A source that
+// no view used in the last draw is no longer polled.
 
 const RETRY_MS = 2000;
-/** Costly sources wait this many times as long as all their answers take. So together they stay under 2 % of a processor. */
+/**
+ * A costly source pauses for this many times the total response time of all costly sources. Together they thus use less
+ * than 2 % of one of the node's processors.
+ */
 const PAUSE_FACTOR = 70;
 const PAUSE_MS_MAX = 60_000;
 
@@ -10,7 +14,9 @@ let needed = new Set();
 let draw = () => {};
 let isScheduled = false;
 let isActive = false;
-/** The quickest answer so far. That much of each answer's time is the network's, and costs the node nothing. */
+/**
+ * The fastest response so far. It estimates the network's share of each response time, which puts no load on the node.
+ */
 let roundTripMs = Infinity;
 
 /** Sets the function that draws the whole page. */
@@ -19,7 +25,7 @@ export function onDraw(callback) {
   redraw();
 }
 
-/** Draws the page again, once for all changes of this task. */
+/** Schedules a redraw of the page. Several calls within one JavaScript task cause only one redraw. */
 export function redraw() {
   if (isScheduled) return;
   isScheduled = true;
@@ -36,12 +42,15 @@ export function redraw() {
 }
 
 /**
- * Returns `{data, error}` of a source, and keeps it fresh while a view asks for it. An error keeps the old data.
+ * Returns the data source `name`, with its `data` and `error`, and keeps it fresh for as long as a view uses it. After
+ * an error, the old data is kept.
  *
- * `load(signal, isReload)` resolves to the data. The signal aborts when nobody waits for that any more.
- * `load` is called again every `everyMs`, at once when `inputs` change, and
- * when `watch(data, changed)` reports a change. That returns a function which stops it. An `isCostly` source is asked
- * the less often, the longer its answers take. An `isManual` source is asked once, and then only by its `reload`.
+ * `load(signal, isReload)` resolves to the data. The signal aborts when the result is no longer needed. `load` is
+ * called again every `everyMs`, and immediately when `inputs` change.
+ *
+ * With `watch(data, changed)`, the source is reloaded only after `changed` is called. `watch` must return a function
+ * that stops watching. An `isCostly` source is polled less often the longer its responses take. An `isManual` source is
+ * loaded once, and after that only by its `reload` method.
  */
 export function live(name, load, options = {}) {
   needed.add(name);
@@ -53,7 +62,7 @@ export function live(name, load, options = {}) {
   return source;
 }
 
-/** Starts or stops all asking. */
+/** Starts or stops the polling of all data sources. */
 export function setActive(value) {
   if (value === isActive) return;
   isActive = value;
@@ -66,7 +75,7 @@ export function refreshAll() {
   }
 }
 
-/** Forgets all data, such as that of the user before. */
+/** Discards all loaded data, for example because it belongs to the previous user. */
 export function forgetAll() {
   for (const source of sources.values()) source.stop();
   sources.clear();
@@ -76,10 +85,10 @@ export function forgetAll() {
 class Source {
   data = undefined;
   error = null;
-  /** When the data came, in Unix milliseconds. */
+  /** When `data` was received, in Unix milliseconds. */
   timeMs = 0;
   wasAsked = false;
-  /** The times of the last answers. The least counts, because one can be late by chance. */
+  /** The last three response times. Their minimum is used, because a single response can be slow by chance. */
   #tookMs = [0, 0, 0];
   #loading;
   #timer;
@@ -109,7 +118,7 @@ class Source {
     redraw();
   }
 
-  /** Drops the data and asks again, so that the view shows that it loads. */
+  /** Discards the data and loads it again, so that the view shows its loading state meanwhile. */
   reload() {
     Object.assign(this, { data: undefined, error: null });
     this.refresh(true);
@@ -129,7 +138,8 @@ class Source {
     if (this.error) {
       after(Math.max(Math.min(everyMs ?? RETRY_MS, RETRY_MS), isCostly ? tookMs : 0));
     } else if (watch) {
-      // The first change ends the watch. A key that changes a thousand times a second costs one read for each pause.
+      // Stop watching at the first change, and reload once `everyMs` have passed. Even a key that changes a thousand
+      // times a second then causes only one read per interval.
       const quietUntil = performance.now() + everyMs;
       this.#unwatch = watch(this.data, () => {
         this.stop();

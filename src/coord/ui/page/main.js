@@ -29,7 +29,8 @@ function draw() {
   const chosen = VIEWS.find(({ view }) => view === (route.view || "cluster"));
   const title = chosen ? chosen.title + (chosen.more ?? "") : "No such view";
   document.title = [title, session.client.node && printable(session.client.node.name), "coord"].filter(Boolean).join(" · ");
-  // Asked once for each connection, because the node cannot name the others when it is gone.
+  // Load the member list in advance, once per connection. If this node goes down, the page can then link to the other
+  // members.
   const members = session.needsLogin === false ? live("members", memberPages).data : [];
   patch(document.getElementById("app"), [
     h("button.skip", { onclick: () => document.querySelector("main").focus() }, "Skip to the content"),
@@ -80,7 +81,10 @@ function disconnected(members) {
       others.map((member) => h("a.button", { href: pageOf(member) + location.hash }, printable(member.name)))));
 }
 
-/** The choice holds for this visit. Without one, the page follows the system. */
+/**
+ * Toggles between the light and dark theme until the page is reloaded. By default, the page follows the system's
+ * setting.
+ */
 function switchTheme() {
   const { dataset } = document.documentElement;
   const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;

@@ -1,4 +1,4 @@
-// The node's answers, with names for their positions. coord.cddl defines them.
+// Requests to the node. Each function converts the positional arrays of a reply, as defined in coord.cddl, to objects.
 
 import { ask } from "./session.js";
 
@@ -14,7 +14,10 @@ export async function memberPages() {
   return (await ask(MEMBER_LIST, [false])).map(([id, name, , urls]) => ({ id: BigInt(id), name, urls }));
 }
 
-/** Returns the address of a member's page. Anybody who adds a member chooses its URLs, so only HTTP counts. */
+/**
+ * Returns the URL of a member's web UI, if it has one. Only plain HTTP(S) URLs are accepted, because whoever adds a
+ * member can choose its URLs, such as `javascript:` ones.
+ */
 export function pageOf({ urls }) {
   const url = urls.find((one) => /^https?:\/\/[^/?#@]+\/?$/.test(one));
   return url && `${url.replace(/\/$/, "")}/ui`;
@@ -51,7 +54,10 @@ export async function keyList(prefix, start, limit, search) {
   return { entries: rows.map((row) => named("name isFolder keys bytes modRevision lease", row)), next };
 }
 
-/** Reads each `[start, end, limit]` at one revision: how many keys it has, and the oldest ones, without their values. */
+/**
+ * Reads several ranges `[start, end, limit]` at one revision. Resolves to the count and the oldest keys of each,
+ * without values.
+ */
 export async function oldestKeys(intervals) {
   const [, results] = await ask(TXN, [[], intervals.map((one) => [RANGE, [...one, 0, ...OLDEST_FIRST, false, true]]), []]);
   return results.map(([, , [rows, , count]]) => ({ pairs: rows.map((row) => named("key createRevision modRevision version lease", row)), count }));

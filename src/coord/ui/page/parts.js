@@ -1,4 +1,4 @@
-// The parts that all views are made of.
+// The UI components that the views share.
 
 import { h } from "./dom.js";
 import { clock, printable, sentence } from "./format.js";
@@ -19,12 +19,15 @@ export function badge(label, tone = "", iconName = tone) {
   return h("span.badge", { class: tone }, iconName && icon(iconName), label);
 }
 
-/** Stands in for content that is not there. */
+/** A placeholder with an icon and a message, shown instead of content that is empty or unavailable. */
 export function state(iconName, title, ...children) {
   return h(".state", { key: "state" }, icon(iconName), h("p.title", title), children.map((child) => h("p", child)));
 }
 
-/** A user's lists leave out what it may not read. So an empty one does not prove that there is nothing. */
+/**
+ * Returns a qualifier for messages about empty lists. A logged-in user's lists omit what the user may not read, so an
+ * empty list does not prove that nothing exists.
+ */
 export function allowed() {
   return session.client.user ? " that you may see" : "";
 }
@@ -33,7 +36,10 @@ export function command(text) {
   return h("code.command", text);
 }
 
-/** A bar that is filled to a share between 0 and 1. The number always stands beside it. */
+/**
+ * A bar that is filled to `share`, between 0 and 1. It is hidden from screen readers, because the number is shown next
+ * to it.
+ */
 export function meter(share, tone = "") {
   return h("span.meter", { class: tone, "--share": Math.max(0, Math.min(1, share || 0)), "aria-hidden": true });
 }
@@ -45,13 +51,13 @@ export function time(timeMs, label = clock(timeMs)) {
 
 export const NONE = h("span.faint", "–");
 
-/** Says which members have not answered, since the answer lacks their part. */
+/** Returns a warning that names the members that did not respond, and whose data is therefore missing. */
 export function silentMembers(silent, what) {
   const names = silent.map(([name, reason]) => `${printable(name)} (${printable(reason)})`);
   return names.length > 0 && notice("warn", `${what} of ${names.join(", ")} are missing.`);
 }
 
-/** Returns what `render` makes of a source's data, or says why there is none. Data that is old says so. */
+/** Renders a live source's data with `render`, or shows why there is no data. Stale data is marked with a warning. */
 export function loaded({ data, error, timeMs, options }, render) {
   const isConnected = session.client.state === "connected";
   if (error?.code === "PermissionDenied") return state("lock", "You have no permission to see this", sentence(error.message));
@@ -68,8 +74,8 @@ export function loaded({ data, error, timeMs, options }, render) {
 }
 
 /**
- * A table, whose rows become small lists on a narrow screen.
- * A column is `{title, cell(row), class}`. With `sort`, `{href, direction}`, its title is a link.
+ * A table, whose rows become small lists on a narrow screen. A column is `{title, cell(row), class}`. If it also has
+ * `sort: {href, direction}`, its title is a link that sorts by it.
  */
 export function table(columns, rows, keyOf) {
   const heading = ({ title, sort, hint, class: kind }) =>
@@ -81,13 +87,13 @@ export function table(columns, rows, keyOf) {
     h("tbody", rows.map((row) => h("tr", { key: keyOf(row) }, cells(row))))));
 }
 
-/** Facts as names and values. Those whose value is `false` are left out. */
+/** A list of labelled values, from an object. Entries whose value is `false` are left out. */
 export function facts(entries) {
   const shown = Object.entries(entries).filter(([, value]) => value !== false);
   return h("dl.facts", shown.map(([name, value]) => h("div", { key: name }, h("dt", name), h("dd", value))));
 }
 
-/** A field that `/` leads to. */
+/** A search input. Pressing the `/` key focuses it. */
 export function searchField(label, value, onChange) {
   return h("label.search", icon("search"),
     h("input", { type: "search", placeholder: label, "aria-label": label, value, spellcheck: "false", autocapitalize: "off",
@@ -95,7 +101,7 @@ export function searchField(label, value, onChange) {
     h("kbd", { "aria-hidden": true }, "/"));
 }
 
-/** Links of which one is chosen: `[label, href, isChosen]`. */
+/** A row of links, of which one is marked as selected. Each option is `[label, href, isChosen]`. */
 export function choices(label, options) {
   return h("nav.choices", { "aria-label": label },
     options.map(([text, href, isChosen]) => h("a", { href, "aria-current": isChosen ? "true" : null }, text)));

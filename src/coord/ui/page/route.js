@@ -1,4 +1,4 @@
-// The part of the address behind `#`, such as `#/keys?key=app/config`. A browser never sends it to the node.
+// Routing by the URL fragment, such as `#/keys?key=app/config`. A browser never sends the fragment to the node.
 
 import { bytes } from "../coord.js";
 
@@ -15,7 +15,7 @@ export function link({ view, ...parameters }) {
   return `#/${view}${query.length ? "?" : ""}${query.join("&")}`;
 }
 
-/** Returns the link to the current view with other parameters. */
+/** Returns the link to the current view, with the parameters in `changes` replaced. */
 export function linkWith(changes) {
   return link({ ...currentRoute(), ...changes });
 }
@@ -28,12 +28,14 @@ export function linkToFolder(prefix) {
   return link({ view: "keys", open: escapeKey(prefix) });
 }
 
-/** Changes parameters without a step in the browser's history. */
+/** Changes parameters of the current view without adding an entry to the browser's history. */
 export function replaceRoute(changes) {
   location.replace(linkWith(changes));
 }
 
-/** Returns the text that stands for a key in links and tables. `encodeURIComponent` takes only UTF-8. */
+/**
+ * Percent-encodes a key for use in links and as a row id. `encodeURIComponent` cannot encode keys that are not UTF-8.
+ */
 export function escapeKey(key) {
   const percent = (byte) => `%${byte.toString(16).padStart(2, "0").toUpperCase()}`;
   return Array.from(bytes(key), (byte) => String.fromCharCode(byte))

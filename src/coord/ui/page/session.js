@@ -1,16 +1,19 @@
-// The page's one client, and who is logged in.
+// The page's single client connection, and the state of the login.
 
 import { connect } from "../coord.js";
 import { forgetAll, redraw, setActive } from "./live.js";
 
 const AUTH_STATUS = 60;
-/** In `sessionStorage`, which ends with the tab. A cookie would go to every port of this host. Each path of a proxy has its own. */
+/**
+ * The name under which the login token is kept in `sessionStorage`, which is cleared with the tab. A cookie would be
+ * sent to every port of this host. The name includes the page's path, so nodes behind one proxy have separate logins.
+ */
 const LOGIN_ITEM = `coord.login${new URL("../..", import.meta.url).pathname.slice(0, -1)}`;
 
 export const session = {
   client: null,
   isReadOnly: document.documentElement.dataset.ui !== "on",
-  /** Null until the node has said whether it wants a login. */
+  /** Whether the login form must be shown. It is null until the node has reported whether authentication is enabled. */
   needsLogin: null,
   /** When the connection was lost, in Unix milliseconds, or 0. */
   lostAtMs: 0,
@@ -28,18 +31,21 @@ export async function logIn(user, password) {
   setNeedsLogin(false);
 }
 
-/** A connection stays its user's. So the page starts again, which also drops all that it holds. */
+/**
+ * Logs out by reloading the page. A connection cannot drop its login, and the reload also discards all of the user's
+ * data.
+ */
 export function logOut() {
   storage()?.removeItem(LOGIN_ITEM);
   location.reload();
 }
 
-/** Resolves to the result of a request. A refusal for want of a login leads to the form. */
+/** Sends a request, and resolves to its result. If the node demands a login, the login form is shown. */
 export async function ask(method, args, options) {
   return (await checked(session.client.request(method, args, options))).result;
 }
 
-/** Passes on what a call of the client gives, like `ask`. */
+/** Awaits a call of the client. If it fails because a login is needed, shows the login form, and rethrows the error. */
 export async function checked(call) {
   try {
     return await call;
@@ -53,7 +59,8 @@ async function onState(state) {
   session.lostAtMs = state === "connected" ? 0 : session.lostAtMs || Date.now();
   updateActivity();
   if (state !== "connected") return;
-  // A node without a cluster cannot tell. The views then show what it waits for.
+  // A node that has not joined a cluster yet cannot report its auth status. Assume that no login is needed, so that the
+  // views can show what the node is waiting for.
   const [isOn] = await ask(AUTH_STATUS).catch(() => [false]);
   setNeedsLogin(isOn && !session.client.user);
 }
@@ -69,7 +76,7 @@ function updateActivity() {
   redraw();
 }
 
-/** A browser that blocks cookies throws an error here. */
+/** Returns `sessionStorage`, or null. Accessing it throws in a browser that blocks cookies. */
 function storage() {
   try {
     return sessionStorage;

@@ -1,4 +1,5 @@
-// Asks before a key is changed. Each change is one transaction, which holds only at the revision that was shown.
+// The dialog that edits a key and asks for confirmation. Each change is one transaction, which succeeds only if the key
+// is still at the revision that the user saw.
 
 import { bytes, compare, op } from "../coord.js";
 import { h } from "../page/dom.js";
@@ -11,7 +12,10 @@ import { diff } from "./diff.js";
 import { brokenJson, editorFor } from "./value.js";
 
 const NOTHING = new Uint8Array();
-/** `pair` is the version that was shown, or null. `value` is null for a delete, and undefined while it is edited. */
+/**
+ * The change in progress, or null. Its `pair` is the version of the key that the user saw, or null if there was none.
+ * Its `value` is the new value: null for a delete, and undefined while the user is still editing.
+ */
 let change = null;
 
 export function create() {
@@ -51,7 +55,10 @@ function leave(event) {
   else end();
 }
 
-/** A browser closes a dialog at the second Escape, whatever the page says. */
+/**
+ * Reopens the dialog if it has unsaved edits. Browsers close a dialog on the second Escape, even if the page prevents
+ * it.
+ */
 function onclose({ target }) {
   if (isEdited() && target.isConnected) target.showModal();
 }
@@ -87,7 +94,10 @@ export function changeDialog() {
           isEditing ? "Review" : broken ? `${verb} anyway` : verb))));
 }
 
-/** A double click, or a key that is held, would confirm a question that was never read. */
+/**
+ * Ignores the second click of a double click, and a repeating Enter key. Either would confirm a change that the user
+ * has not reviewed.
+ */
 function once(event) {
   if (event.detail > 1 || (event.repeat && event.key === "Enter")) event.preventDefault();
 }
@@ -122,7 +132,10 @@ async function onsubmit(event) {
   redraw();
 }
 
-/** After a conflict, the dialog shows the other version. Only another confirmation replaces that. */
+/**
+ * Runs the change as a transaction, and resolves to true on success. After a conflict, the dialog shows the diff
+ * against the key's new version, and the user must confirm again to overwrite it.
+ */
 async function apply(mine) {
   const { key, pair, value } = mine;
   const { succeeded, results } = await checked(session.client.txn({

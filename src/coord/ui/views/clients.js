@@ -1,4 +1,4 @@
-// The busiest clients, and the largest prefixes.
+// The view of the busiest clients, and of the key prefixes that use the most space.
 
 import { h } from "../page/dom.js";
 import { compact, count, number, printable, size } from "../page/format.js";
@@ -10,7 +10,10 @@ import { escapeKey, linkToFolder, linkToKey, linkWith, unescapeKey } from "../pa
 import { quotasCard } from "./quotas.js";
 
 const KEY = 0, FOLDER = 1;
-/** A count of a larger store can take the node seconds. Who comes to look at an overload must not add to it. */
+/**
+ * Space usage is counted automatically only for stores up to this size. A larger one can take the node seconds, and an
+ * operator who is investigating an overload should not add to it.
+ */
 const SMALL_STORE_BYTES = 8 * 1024 * 1024;
 const perSecond = (amount, row) => (1000 * amount) / row.windowMs;
 const COLUMNS = [
@@ -31,7 +34,7 @@ export function clientsView(route) {
   const prefix = unescapeKey(route.prefix);
   const clients = live("clients", () => connections(sort, isReversed), { everyMs: 2000, isCostly: true, inputs: sort + isReversed });
   const limits = live("limits", limitUse, { everyMs: 2000, isCostly: true });
-  // A count reads every version of every key, so only the user repeats it.
+  // Counting the space reads every version of every key, so it is repeated only when the user clicks the button.
   const space = live(`space ${route.prefix}`, (signal, isReload) => countSpace(prefix, signal, isReload), { isManual: true });
   const isCounting = space.data === undefined && !space.error;
   return [
@@ -45,7 +48,10 @@ export function clientsView(route) {
   ];
 }
 
-/** Resolves to null if the store is large, and the user has asked for neither a count nor a prefix. */
+/**
+ * Resolves to the space usage under `prefix`. For a large store it resolves to null instead, unless the user has
+ * clicked the button or chosen a prefix.
+ */
 async function countSpace(prefix, signal, isReload) {
   const isLarge = ({ sizeBytes }) => sizeBytes > SMALL_STORE_BYTES;
   if (!isReload && !prefix.length && (await overview(false)).members.some(isLarge)) return null;

@@ -1,4 +1,4 @@
-// How the cluster is: in words, member by member, and over the last 15 minutes.
+// The view of the cluster's health: a summary, a table of the members, and charts of the last 15 minutes.
 
 import { h } from "../page/dom.js";
 import { compact, duration, number, printable, seconds, sentence, size } from "../page/format.js";
@@ -10,7 +10,10 @@ import { NONE, badge, card, facts, loaded, meter, notice, table } from "../page/
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const CHART_S = 900;
 const micro = (us) => duration(us / 1000);
-/** The last item is the least height of the scale, so that a lag of one entry does not look like a mountain. */
+/**
+ * Each chart is `[series, title, formatter, minimum top of the y axis]`. The minimum keeps small values, such as a lag
+ * of one entry, from filling the whole chart.
+ */
 const CHARTS = [
   ["requestsPerS", "Requests a second", compact, 10],
   ["syncUs", "Slowest sync", micro, 5000],
@@ -69,7 +72,10 @@ function members(cluster) {
   ], cluster.members, (member) => member.id);
 }
 
-/** A step without a value is a gap in the line. A young cluster fills the width with what it has. */
+/**
+ * Draws a line chart. Null values leave gaps in the line. With less than 15 minutes of data, the time axis is shortened
+ * to fit.
+ */
 function chart(all, stepS, title, format, leastTop) {
   const values = all.slice(Math.max(0, all.findIndex((value) => value !== null)));
   const known = values.filter((value) => value !== null), peak = Math.max(0, ...known);

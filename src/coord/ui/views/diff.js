@@ -1,4 +1,4 @@
-// The lines in which two values differ.
+// Shows a line-by-line diff of two values.
 
 import { h } from "../page/dom.js";
 import { count } from "../page/format.js";
@@ -6,7 +6,10 @@ import { hexLines, indented, textOf } from "./value.js";
 
 const CONTEXT_LINES = 3;
 const LINES_MAX = 2000;
-/** With more pairs of lines, all old ones count as removed, and all new ones as added. */
+/**
+ * The limit on old lines times new lines for the quadratic diff algorithm. Above it, the whole changed region is shown
+ * as removed and then added.
+ */
 const PAIRS_MAX = 1_000_000;
 const made = new WeakMap();
 
@@ -18,7 +21,8 @@ export function diff(before, after) {
 function linesOf(...values) {
   const texts = values.map(textOf);
   const json = texts.map((text) => text && indented(text));
-  // Values that differ only in their white space are equal when indented.
+  // Compare binary values as hex, and JSON values in indented form. But if indenting makes them equal, they differ only
+  // in white space, so compare the raw text.
   const chosen = texts.includes(null) ? values.map((value) => hexLines(value)) : json.includes(null) || json[0] === json[1] ? texts : json;
   return chosen.map((text) => (text ? text.split("\n") : []));
 }

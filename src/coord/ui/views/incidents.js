@@ -38,7 +38,8 @@ function folded(warnings) {
 }
 
 function timeLine(all, members, nowMs, shown) {
-  // The browser's clock may be behind those of the nodes.
+  // End the time line at the latest incident if that is after `nowMs`, because the browser's clock may be behind the
+  // nodes' clocks.
   const endMs = Math.max(nowMs, ...all.map((one) => one.endedMs ?? one.beganMs));
   const spanMs = 1.05 * Math.max(SPAN_MS_MIN, endMs - Math.min(...all.map((one) => one.beganMs)));
   const at = (timeMs) => 1 - (endMs - timeMs) / spanMs;

@@ -1,4 +1,4 @@
-// One key: its value, live, and its history with a diff between any two versions.
+// The panel for one key: its current value, updated live, and its history with a diff between any two versions.
 
 import { keyOf, ownerOf } from "../page/catalog.js";
 import { h } from "../page/dom.js";
@@ -47,7 +47,10 @@ function revisionOf(parameter) {
   return /^\d+$/.test(parameter) && Number.isSafeInteger(Number(parameter)) ? Number(parameter) : 0;
 }
 
-/** Returns a source of the version that the key had at a revision. Its data is null if there is none. */
+/**
+ * Returns a data source for the version that the key had at `revision`, with null as data if there is none. The node is
+ * asked only if that version is not among the `listed` ones.
+ */
 function versionAt(key, revision, listed) {
   const data = listed.find((one) => one.modRevision <= revision);
   if (!revision || (data && revision <= listed[0].modRevision)) return { data: data ?? null };
@@ -66,7 +69,7 @@ function versions({ versions: all, next, compacted }, key, pair, route) {
   const end = compacted > 0 ? `The history before revision ${compacted} is compacted.` : !all.length && "There is no version.";
   const footer = h("p.note", newest, " ", next > 0 ? turn("Older versions", { until: next, to: route.to || all[0].modRevision }) : end);
   if (!all.length) return footer;
-  // The chosen versions may be on other pages.
+  // The two versions to compare may not be on the current page of the history, so `versionAt` loads them if needed.
   const to = versionAt(key, revisionOf(route.to) || all[0].modRevision, all);
   const from = versionAt(key, revisionOf(route.from) || (to.data?.modRevision ?? 1) - 1, all);
   const choice = (name, chosen) => (one) => h("input", { type: "radio", name, checked: one.modRevision === chosen.data?.modRevision,

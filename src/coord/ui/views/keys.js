@@ -1,4 +1,4 @@
-// The keys as a tree, or the matches of a search, beside the chosen key. Only open folders are asked for.
+// The key browser: a tree of keys, or search results, next to the selected key. Only expanded folders are loaded.
 
 import { h } from "../page/dom.js";
 import { compact, printable, strict } from "../page/format.js";
@@ -14,7 +14,9 @@ import { keyPanel } from "./key.js";
 const PAGE = 100;
 const NOTHING = new Uint8Array();
 const open = new Set();
-/** For each list that is not at its beginning, where its pages begin. */
+/**
+ * For each list that the user has paged forward, the start keys of the pages visited, so that "Previous" can go back.
+ */
 const starts = new Map();
 let revealed;
 
@@ -32,7 +34,9 @@ export function keysView(route) {
   ];
 }
 
-/** Opens the folders above a key once, so that they can be closed again. */
+/**
+ * Expands the folders above a key. This happens only when the key changes, so that the user can collapse them again.
+ */
 function reveal(escaped) {
   if (escaped === revealed) return;
   revealed = escaped;
@@ -42,7 +46,7 @@ function reveal(escaped) {
 function level(folder, search, chosen) {
   const name = `list ${folder} ${search}`, prefix = unescapeKey(folder), pages = starts.get(name) ?? [];
   const start = pages.at(-1) ?? NOTHING;
-  // A search may read all keys, so it is not repeated.
+  // A search may scan all keys, so its results are not refreshed periodically.
   const source = live(name, (signal) => page(prefix, start, unescapeKey(search), signal),
     { everyMs: search ? null : 3000, isCostly: true, inputs: escapeKey(start) });
   const turn = (label, to) => h("li", { key: label }, h("button.row.turn", { onclick: () => redraw(starts.set(name, to)) }, label));
@@ -57,7 +61,10 @@ function level(folder, search, chosen) {
   });
 }
 
-/** The node searches a part of the keys for each request, so a page can take several. */
+/**
+ * Loads one page of entries. The node scans only a limited number of keys per request, so a search may take several
+ * requests.
+ */
 async function page(prefix, start, search, signal) {
   if (search.length) await new Promise((resolve) => setTimeout(resolve, 200));
   const found = { entries: [], next: start };

@@ -1,4 +1,5 @@
-// The items of each queue. client/layout/queue_keys.py defines their keys, and queue_counts.py counts alike.
+// The card with the item counts of each queue. client/layout/queue_keys.py defines the keys of a queue, and
+// queue_counts.py counts them in the same way.
 
 import { keyOf, nameOf, queues, readEach } from "../page/catalog.js";
 import { h } from "../page/dom.js";
@@ -42,7 +43,10 @@ async function countsOf(name) {
     setAside: aside.count, oldestMs: timesMs.length ? nowMs - Math.min(...timesMs) : null };
 }
 
-/** Resolves to the count and the oldest of the waiting items. Keys of the queue "mail/bulk" lie among those of "mail". */
+/**
+ * Resolves to the count and the oldest of a queue's waiting items. The keys of a nested queue, such as "mail/bulk", lie
+ * within the key range of "mail", so the range is split to skip such keys.
+ */
 async function waitingOf(name, read) {
   const items = { count: 0, pairs: [] }, intervals = [["0", "ffff"]];
   for (let cuts = 0; intervals.length; ) {
@@ -63,7 +67,10 @@ function delayedId(timeMs) {
   return `ffff${Math.floor(timeMs * TICKS_PER_MS).toString(16).padStart(12, "0")}`;
 }
 
-/** The cluster knows the time until a compaction. After that there is only the producer's clock, in the id. */
+/**
+ * Resolves to the time at which an item was written. The cluster knows that time until the revision is compacted. After
+ * that, the producer's timestamp in the item's id is used.
+ */
 async function writtenMs({ key, modRevision }) {
   const { versions } = await history(key, modRevision, 1).catch(() => ({ versions: [] }));
   return versions[0]?.timeMs || Number.parseInt(/([0-9a-f]{13})c0d$/.exec(nameOf(key))?.[1], 16) / 1000;

@@ -11,7 +11,7 @@ const ROWS_MAX = 50;
 const share = (row) => Math.max(row.bytesMax && row.bytes / row.bytesMax, row.keysMax && row.keys / row.keysMax);
 const useOf = (used, limit, shown) => (limit ? `${shown(used)} of ${shown(limit)}` : shown(used));
 
-/** Most clusters have no quota, and then no card. */
+/** Returns the card with the quotas, or false if the cluster has none, as most do. */
 export function quotasCard() {
   const source = live("quotas", quotas, { everyMs: 2000, isCostly: true });
   return source.data?.length > 0 && card("Quotas", count(source.data.length, "quota"), loaded(source, quotaTable));

@@ -38,7 +38,7 @@ async function runsOf(name) {
   return runs;
 }
 
-/** As in client/layout/job_status.py. */
+/** Returns true if the job's next run is overdue, by the same rule as in client/layout/job_status.py. */
 function isOverdue(schedule, newest) {
   try {
     const due = JSON.parse(lenient(schedule));
@@ -48,7 +48,10 @@ function isOverdue(schedule, newest) {
   }
 }
 
-/** Anybody who may write the key chooses its value. */
+/**
+ * Parses a job's list of runs, and drops malformed entries. The value is untrusted: anybody with write access can set
+ * it.
+ */
 function parse(value) {
   const isRun = (run) => [run.id, run.client, run.error].every((one) => typeof one === "string") && TONES.has(run.status)
     && [run.fence, run.took_ms, run.began_ms, new Date(run.began_ms).getTime()].every(Number.isInteger);

@@ -1,4 +1,4 @@
-// A value as text, JSON or hex, and the way back from an editor to its bytes.
+// Displays a value as text, JSON or hex, and converts edited text back to bytes.
 
 import { bytes } from "../coord.js";
 import { h } from "../page/dom.js";
@@ -21,7 +21,10 @@ export function formatsOf(value) {
   return text === null ? ["hex"] : [...(indented(text) === null ? [] : ["JSON"]), "text", "hex"];
 }
 
-/** Returns a JSON object or array with indentation, or null. `JSON.stringify` would round large numbers. */
+/**
+ * Returns the text of a JSON object or array with indentation, or null for any other text. It works on tokens, because
+ * parsing and `JSON.stringify` would round large numbers.
+ */
 export function indented(text) {
   if (text.length > SHOWN_BYTES_MAX || !/^\s*[{[]/.test(text)) return null;
   try {
@@ -38,7 +41,9 @@ export function indented(text) {
   }).join("");
 }
 
-/** Returns why `after` is no JSON, if `before` is an object, an array or a string of JSON. Else returns "". */
+/**
+ * Returns the JSON syntax error in `after`, if `before` was a valid JSON object, array or string. Otherwise returns "".
+ */
 export function brokenJson(before, after) {
   const text = strict(before) ?? "";
   return /^\s*[{["]/.test(text) && !jsonError(text) ? jsonError(strict(after) ?? "") : "";
@@ -75,10 +80,13 @@ export function showValue(value, format) {
   return shown.get(value).view;
 }
 
-/** Returns `{format, text, parse}` for an editor. `parse(text)` gives the same bytes back. */
+/**
+ * Returns `{format, text, parse}` for editing a value. The format is chosen so that `parse(text)` returns the original
+ * bytes.
+ */
 export function editorFor(value) {
   const text = textOf(value);
-  // A text area turns each carriage return into a line feed.
+  // A textarea turns each carriage return into a line feed, so text with carriage returns needs another format.
   if (text !== null && !text.includes("\r")) return { format: "text", text, parse: bytes };
   if (text !== null && !/[\r\n]/.test(text.replaceAll("\r\n", ""))) {
     return { format: "text with CR LF", text: text.replaceAll("\r", ""), parse: (edited) => bytes(edited.replaceAll("\n", "\r\n")) };
