@@ -1,4 +1,4 @@
-"""Calls, watches and connections, as the client's core keeps them. Pure."""
+"""The data structures in which the client's core tracks each call, watch and connection. Pure."""
 
 from __future__ import annotations
 
@@ -25,18 +25,23 @@ _REGISTER: Final = int(Op.REGISTER)
 
 
 class LockWait(list[int]):
-    """What a call that waits for a lock on the node sends beside its request."""
+    """Marks a call as one that waits on the node until a lock is free.
+
+    For a put that joins a lock's queue, the list holds the wait's parameters: the kind of lock, the number of permits,
+    and whether to try only once. For a plain `lock-wait` request, the list is empty.
+    """
 
     is_queued = False
-    """True once the node has said that others are ahead."""
+    """True once the node has replied that other contenders are ahead of this one in the lock's queue."""
 
 
 @define(eq=False)
 class Call:
-    """A write (`code` is an op) or another request (`code` is a method), until it is done.
+    """One request to the cluster, tracked across all its attempts until it is done.
 
-    When it is done, it has an `error`, or a `reply` (`[id, revision, result]`) and the `frame` that brought it. The
-    event loop wakes the `waiter`, which is None for calls of the client itself.
+    `code` is an `Op` for a write, and a `Method` for any other request. A finished call has either an `error`, or a
+    `reply` (`[id, revision, result]`) and the `frame` that contained it. The event loop then wakes the `waiter`, which
+    is None if no caller waits, as for the client's internal calls.
     """
 
     id: int
@@ -49,41 +54,50 @@ class Call:
     subscription: Subscription | None = None
     is_done: bool = False
     connection: Connection | None = None
-    """The connection that it was sent on; None while it waits to be sent."""
+    """The connection that the current attempt was sent on; None while the call waits to be sent."""
     reply: Any = None
     frame: protocol.Frame | None = None
     error: Exception | None = None
     attempts: int = 0
     refusal: ApiError | None = None
     timeout: float = NEVER
-    """The caller's timeout in seconds; a node gets a little less."""
+    """The caller's timeout in seconds. The timeout that is sent to the node is slightly shorter."""
     guard: Guard | None = None
-    """For a write: the key that it depends on (S27)."""
+    """For a fenced write: the key and create revision that must still exist for the write to be applied (S27)."""
     attempt_timeout_s: float = NEVER
-    """After this time without an answer, it is sent again on another connection. The time doubles each time."""
+    """How long to wait for an answer before also trying another connection. It doubles with each such retry."""
     attempt_deadline: float = NEVER
     sequence: SequenceNumbers | None = None
-    """For a write that has its sequence `number`: the registration that the number belongs to."""
+    """For a write that has been given a sequence `number`: the client registration that issued the number."""
     number: int = 0
     sends: int = 0
-    """How often it was sent. S20: the answer to a write that was sent more than once may be a recorded one."""
+    """How many times the call was sent.
+
+    A write that was sent more than once may be answered with the stored result of an earlier attempt, which describes
+    the past (S20)."""
     doubt: str = ""
-    """For a write: why an attempt was not answered. That attempt may have been applied, or may still be."""
+    """For a write: why an earlier attempt got no definite answer, or empty if there was no such attempt.
+
+    That attempt may have been applied, or may still be."""
     lock_wait: LockWait | None = None
-    """For a call that waits for a lock on the node: the `put-wait` of a put without its position, or else empty."""
+    """Set only for a call that waits on the node until a lock is free.
+
+    For a put, it holds the wire's `put-wait` parameters without the leading position. For a `lock-wait` request, it is
+    an empty list."""
     on_error: Callable[[Exception], object] | None = None
-    """For a call without a waiter: called if it fails."""
+    """For a call that no task waits for: a callback that receives the error if the call fails."""
     late_attempt: tuple[Connection, int] | None = None
-    """The connection and the id of an earlier attempt whose answer would still serve (S45)."""
+    """The connection and request id of an earlier, slow attempt, whose answer is still accepted if it arrives (S45)."""
     is_spread: bool = False
-    """Its first attempt went to a follower, because the leader was busy or far away."""
+    """True if the first attempt of this read went to a follower, because the leader was busy or far away."""
     has_namespace: bool = False
-    """The client's namespace is before the keys in `arguments` and `guard`."""
+    """True once the client's namespace prefix has been prepended to the keys in `arguments` and `guard`."""
     is_shielded: bool = False
-    """Its caller cannot be cancelled."""
+    """True if the calling task keeps waiting for the answer even when it is cancelled."""
     lost_links: int = 0
     frame_bytes: int = 0
-    """The size of its frame, if that is known and long."""
+    """The size of the frame that carried this call, or 0 if it was not measured. Short frames are usually not
+    measured."""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -92,42 +106,45 @@ class Call:
 
     @property
     def may_be_applied(self) -> bool:
-        """True for a caller's change that was sent, and has neither an answer nor a clear refusal (S14)."""
+        """True if this is a change that may have taken effect without the client knowing (S14).
+
+        It was sent, and has got neither an answer nor a definite refusal. The client's own registration does not count.
+        """
         is_unanswered = self.is_change and self.connection is not None and self.reply is None
         return (is_unanswered or self.is_in_doubt) and not self.is_register
 
     @property
     def is_change(self) -> bool:
-        """True if it may take effect although no answer comes (S14)."""
+        """True for a write or a change to the cluster, which may take effect even if no answer arrives (S14)."""
         return self.is_write or self.code in CLUSTER_CHANGES
 
     @property
     def is_register(self) -> bool:
-        """True if it asks for a client id. If it is done twice, one id stays unused."""
+        """True if this call registers the client to get a client id. Repeating it is harmless: it only wastes an id."""
         return self.is_write and self.code == _REGISTER
 
     @property
     def may_repeat(self) -> bool:
-        """True if it may be sent twice: it only reads, or the cluster recognizes its sequence number (S18)."""
+        """True if the call is safe to send twice, such as a read, or a write that the cluster deduplicates (S18)."""
         if self.is_write:
             return self.sequence is not None or self.code in UNNUMBERED
         return self.code not in CLUSTER_CHANGES
 
     def close(self) -> None:
-        """End it: nobody waits for its answer, and it is not sent again."""
+        """Mark the call as done and release its sequence number. It is never sent again."""
         self.is_done = True
         if self.sequence is not None:
             self.sequence.close(self.number)
             self.sequence = None
 
     def give_up(self) -> None:
-        """End it with an unknown outcome. If it is a write, an attempt may still be applied."""
+        """Close the call although its outcome is unknown. If it is a write, an attempt may still be applied."""
         if self.sequence is not None:
             self.sequence.given_up = max(self.sequence.given_up, self.number)
         self.close()
 
     def close_number(self) -> None:
-        """Close the sequence number of a write that is applied, and whose caller still waits."""
+        """Release the sequence number of an applied write, but keep the call open because its caller still waits."""
         self.close()
         self.is_done = False
 
@@ -139,24 +156,26 @@ class Call:
 
 @define(eq=False)
 class Subscription:
-    """A watch, with the batches that its consumer has not taken yet."""
+    """The client's state for one watch, including the batches of events that its consumer has not read yet."""
 
     state: WatchState
     batches: deque[Batch] = field(factory=deque)
     buffered_bytes: int = 0
     waiter: Any = None
     error: Exception | None = None
-    """Why the watch ended; the consumer gets this after the batches."""
+    """The error that ended the watch. It is raised to the consumer once the buffered batches have been read."""
     connection: Connection | None = None
     served_by: Connection | None = None
-    """The connection that served it last."""
+    """The connection that most recently served the watch. Unlike `connection`, it stays set after a disconnect."""
     call: Call | None = None
     is_created: bool = False
     """True once a node has confirmed the watch."""
     rollbacks: int | None = None
-    """How often the client had found its cluster gone back when this watch got its revision."""
+    """The client's count of detected cluster rollbacks at the time when this watch was last created (S57).
+
+    If the count has risen since, the watch's revision belongs to a history that was lost."""
     is_paused: bool = False
-    """True if the consumer is too slow: the node forgets the watch until the batches are taken."""
+    """True if the consumer fell too far behind. The watch is cancelled on the node until the buffer has been read."""
 
 
 @define(eq=False)
@@ -169,94 +188,114 @@ class Connection:
     frame_bytes_max: int = protocol.frame_bytes_max(0)
     pending: dict[int, Call] = field(factory=dict)
     queued: dict[int, Call] = field(factory=dict)
-    """Contenders that wait for a lock at this node. Like watches, they have no deadline, and are not `pending`."""
+    """Calls that wait at this node for a lock, by request id.
+
+    Like watches, they have no deadline and are not in `pending`."""
     late: dict[int, Call] = field(factory=dict)
-    """Calls that were sent again elsewhere, by the ids under which this node may still answer them."""
+    """Calls that were retried on another connection, keyed by the old request id, which this node may still answer."""
     control_requests: list[protocol.Request] = field(factory=list)
-    """Requests to send without waiting for their replies."""
+    """The client's internal requests, such as cancellations and probes, that wait to be sent on this connection."""
     own_requests: dict[int, tuple[int, Callable[[protocol.Frame, Any], None]]] = field(factory=dict)
-    """Control requests whose replies matter: the method of each, and what takes its reply."""
+    """Internal requests whose replies must be handled: maps each request id to its method and a reply callback."""
     subscriptions: dict[int, Subscription] = field(factory=dict)
     refusals: int = 0
-    """The number of clear refusals since the last other answer."""
+    """How many calls in a row this node has refused, for example for lack of a leader. A success resets the count."""
     raft_term: int = 0
-    """That of the last message."""
+    """The Raft term reported in the latest message from this node."""
     is_standby: bool = False
-    """It stands by for the active connection. Its loss does not delay the next try."""
+    """True for a backup of the active connection. Losing a standby does not lengthen the reconnect backoff."""
     is_leaving: bool = False
-    """The node is shutting down, or the connection was replaced. It may still answer, but gets no new calls."""
+    """True if the node is shutting down or the connection was replaced. Answers may still arrive, but it gets no new
+    calls."""
     is_silent: bool = False
-    """A call was not answered here, and nothing has arrived since."""
+    """True if a call on this connection went unanswered for too long, and no message has arrived since."""
     is_receiving: Callable[[], bool] = lambda: False
-    """Returns whether a message has arrived in part."""
+    """Returns whether a message is currently arriving, with only part of it received so far."""
     heard_at: float = 0.0
     partial_at: float = -NEVER
-    """When more of a message last arrived, but not its end."""
+    """The last time at which bytes arrived that belong to a message that was still incomplete."""
     partial_start: bytes = b""
-    """The first bytes of that message."""
+    """The first bytes of the partly received message. They show which request it answers."""
     sending_at: float = -NEVER
-    """When its node last said that long messages of this client keep arriving."""
+    """The last time at which the node reported that it is still receiving large messages from this client."""
     delivered_at: dict[int, float] = field(factory=dict)
-    """For each request that the node had whole by then: the last such time at which it had not."""
+    """For each unanswered request that the node has received in full: roughly when its upload last made progress.
+
+    That is the time of the last `ReceivingNotice` that did not list the request yet."""
     round_trips_s: tuple[float, ...] = (0.0,)
-    """The last few, of the hello and of probes."""
+    """The last few round-trip times to this node, measured with the hello and with probe requests."""
     seen_before: int = 0
     """The highest revision that the client had seen when this connection opened (S57)."""
     is_checked: bool = False
-    """True once a lower answer here has made the client ask whether the cluster has gone back."""
+    """True once a suspiciously low revision on this connection has triggered a check for a cluster rollback (S57)."""
     probed_revision: int = 0
     is_behind: bool = False
-    """At the last probe, its node lacked a revision that another had at the probe before."""
+    """True if this node lags: at the latest probe, its revision was below what another node had reported one probe
+    earlier."""
     probe_deadline: float = NEVER
-    """If no message has arrived by then, its watches and lock waits go elsewhere."""
+    """The deadline of the current liveness probe.
+
+    If no message has arrived by then, the watches and lock waits on this connection move to another node."""
     awaited_term: int = 0
     term_deadline: float = NEVER
-    """If the node has not shown that it knows `awaited_term` by then, all that waits for it goes elsewhere."""
+    """The time by which this node must report the new Raft term `awaited_term`.
+
+    Otherwise it is considered cut off, and its calls, watches and lock waits move to another node."""
     spread_from: int = 0
-    """That of the node's last `LeaderNotice`."""
+    """The number of open calls at which this node, a busy leader, wants the client to read from followers too.
+
+    It comes from the node's latest `LeaderNotice`. 0 means that reads should not be spread."""
     timed_read: tuple[int, float] | None = None
-    """While reads are spread: the id of one, and when it was sent."""
+    """While reads are spread over the members: the id and the send time of the read whose latency is being measured."""
     read_s: float = 0.0
-    """The moving average of the timed reads."""
+    """The moving average of this connection's read latency, in seconds."""
     rests_until: float = 0.0
-    """It gets no reads in place of the active connection before this time."""
+    """Until this time, no reads are diverted to this connection, because it was slow or returned an error."""
 
     @property
     def capacity(self) -> int:
-        """How many more calls it may get."""
-        # Requests for progress must use the connection of their watch, and may exceed its limit of open calls.
+        """How many more calls can be sent on this connection before it reaches the limit of open requests."""
+        # The difference can be negative: a watch's progress request must use the watch's connection, so it is sent even
+        # when that connection is at its limit.
         return max(REQUESTS_OPEN_PER_CONNECTION - len(self.pending) - len(self.late), 0)
 
     def queue_probe(self, number: int) -> None:
-        """Queue a request that does nothing."""
-        # Every release answers at once, and to every user, that it has no such watch.
+        """Queue a request without any effect, to test whether the node still answers."""
+        # The probe cancels a watch that does not exist. Nodes of every release answer that immediately, whatever the
+        # user's permissions.
         self.control_requests.append((number, int(Method.WATCH_CANCEL), 0, (number,)))
 
     @property
     def is_idle(self) -> bool:
-        """True if nobody waits for anything from it."""
+        """True if no call, watch or lock wait depends on this connection."""
         return not (self.pending or self.subscriptions or self.queued or self.late)
 
     @property
     def has_failed(self) -> bool:
-        """True if it is known not to serve. A silent one may only be slow."""
+        """True if the node is leaving or keeps refusing calls.
+
+        Silence does not count, because the node may only be slow.
+        """
         return self.is_leaving or self.refusals >= REFUSALS_BEFORE_MOVING
 
     def mark_failed(self) -> None:
-        """Have new calls prefer any other connection."""
+        """Mark the connection as failed, so that new calls prefer any other connection."""
         self.refusals = max(self.refusals, REFUSALS_BEFORE_MOVING)
 
     @property
     def has_lock_wait(self) -> bool:
-        """True if contenders can wait for a lock at this node."""
+        """True if this node's release supports requests that wait on the node until a lock is free."""
         return self.hello is not None and self.hello.has_lock_wait
 
     @property
     def is_responsive(self) -> bool:
-        """True if it may answer what a silent one does not. It may have refused calls earlier, in an election."""
+        """True if the connection is neither silent nor leaving, so an unanswered call is worth retrying on it.
+
+        Earlier refusals are ignored, because they may only have been caused by an election.
+        """
         return not (self.is_leaving or self.is_silent)
 
     @property
     def is_degraded(self) -> bool:
-        """True if a new connection might serve better."""
+        """True if the connection is silent or has failed, so a new connection might work better."""
         return self.is_silent or self.has_failed

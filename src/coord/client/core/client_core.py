@@ -1,8 +1,8 @@
-"""The core of all clients: which call waits for what, over all connections. Pure.
+"""The state machine that tracks a client's calls and watches across all its connections. Pure.
 
-Callers submit calls to the outbox. The driver takes frames for each connection, hands in the messages that arrive, and
-reports a lost connection. The waiters of finished calls collect in `wakes`. So an event loop adds only sockets, a clock
-and the wake-ups.
+Callers submit calls to the outbox. The driver takes the frames to send on each connection, passes in the messages that
+arrive, and reports lost connections. The waiters of finished calls collect in `wakes`. An event loop therefore only has
+to add sockets, a clock and the wake-ups.
 """
 
 from __future__ import annotations
@@ -66,12 +66,14 @@ _CANCEL: Final = int(Method.CANCEL)
 _AUTHENTICATE: Final = int(Method.AUTHENTICATE)
 _LOGIN_TRIES: Final = 5
 _PROFILE_LOGIN_TRIES: Final = 100
-"""About 20 s. The creation of a watch has no deadline."""
+"""How many times a call is retried while a client with a profile logs in again, which adds up to about 20 s.
+
+The limit is needed because a call that creates a watch has no deadline."""
 _REGISTER: Final = int(Op.REGISTER)
 _QUEUED: Final = int(LockState.QUEUED)
 _REPLIES: Final = int(ServerMessage.REPLIES)
 _TERM_GRACE_S: Final = 0.04
-"""A healthy member learns of a new term within this time and two round trips."""
+"""A healthy member is expected to learn of a new Raft term within this time plus two round trips."""
 _REST_AFTER_ERROR_S: Final = 1.0
 
 
@@ -81,40 +83,43 @@ class ClientCore:
 
     rotation: Rotation
     exactly_once: bool = True
-    """Writes have sequence numbers, so that they may be sent again (S18)."""
+    """If True, writes carry sequence numbers, so that they can be retried without being applied twice (S18)."""
     cluster_id: int = 0
     revision: int = 0
-    """The highest revision seen (S29)."""
+    """The highest store revision that this client has seen. Its serializable reads never return older data (S29)."""
     active: Connection | None = None
-    """The connection for new calls."""
+    """The connection on which new calls are sent; None while there is none."""
     connections: list[Connection] = field(factory=list)
     outbox: list[Call] = field(factory=list)
-    """Calls to send now. Writes that were never sent wait in `sequencer`."""
+    """Calls that are ready to be sent. Writes that still need a sequence number wait in `sequencer` instead."""
     wakes: list[Any] = field(factory=list)
-    """The waiters of calls and watches that have an update. The driver takes them and wakes them."""
+    """The tasks to wake because their call has ended or their watch has an update. The driver empties this list."""
     next_due: float = NEVER
-    """The time at which `expire` has something to do."""
+    """The earliest pending deadline or retry time. The driver must call `expire` then."""
     counters: Counters = field(factory=Counters)
     credentials: Credentials = field(factory=Credentials)
-    """Each connection begins with these."""
+    """The credentials with which each new connection logs in."""
     namespace: Namespace | None = field(default=None, kw_only=True)
     refusal: Exception | None = None
-    """Why the last login, or the first connection, was refused."""
+    """The error with which nodes rejected the last login or the first connection, if they did."""
     on_restored: Callable[[str], None] = lambda why: None
-    """Called when the client goes on after a restore or a recovery, or with a cluster that has gone back."""
+    """Called with the reason when the client finds that its cluster was restored, recovered or rolled back."""
     on_members: Callable[[Any], None] = lambda _: None
-    """Called with the members in a notice."""
+    """Called with the new member list when a node announces a change of membership."""
     log_in: Callable[[Connection], bool] | None = None
-    """With a profile: logs in again on a connection, and returns whether calls should wait for that."""
+    """Set if the client has a profile: logs in again on a connection, and returns whether calls should wait for the
+    login."""
     is_profile_replaced: bool = field(init=False, default=False)
     choices: dict[int, int] = field(factory=dict)
-    """The clusters over which this client's was chosen: see `cluster_ids.replaces`."""
+    """The ids of clusters that this client's cluster has superseded, for example by a restore.
+
+    Each maps to the number of that decision, and the highest number wins. See `cluster_ids.replaces`."""
     first_revision: int = 0
     watches: Subscriptions = field(init=False)
     sequencer: Sequencer = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
     has_pages: bool = field(init=False, default=True)
-    """False if the last node that said hello is too old for `range-page`."""
+    """False if the most recently connected node is too old to support paged reads (`range-page`)."""
     round_trip_s: float = field(init=False, default=0.0)
     """How long the cluster takes to answer: the shorter of the last two samples, so that one stall does not count."""
     spreading: Spreading | None = field(init=False, default=None)
@@ -139,7 +144,7 @@ class ClientCore:
 
     @property
     def has_lock_wait(self) -> bool:
-        """False if the node for new calls is too old to wait for a lock."""
+        """False if the node of the active connection is too old to support waiting for a lock on the node."""
         return self.active is None or self.active.has_lock_wait
 
     def _note_due(self, call: Call) -> None:
@@ -158,7 +163,7 @@ class ClientCore:
         return False
 
     def submit_progress(self, call: Call, subscription: Subscription) -> None:
-        """Queue a request for progress on the connection that serves the watch."""
+        """Queue a watch progress request on the connection that serves the watch."""
         connection = call.connection = subscription.connection
         if connection is None:
             self.submit(call)
@@ -179,8 +184,8 @@ class ClientCore:
         LOG.debug(SENT_AGAIN, call.refusal or "its watch has moved")
         _shorten(call, due)
         if call.is_register:
-            # The first write that needed the registration may have had little time left. Others wait for it too, so
-            # allow more.
+            # The registration inherits its timeout from the first write that needed it, which may have had little time
+            # left. Other writes wait for the registration too, so give each retry more time.
             call.timeout_ms = max(call.timeout_ms, min(2 * call.timeout_ms, REQUEST_TIMEOUT_MS_DEFAULT))
         heapq.heappush(self._backing_off, (due, call.id, call))
         self.next_due = min(self.next_due, due)
@@ -200,9 +205,10 @@ class ClientCore:
             connection.control_requests.append((self.next_id(), _CANCEL, 0, (call.id,)))
 
     def frame_of(self, call: Call, connection: Connection) -> bytes | None:
-        """Return the frame of a call that is sent at once and alone; None if it has to wait, and must be submitted.
+        """Return the frame for sending a single call immediately, bypassing the outbox.
 
-        Raises an error if no node would accept the call.
+        Returns None if the call cannot be sent yet, and the caller must then `submit` it. Raises an error if no node
+        would accept the call.
         """
         if (connection is not self.active and not call.is_spread) or connection.is_leaving:
             return None
@@ -222,7 +228,10 @@ class ClientCore:
         return frame
 
     def take_spread_frames(self, now: float) -> tuple[Connection, list[bytes]] | None:
-        """Return a follower's connection and the frames of the reads that wait, unless it is the leader's turn."""
+        """Assign the reads in the outbox to a follower, and return its connection and the frames to send.
+
+        Returns None if there are no such reads, or if this batch should go to the leader as usual.
+        """
         if self.spreading is None or not (reads := list(filter(may_spread, self.outbox))):
             return None
         connection = self.spreading.choose(self.connections, reads, now)
@@ -237,7 +246,10 @@ class ClientCore:
         return connection, self._frames(reads, requests_frame)
 
     def update_spreading(self) -> None:
-        """Spread reads for as long as the active connection goes to a leader that is busy, but serves."""
+        """Start or stop spreading reads over the followers.
+
+        Reads are spread while the active connection goes to a leader that works but reports that it is busy.
+        """
         active = self.active
         if (
             active is None
@@ -268,7 +280,7 @@ class ClientCore:
         reads: list[Call] = []
         writes: dict[SequenceNumbers | None, list[Call]] = {}
         for call in calls:
-            # A call that was cancelled or timed out while it waited is done.
+            # Skip calls that were cancelled or timed out while they waited to be sent.
             if not call.is_done:
                 call.connection = connection
                 call.sends += 1
@@ -301,7 +313,8 @@ class ClientCore:
             # A call that is too large, or cannot be encoded, must not fail the others in its frame.
             if len(calls) == 1:
                 connection.pending.pop(calls[0].id, None)
-                # S19: a node with a higher limit may have taken an earlier attempt.
+                # S19: this node's size limit may be lower than that of a node which accepted an earlier attempt, so the
+                # write may still be applied.
                 self._finish(calls[0], refused_in_doubt(error) if calls[0].is_in_doubt else error)
                 return []
         middle = len(calls) // 2
@@ -330,10 +343,14 @@ class ClientCore:
     # -- contenders that wait on a node
 
     def _queue(self, connection: Connection, call: Call, frame: protocol.Frame, reply: Any) -> None:
-        """Keep a call until its second reply. If that fails to come, the first one is its answer."""
+        """Keep a call open after the node has replied that it is queued for a lock.
+
+        A second reply ends the wait. If that reply never arrives, the caller gets the first one as its answer.
+        """
         call.reply = reply
         call.frame = frame
-        # S18: an open number would soon hold up all later writes.
+        # S18: release the write's sequence number now. The wait may be long, and an open number would keep the window
+        # from advancing and so block later writes.
         call.close_number()
         call.deadline = call.attempt_deadline = NEVER
         connection.queued[call.id] = call
@@ -346,7 +363,7 @@ class ClientCore:
             self.wakes.append(call.waiter)
 
     def _end_waits(self, connection: Connection) -> None:
-        """Let the contenders that wait at a node ask again."""
+        """End all lock waits on a connection and wake their callers, which then send a new wait request."""
         for call in tuple(connection.queued.values()):
             self._withdraw(call)
             self._end_wait(call)
@@ -354,18 +371,18 @@ class ClientCore:
     # -- time
 
     def note_round_trip(self, sample_s: float) -> None:
-        """Note how long an answer took."""
+        """Update the estimate of the cluster's round-trip time with a new sample."""
         self.round_trip_s = min(sample_s, self._last_sample_s)
         self._last_sample_s = sample_s
 
     def prolong(self, seconds: float) -> None:
-        """Give all open calls more time."""
+        """Extend the deadlines of all open calls by `seconds`."""
         for call in self._open_calls():
             call.deadline += seconds
             call.attempt_deadline += seconds
 
     def expect_watch(self, subscription: Subscription, attempt_s: float, now: float) -> None:
-        """Have the node of a new watch probed if it does not confirm the watch within `attempt_s`."""
+        """Schedule a liveness probe of a new watch's node, in case the watch is not confirmed within `attempt_s`."""
         if (call := subscription.call) is not None:
             call.attempt_timeout_s = attempt_s
             call.attempt_deadline = now + attempt_s
@@ -381,7 +398,8 @@ class ClientCore:
             prolong_sending(connection, chain(self.outbox, self.sequencer.waiting))
         for call in list(self._open_calls()):
             if call.subscription is not None and call.attempt_deadline == NEVER:
-                # A watch that resumes has no deadline, and may have gone to a node that answers nothing.
+                # The call that resumes a watch has no deadline. Give it an attempt deadline, so that the client notices
+                # if it went to a node that never answers.
                 call.attempt_deadline = now + call.attempt_timeout_s
             if call.deadline <= now:
                 self._time_out(call)
@@ -417,16 +435,18 @@ class ClientCore:
     # -- nodes that are slow or silent
 
     def _try_other_node(self, call: Call, now: float) -> None:
-        """Ask on another connection too if a call is late, and may be repeated."""
+        """Handle a call whose answer is overdue: if it is safe to repeat, also send it on another connection."""
         is_renewal = not call.is_write and call.code == _KEEP_ALIVE
-        # On a slow network nothing is late before two round trips. But another attempt must still fit in.
+        # On a slow network, wait for two round trips before treating an answer as overdue. Cap that wait at a fraction
+        # of the call's timeout, so that there is still time for another attempt.
         least_s = min(2 * self.round_trip_s, call.timeout / (KEEP_ALIVE_ATTEMPTS_PER_TTL if is_renewal else 2))
         if call.attempt_timeout_s < least_s:
             call.attempt_timeout_s, call.attempt_deadline = least_s, now + least_s - call.attempt_timeout_s
             return
         silent = call.connection
         if call.subscription is not None:
-            # A watch is at one node at a time. So it moves only if its node is silent, not if the cluster is slow.
+            # A watch can only be on one node at a time, so it is not sent to a second one. Probe its node instead: the
+            # watch moves only if that node is silent, not if the whole cluster is slow.
             call.attempt_deadline = now + PING_IDLE_S
             if silent is not None:
                 self._probe(silent, now + 2 * call.attempt_timeout_s)
@@ -434,11 +454,12 @@ class ClientCore:
         call.attempt_timeout_s *= 2
         call.attempt_deadline = now + call.attempt_timeout_s
         if is_renewal and not call.sends and self.active is not None:
-            self.active.is_silent = True  # it is full, and the renewal cannot even be sent
+            self.active.is_silent = True  # the connection is so full that the lease renewal cannot even be sent
         if silent is None or not call.may_repeat:
             return
         has_other = any(other is not silent and other.is_responsive for other in self.connections)
-        # The client then dials. At its only endpoint, that is worth it only if a session is at stake.
+        # Marking the connection as silent makes the client switch to another one, or dial a new one. With a single
+        # endpoint, redialling is only worthwhile if a lease renewal, and so a session, is at stake.
         silent.is_silent |= has_other or is_renewal or len(self.rotation.targets) > 1
         if not has_other:
             return
@@ -448,22 +469,26 @@ class ClientCore:
         else:
             self._withdraw(call)
         self._send_again(call, now, f"no answer from {silent.endpoint}")
-        # The old id may still be open at the silent node.
+        # The retry needs a new request id, because the old one may still be open at the silent node.
         call.id = self.next_id()
 
     def retry_unanswered(self, now: float) -> None:
-        """Have the calls of silent connections sent again at once, because there is a new one."""
+        """Retry the calls that are stuck on silent connections right away, as when a new connection has opened."""
         for call in self._open_calls():
             if call.connection is not None and call.connection.is_silent and call.attempt_deadline != NEVER:
                 call.attempt_deadline = self.next_due = now
 
     def _take_late_reply(self, connection: Connection, reply: Any) -> Call | None:
-        """Return the call that a reply to its earlier attempt ends, if there is one (S45)."""
+        """Match a reply to the earlier attempt of a call that has since been retried elsewhere (S45).
+
+        Returns the call if this reply completes it, and otherwise None.
+        """
         call = connection.late.pop(reply[0], None)
         if call is None:
             return None
         call.late_attempt = None
-        # S19: an error says nothing of the later attempt. A contender that has to wait does so where it is now.
+        # Ignore a late error, because the newer attempt may still succeed (S19). Also ignore a late "queued for the
+        # lock" reply: the call waits on the connection of its newer attempt.
         if call.is_done or (len(reply) > 3 and reply[3] is not None) or _is_queued(call, reply):
             return None
         self._withdraw(call)
@@ -481,7 +506,11 @@ class ClientCore:
         return connection
 
     def _check_term(self, connection: Connection, now: float) -> None:
-        """S30: a node that has missed an election hangs or is cut off. Its link stays, for late answers."""
+        """Move work away from a node that has not reported the new Raft term in time (S30).
+
+        A node that has missed an election is hung or cut off. Its connection stays open, because late answers may still
+        arrive.
+        """
         if connection.term_deadline > now:
             self.next_due = min(self.next_due, connection.term_deadline)
             return
@@ -491,7 +520,11 @@ class ClientCore:
             self.retry_unanswered(now)
 
     def _check_life(self, connection: Connection, now: float) -> None:
-        """S30: watches and lock waits have no deadline, and a pong does not show that their node serves."""
+        """Probe a quiet node that holds watches or lock waits, and move them if it does not answer (S30).
+
+        Watches and lock waits have no deadline that would expose a hung node, and a WebSocket pong does not prove that
+        the node still handles requests.
+        """
         if connection.probe_deadline <= now:
             connection.heard_at = now
             connection.probe_deadline = NEVER
@@ -499,7 +532,7 @@ class ClientCore:
         if connection.probe_deadline != NEVER:
             self.next_due = min(self.next_due, connection.probe_deadline)
         elif connection.subscriptions or connection.queued:
-            # The probe takes the place of the link's ping.
+            # Send a probe request after the same idle time at which the WebSocket would otherwise send a ping.
             if connection.heard_at + PING_IDLE_S <= now:
                 self._probe(connection, now + PING_TIMEOUT_S - PING_IDLE_S)
             else:
@@ -513,7 +546,8 @@ class ClientCore:
 
     def _leave(self, connection: Connection) -> None:
         """Move the watches and lock waits of a connection that does not answer."""
-        # S45: the answer may wait behind a large event, which would start from nothing at each move.
+        # S45: stay if a message is still arriving. The probe's answer may be stuck behind a large watch event, whose
+        # transfer would restart from the beginning after every move.
         if not connection.is_receiving():
             connection.is_silent = True
             connection.mark_failed()
@@ -534,7 +568,8 @@ class ClientCore:
         is_sent = call.connection is not None
         refusal = call.refusal
         if call.connection is not None:
-            # A healthy node answers shortly before the client's deadline. So leave this one, even if its link is up.
+            # A healthy node answers, if only with an error, shortly before the client's deadline. This node did not, so
+            # stop using it even though its connection is still up.
             call.connection.mark_failed()
         elif call.is_write and not call.sends:
             refusal = refusal or self.sequencer.refusal()
@@ -555,7 +590,7 @@ class ClientCore:
         self.connections.append(connection)
 
     def lost(self, connection: Connection, why: str, now: float) -> None:
-        """Move the calls and watches of a lost connection. Calls that must not be repeated end."""
+        """Move the calls and watches of a lost connection elsewhere. Calls that are unsafe to repeat fail."""
         self.connections.remove(connection)
         if connection is self.active:
             self.active = None
@@ -579,13 +614,14 @@ class ClientCore:
         """End all open calls, because the nodes reject this client's credentials or certificate."""
         self.refusal = error
         for call in list(self._open_calls()):
-            # An older connection may still answer, which would wake the caller a second time.
+            # Remove the call from its connection first. An older connection may still deliver an answer, which would
+            # wake the caller a second time.
             self._withdraw(call)
-            # S19: the refusal says nothing of a write that was sent before it.
+            # S19: a write that was sent before the rejection may still be applied, so report its outcome as unknown.
             self._finish(call, refused_in_doubt(error) if call.may_be_applied else error)
 
     def close(self, error: Exception) -> None:
-        """End all open calls and watches with `error`, or with `ClosedBeforeAnswer`."""
+        """Fail all open calls and watches with `error`. Changes that may have been applied get `ClosedBeforeAnswer`."""
         self.rotation.is_closed = True
         for call in list(self._open_calls()):
             self._finish(call, closed_before_answer() if call.may_be_applied else error)
@@ -634,9 +670,10 @@ class ClientCore:
             raise ProtocolViolation(f"not a message of coord.v1: {error}") from error
 
     def follow(self, hello: protocol.ServerHello, *, is_chosen: bool = False) -> bool:
-        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S38, S49).
+        """Switch to the cluster in a node's hello if it replaces this client's cluster, as after a restore (S38, S49).
 
-        Not all clusters that come from one older backup have an order. With `is_chosen`, an operator has decided.
+        Returns whether the client switched. Of two clusters that were restored from the same older backup, the client
+        cannot always tell which is newer. `is_chosen` means that an operator has picked the cluster in the hello.
         """
         choices = dict(hello.choices)
         if hello.cluster_id == self.cluster_id or not self.cluster_id:
@@ -648,8 +685,8 @@ class ClientCore:
         firsts = {"found_first": hello.first_revision, "known_first": self.first_revision}
         if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices, **firsts):
             return False
-        self.revision = 0  # S29: reads would wait for a revision that this cluster may never have had
-        self.watches.progress_revision = 0  # S57: or its first answer would pass for that of a rollback
+        self.revision = 0  # S29: reset, or reads could wait for a revision that the new cluster lacks
+        self.watches.progress_revision = 0  # S57: reset, or the next answer would look like a rollback
         self.cluster_id = hello.cluster_id
         self.choices = choices
         self.first_revision = hello.first_revision
@@ -659,23 +696,25 @@ class ClientCore:
 
     def _note_cluster(self, found: int) -> None:
         if not found:
-            return  # the node has no cluster yet, and refuses what needs one
+            return  # id 0: the node has not joined a cluster yet, and refuses requests that need one
         if self.cluster_id:
             raise other_cluster(self.cluster_id, found)
         self.cluster_id = found
 
     def _note_leader(self, leader_id: int, term: int, now: float, *, is_news: bool = False) -> None:
-        # A deposed leader may not know it yet. Only open connections count, because a restore resets the terms.
+        # Ignore this report if another connection has seen a higher term: it may come from a deposed leader. Compare
+        # only with open connections and not with a remembered term, because a restore resets the terms.
         if any(connection.raft_term > term for connection in self.connections):
             return
         is_news |= 0 < self._leader_term < term
         self.rotation.leader_id = leader_id
         self._leader_term = term
         for connection in self.connections:
-            # There is a leader again, so the refusals no longer count.
+            # A leader is known again, so forget the refusals from the time without one.
             connection.refusals = 0
             if is_news and connection.raft_term < term and (connection is self.active or not connection.is_idle):
-                # A node before 0.4 sends no notice, but its answer has the term.
+                # This node has not reported the new term yet. Probe it, because nodes before 0.4 send no leader
+                # notices, and only reveal their term in an answer.
                 self._probe(connection, now + PING_TIMEOUT_S - PING_IDLE_S)
                 connection.awaited_term = term
                 connection.term_deadline = now + _TERM_GRACE_S + 2 * self.round_trip_s
@@ -695,7 +734,8 @@ class ClientCore:
                     continue
                 if len(reply) > 3 and reply[3] is not None:
                     if call.is_write:
-                        # S29: an error shows a state too, and after `AnswerGone` the write is even applied.
+                        # S29: record the revision of a failed write too. The error reflects the store at that revision,
+                        # and with `AnswerGone` the write was in fact applied.
                         highest = max(highest, reply[1])
                     self._handle_error(connection, call, reply, now)
                     continue
@@ -721,8 +761,8 @@ class ClientCore:
                 elif call.is_register:
                     self.sequencer.registered(reply[2])
         except (TypeError, ValueError, IndexError, KeyError, AttributeError):
-            # The answer was damaged. Keep the call with the others of this connection, which are all sent again
-            # elsewhere.
+            # The reply was malformed, so this connection will be dropped. Put the call back into `pending`, so that it
+            # is retried elsewhere along with the connection's other calls.
             if call is not None and not call.is_done:
                 pending[call.id] = call
             raise
@@ -730,7 +770,11 @@ class ClientCore:
         self.counters.calls += ended
 
     def _has_gone_back(self, connection: Connection, call: Call, revision: int) -> bool:
-        """Handle an answer below what the client had seen. If it is proof, go on as after a restore (S57)."""
+        """Handle an answer whose revision is lower than one that the client has already seen (S57).
+
+        If the answer proves that the cluster was rolled back, reset the client as after a restore and return True.
+        Otherwise, start a linearizable check and return False.
+        """
         if not rollbacks.is_fresh_and_linearizable(call):
             self._check_for_rollback(connection)
             return False
@@ -738,7 +782,7 @@ class ClientCore:
         show(rollbacks.WARNING % (seen, connection.endpoint, revision))
         if connection.hello is not None and knows(connection.hello, Method.REVISION_SEEN):
             connection.control_requests.append((self.next_id(), int(Method.REVISION_SEEN), 0, (seen, revision)))
-        self.revision = 0  # S29: serializable reads would wait for revisions that are gone
+        self.revision = 0  # S29: reset, or serializable reads would wait for revisions that were lost
         for one in self.connections:
             one.seen_before = 0
         self.sequencer.forget_id()
@@ -747,7 +791,11 @@ class ClientCore:
         return True
 
     def _check_for_rollback(self, connection: Connection) -> None:
-        """Ask for a linearizable answer. A program that only watches or renews would never get one."""
+        """Send a linearizable request to find out whether the cluster was rolled back, at most once per connection.
+
+        Only a linearizable answer can prove a rollback, and a program that only watches or renews leases would never
+        get one otherwise.
+        """
         if connection.seen_before and not connection.is_checked:
             connection.is_checked = True
             if self._rollback_check is None or self._rollback_check.is_done:
@@ -755,7 +803,10 @@ class ClientCore:
                 self.submit(self._rollback_check)
 
     def _handle_other_reply(self, connection: Connection, frame: protocol.Frame, reply: Any) -> int:
-        """Handle a reply to no pending call. Return its revision if a caller gets it, or else 0."""
+        """Handle a reply that matches no pending call, such as the end of a lock wait or an internal reply.
+
+        Returns the reply's revision if the reply goes to a caller, and otherwise 0.
+        """
         call = connection.queued.get(reply[0])
         is_error = len(reply) > 3 and reply[3] is not None
         if (own := connection.own_requests.pop(reply[0], None)) is not None:
@@ -764,7 +815,8 @@ class ClientCore:
         if not is_error:
             connection.refusals = 0
         if call is None:
-            # The caller has left, or this answers a message that the node could not read.
+            # Nobody waits for this reply. Either the caller gave up, or (id 0) the node reports that it could not parse
+            # a message.
             if reply[0] == 0 and is_error:
                 raise ProtocolViolation(f"the node could not read a request: {reply[3][1]}")
             return 0
@@ -785,8 +837,8 @@ class ClientCore:
         elif call.subscription.connection is connection and result + 1 >= call.subscription.state.start_revision:
             self.watches.progressed(call.subscription, result)
         else:
-            # S30: the watch has left this connection, whose progress therefore says nothing about it.
-            # S40: or the member has not come to its start yet.
+            # This progress answer cannot be used, so ask again. Either the watch has moved to another connection (S30),
+            # or the member has not yet reached the watch's start revision (S40).
             self.retry_later(call, now)
             return False
         return True
@@ -796,16 +848,17 @@ class ClientCore:
         if isinstance(error, Behind):
             self._check_for_rollback(connection)
             if self.watches.rollbacks and call.code in KEY_READS and is_serializable(call):
-                limit_seen(call, self.revision)  # S57: it may wait for a revision that is gone
+                limit_seen(call, self.revision)  # S57: the read may ask for a revision lost in a rollback
         if call.is_spread and call.sends == 1 and connection is not self.active:
-            # The follower may be behind, or run an older release. Only the leader's error counts.
+            # The read was diverted to a follower, which may lag or run an older release. Do not report its error: retry
+            # on the active connection, and divert no reads to this follower for a while.
             if needs_login(error):
                 connection.mark_failed()
             connection.rests_until = now + _REST_AFTER_ERROR_S
             self._send_again(call, now, error.text)
             return
         if needs_login(error) and call.code != _AUTHENTICATE and self._log_in_again(connection, call):
-            # Nothing was done, so the call may come again.
+            # The node rejected the call without executing it, so it is safe to retry after the new login.
             call.refusal = error
             self.retry_later(call, now)
             return
@@ -814,7 +867,7 @@ class ClientCore:
         is_deduplicated = call.is_write and call.may_repeat
         verdict = classify(error, is_deduplicated=is_deduplicated, is_in_doubt=call.is_in_doubt)
         if call.code == _WATCH_CREATE and call.subscription and call.subscription.is_created and is_at_limit(error):
-            verdict = Verdict.RETRY  # S53: a limit ends no watch that exists
+            verdict = Verdict.RETRY  # S53: a user's limit must not end an established watch that is resuming
         if verdict is Verdict.FINAL:
             self._finish(call, error)
         elif verdict is Verdict.CLIENT_EXPIRED:
@@ -829,11 +882,12 @@ class ClientCore:
             self.retry_later(call, now)
 
     def _log_in_again(self, connection: Connection, call: Call) -> bool:
-        """Log in for a call that was refused, and return whether it should wait for that."""
+        """Log in again after a call was refused as unauthenticated. Return whether the call should be retried."""
         if self.log_in is not None:
             return self.log_in(connection) and call.attempts < _PROFILE_LOGIN_TRIES
         if any(method is Method.AUTHENTICATE for method, _ in connection.own_requests.values()):
-            # A busy node may take seconds to hash the password. The call keeps a try for after that.
+            # A login is in progress, and a busy node may take seconds to hash the password. Cap the call's attempt
+            # count, so that it still has a retry left when the login completes.
             call.attempts = min(call.attempts, _LOGIN_TRIES - 2)
         if not self.credentials.user or call.attempts >= _LOGIN_TRIES:
             return False

@@ -1,4 +1,4 @@
-"""What a client counts, for the metrics of its program. Pure."""
+"""The counters that a client keeps, so that its program can export them as metrics. Pure."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ class Counters:
     retries: int = 0
     """Requests that were sent again, because a node refused them, was silent, or was lost."""
     connections: int = 0
-    """Connections that were opened, also those that stand by."""
+    """Connections that were opened, including standby connections."""
     connections_lost: int = 0
-    """Connections that broke while they carried the calls."""
+    """Connections that broke while they were the active one, on which calls are sent."""
     watches_resumed: int = 0
     """Watches that had to continue on another connection."""
     sessions_in_danger: int = 0
-    """Renewals of a session that began when more than half of its TTL had passed."""
+    """Renewals of a session's lease that began only after more than half of its TTL had passed."""
     sessions_lost: int = 0
     """Sessions whose lease has ended, or may have."""
     locks_acquired: int = 0
-    """Waits for a lock, a read-write lock or a permit that have succeeded."""
+    """Successful acquisitions of a lock, a read-write lock or a semaphore's permit."""
     lock_timeouts: int = 0
-    """Such waits that have ended with `LockTimeout`."""
+    """Attempts to acquire a lock or a permit that ended with `LockTimeout`."""
     locks_lost: int = 0
     """Locks that were lost before their release."""
     lock_wait_s: float = 0.0
-    """The seconds of all waits for locks that have ended, with or without the lock."""
+    """The total seconds spent waiting for locks. A wait is added when it ends, whether or not it got the lock."""
     lock_held_s: float = 0.0
     """The seconds for which locks were held, counted at their release or their loss."""
 

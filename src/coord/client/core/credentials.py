@@ -7,15 +7,16 @@ from attrs import define, field
 
 @define(eq=False)
 class Credentials:
-    """A user, or none with an empty name. Shared by the clients that a client opens to single nodes.
+    """A user name with its password and latest login token. An empty name means that the client does not log in.
 
-    To check a password costs a node 60 ms of CPU. So only the first login sends it, and later ones send a token.
+    A client shares this object with the helper clients that it opens to individual nodes. Checking a password costs a
+    node 60 ms of CPU, so only the first login sends the password, and later ones send the token.
     """
 
     user: str = ""
     password: str = field(default="", repr=False)
     token: str = field(default="", repr=False)
-    """From the last login. Empty if there is none, or if a node has refused it."""
+    """The token returned by the last login. Empty before the first login, or after a node has rejected the token."""
 
     def arguments(self) -> list[str]:
         """Return the arguments of the next login."""

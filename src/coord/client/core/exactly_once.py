@@ -1,4 +1,7 @@
-"""Exactly-once writes: before its first attempt, each waits for the registration and a sequence number. Pure."""
+"""Gives writes the sequence numbers by which the cluster recognizes a retry and applies it only once. Pure.
+
+A write is held back until the client has registered with the cluster, and a sequence number is available.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from coord.protocol.ops import Op
 _REGISTER: Final = int(Op.REGISTER)
 _DELETE: Final = int(Op.DELETE_RANGE)
 _NO_CLIENT: Final = (1 << 63) - 1
-"""An id is an index of the log, and no log reaches this one."""
+"""A client id that no cluster ever assigns: ids are Raft log indexes, and no log grows this long."""
 
 
 @define(eq=False)
@@ -30,19 +33,19 @@ class Sequencer:
     send: Callable[[Call], None]
     next_id: Callable[[], int]
     waiting: deque[Call] = field(factory=deque)
-    """Writes without a number; some may be done already."""
+    """Writes that wait for a sequence number. Some may have been cancelled or timed out in the meantime."""
     sequence: SequenceNumbers = field(factory=SequenceNumbers)
     _registration: Call | None = None
 
     def submit(self, call: Call) -> None:
-        """Take a write that has no number yet."""
+        """Queue a write that needs a sequence number, and register the client first if it has no id yet."""
         self.waiting.append(call)
         if not self.sequence.client_id and self._registration is None:
             self._register(call)
 
     @property
     def has_work(self) -> bool:
-        """True if `take` would return something."""
+        """True if a waiting write can be given a sequence number and sent now."""
         return bool(self.waiting) and self.sequence.capacity > 0 and not self._must_wait(self.waiting[0])
 
     def take(self, capacity: int) -> list[Call]:
@@ -61,7 +64,11 @@ class Sequencer:
         return taken
 
     def try_number(self, call: Call) -> bool:
-        """Give a write its number at once. Returns False if it has to wait for the registration, or for the window."""
+        """Give a write its sequence number immediately, if possible.
+
+        Returns False if the write has to wait, for example because the client is not registered yet or has too many
+        open writes.
+        """
         sequence = self.sequence
         if not sequence.capacity or (sequence.given_up > sequence.low and self._must_wait(call)):
             return False
@@ -70,13 +77,17 @@ class Sequencer:
         return True
 
     def refusal(self) -> ApiError | None:
-        """Return why nodes refuse to register the client, for writes that timed out waiting for that."""
+        """Return the error with which nodes last refused to register the client, if any.
+
+        A write that times out while waiting for the registration reports this error.
+        """
         refusal = self._registration.refusal if self._registration is not None else None
-        # If the outcome of the registration is unknown, that says nothing of a write that was never sent.
+        # Do not pass on `OutcomeUnknown`. It refers to the registration, whereas the waiting write was never sent and
+        # so was certainly not applied.
         return None if isinstance(refusal, OutcomeUnknown) else refusal
 
     def registered(self, client_id: int) -> None:
-        """Start a new sequence under the id that the cluster has given."""
+        """Start a new series of sequence numbers under the client id that the cluster has assigned."""
         self._registration = None
         self.sequence = SequenceNumbers(client_id)
 
@@ -88,9 +99,9 @@ class Sequencer:
         return failed
 
     def resubmit_expired(self, call: Call) -> None:
-        """Give another number to a write that was not applied, because the cluster does not know its client.
+        """Queue a write for a new sequence number, after the cluster refused it because it does not know the client id.
 
-        S17: it may be sent under another client id only because no earlier attempt is in doubt.
+        S17: sending the write under another client id is only safe because no earlier attempt may have been applied.
         """
         if call.sequence is self.sequence:
             self.sequence = SequenceNumbers()
@@ -101,28 +112,34 @@ class Sequencer:
 
     @property
     def has_id(self) -> bool:
-        """True if the client has written to its present cluster."""
+        """True if the client is registered with its current cluster, which happens at its first write."""
         return self.sequence.client_id not in (0, _NO_CLIENT)
 
     def forget_id(self) -> None:
-        """S17: have the cluster refuse all writes under the present id. In a new cluster it may be another client's."""
+        """Invalidate the client id, so that the cluster refuses its writes and the client registers anew.
+
+        S17: after a restore or a rollback, the cluster may have assigned the old id to another client.
+        """
         if self.sequence.client_id:
             self.sequence.client_id = _NO_CLIENT
 
     def prune(self) -> None:
-        """Drop the writes that ended while they waited."""
+        """Remove the writes that were cancelled or timed out while they waited for a sequence number."""
         if any(call.is_done for call in self.waiting):
             self.waiting = deque(call for call in self.waiting if not call.is_done)
 
     def _must_wait(self, call: Call) -> bool:
-        """Return True for a delete that would not settle the writes that were given up, because an older one is open.
+        """Return whether a call is a delete that must be held back because an abandoned write could still overtake it.
 
-        S26: a contender's put could otherwise arrive after its delete, and the key would hold the lock for nobody.
+        The cluster only rules out an abandoned write once the client's lowest open sequence number has passed it, which
+        an older open write prevents. Without the wait, the abandoned put of a lock key could be applied after the
+        delete that cleans it up, and the key would hold the lock for nobody (S26).
         """
         return self.sequence.given_up > self.sequence.low and not call.is_done and _only_deletes(call)
 
     def _register(self, first: Call) -> None:
-        # It is tried while writes wait for it. A node reports a refusal before the first of them times out.
+        # The registration has no deadline: it is retried while writes wait for it. It sends the node the first write's
+        # timeout, so that a refusal arrives before that write times out.
         self._registration = Call(
             self.next_id(), True, _REGISTER, (), first.timeout_ms, NEVER, None, attempt_timeout_s=ATTEMPT_TIMEOUT_S_MAX
         )

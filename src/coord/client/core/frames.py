@@ -1,4 +1,4 @@
-"""The frames that carry calls. Pure."""
+"""Encodes calls into frames, the wire messages that each carry one or more requests. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from coord.protocol import client_protocol as protocol
 
 
 def single_call_frame(call: Call, connection: Connection) -> bytes:
-    """Do the same as the two functions below, without lists of one item."""
+    """Return the frame for one call. This is a faster equivalent of `requests_frame` and `writes_frame`."""
     bytes_max = connection.frame_bytes_max
     if not call.is_write:
         return protocol.requests_frame(((call.id, call.code, call.timeout_ms, call.arguments),), bytes_max)
@@ -19,17 +19,18 @@ def single_call_frame(call: Call, connection: Connection) -> bytes:
 
 
 def requests_frame(calls: list[Call], bytes_max: int) -> bytes:
-    """Return the frame of calls that are no writes."""
+    """Encode calls other than writes into one frame."""
     return protocol.requests_frame([(call.id, call.code, call.timeout_ms, call.arguments) for call in calls], bytes_max)
 
 
 def writes_frame(calls: list[Call], bytes_max: int) -> bytes:
-    """Return the frame of writes under one client id."""
+    """Encode writes that all belong to the same client id into one frame."""
     sequence = calls[0].sequence
     client, low = (sequence.client_id, sequence.low) if sequence is not None else (0, 0)
     ids = [(call.id, call.timeout_ms) for call in calls]
     writes = [(call.number, call.code, call.guard, call.arguments) for call in calls]
     waits = [[position, *call.lock_wait] for position, call in enumerate(calls) if call.lock_wait]
-    # An older node gets the same write without the wait, so that a repeat is recognized on either kind (S18).
+    # If the node is too old to wait for locks, omit the lock waits but leave the writes unchanged. The cluster then
+    # recognizes a retry as the same write, whether it goes through an old or a new node (S18).
     is_known = waits and calls[0].connection is not None and calls[0].connection.has_lock_wait
     return protocol.writes_frame(ids, writes, client, low, bytes_max, waits if is_known else ())

@@ -1,6 +1,8 @@
-"""The refusals of a write whose earlier attempt may be applied (S19). Programs for 0.7 catch the refusal's own class.
+"""Errors for a write whose retry was refused, while its earlier attempt may have been applied (S19).
 
-The classes are written out, because another process could not unpickle one that was made at run time with both bases.
+Each is an `OutcomeUnknown`. The specific ones also inherit from the refusal's own class, because programs written for
+0.7 catch that class. They are defined statically, because another process could not unpickle a class that was created
+at run time.
 """
 
 from __future__ import annotations
@@ -11,19 +13,22 @@ from coord import errors
 
 
 class RefusedInDoubt(errors.OutcomeUnknown):
-    """The client cannot send a write again, so it cannot learn whether the write was applied."""
+    """A write may have been applied, but its retry was refused, so the client cannot find out whether it was."""
 
 
 class InvalidArgumentInDoubt(errors.InvalidArgument, RefusedInDoubt):
-    """The password is wrong by now, or the write is too large for the next node."""
+    """A write of unknown outcome cannot be retried, because the retry was rejected as invalid.
+
+    Either the client's password is now wrong, or the write is too large for the next node.
+    """
 
 
 class UnauthenticatedInDoubt(errors.Unauthenticated, RefusedInDoubt):
-    """The login is no longer valid."""
+    """A write of unknown outcome cannot be retried, because the client's login is no longer valid."""
 
 
 class ResourceExhaustedInDoubt(errors.ResourceExhausted, RefusedInDoubt):
-    """A limit has refused the login."""
+    """A write of unknown outcome cannot be retried, because a limit has blocked the client's login."""
 
 
 _BY_REFUSAL: Final[dict[type, type[RefusedInDoubt]]] = {
@@ -34,8 +39,8 @@ _BY_REFUSAL: Final[dict[type, type[RefusedInDoubt]]] = {
 
 
 def refused_in_doubt(refusal: Exception) -> RefusedInDoubt:
-    """Return an `OutcomeUnknown` with the class, the code and the kind of a refusal."""
-    # The refusal comes first, because the start of a text decides its kind.
+    """Wrap a refusal in an `OutcomeUnknown` that keeps the refusal's code and kind, and its class where possible."""
+    # The refusal's message must come first, because an error's `kind` is derived from the start of its text.
     text = f"{refusal}: the change was sent before, and may still be applied"
     error = _BY_REFUSAL.get(type(refusal), RefusedInDoubt)(text)
     if isinstance(refusal, errors.ApiError):

@@ -1,4 +1,4 @@
-"""Which calls read keys, and which of those need no quorum. Pure."""
+"""Helpers to recognize the calls that read keys, and to tell serializable reads from linearizable ones. Pure."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from coord.client.requests import RANGE_ITEMS
 from coord.protocol.ops import Method
 
 KEY_READS: Final = frozenset(map(int, (Method.RANGE, Method.RANGE_PAGE, Method.TXN)))
-"""Other serializable requests name no revision, so another member could answer them from an older state."""
+"""The methods that read keys. Their serializable form carries the highest revision that the client has seen.
+
+Other serializable requests carry no such revision, so a different member could answer them from an older state."""
 
 
 def is_serializable(call: Call) -> bool:
-    """Return whether one of `KEY_READS` needs no quorum."""
+    """Return whether a call, whose method must be in `KEY_READS`, is a serializable read, which needs no quorum."""
     if call.code != Method.TXN:
         return len(call.arguments) == RANGE_ITEMS
     _, success, failure = call.arguments
@@ -22,7 +24,7 @@ def is_serializable(call: Call) -> bool:
 
 
 def limit_seen(call: Call, seen: int) -> None:
-    """Let a serializable call of `KEY_READS` wait for no higher revision than `seen`."""
+    """Lower the minimum revision that a serializable read demands of its node to at most `seen`."""
 
     def limited(arguments: Sequence[Any]) -> list[Any]:
         return [*arguments[:-1], min(arguments[-1], seen)]

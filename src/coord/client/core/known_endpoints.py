@@ -1,7 +1,8 @@
-"""The endpoints of a profile, and those that its client has learned from lists of members. Pure.
+"""Tracks the endpoints in a client's profile, and those that the client has learned from member lists. Pure.
 
-A learned endpoint is a spare until it has answered. Spares are dialed beside the others, and never take their turn. So
-an address that this client cannot reach, as behind a balancer, delays no failover.
+A learned endpoint is only a "spare" until it has answered once. Spares are dialed in the background, outside the normal
+rotation of endpoints. An address that this client cannot reach, such as one behind a load balancer, therefore never
+delays a failover.
 """
 
 from __future__ import annotations
@@ -28,18 +29,23 @@ def endpoints_of(member: Member) -> Iterator[Endpoint]:
 
 @define(eq=False)
 class KnownEndpoints:
-    """Outlasts a fork. Host and port identify an endpoint, because a profile may leave out the scheme."""
+    """The configured and the learned endpoints of a client. This state survives a fork.
+
+    Endpoints are compared by host and port only, because a profile may omit the scheme.
+    """
 
     given: Sequence[Endpoint]
     member_ids: frozenset[int] = frozenset()
     _learned: dict[str, Endpoint] = field(factory=dict)
-    """Those of the latest list come first. Former members stay, because a list may come from a node that lags."""
+    """The endpoints learned from member lists, by `host:port`, with those of the latest list first.
+
+    Endpoints of former members are kept, because a list may come from a node that lags."""
     _present: frozenset[str] = frozenset()
     _voters: frozenset[str] = frozenset()
     _reached: frozenset[str] = frozenset()
 
     def note_members(self, members: Sequence[Member], *, is_current: bool) -> None:
-        """Learn from a list. One that is not current says nothing about the members that it lacks."""
+        """Learn endpoints from a member list. Unless `is_current`, members that it omits are not considered removed."""
         listed = _by_name(one for member in members for one in endpoints_of(member))
         voters = frozenset(str(one) for member in members if not member.is_learner for one in endpoints_of(member))
         self._learned = dict(islice((listed | self._learned | listed).items(), _LEARNED_MAX))
@@ -55,7 +61,11 @@ class KnownEndpoints:
         self._reached = self._reached | name if has_answered else self._reached - name
 
     def may_have_successor(self, endpoint: Endpoint) -> bool:
-        """Return whether an endpoint is given, or a present member's. A former member's host may run a drill (S49)."""
+        """Return whether the client may trust this endpoint when it claims that a restored cluster has replaced ours.
+
+        Only configured endpoints and those of current members are trusted. A former member's host may be running a
+        restore drill (S49).
+        """
         return str(endpoint) in self._present or str(endpoint) in _by_name(self.given)
 
     def is_voter(self, endpoint: Endpoint) -> bool:
@@ -64,7 +74,10 @@ class KnownEndpoints:
 
     @property
     def in_use(self) -> list[Endpoint]:
-        """What the client tries in turn: the given endpoints without former members, and the learned that answer."""
+        """The endpoints that the client tries in turn.
+
+        These are the configured ones, except those of former members, plus the learned ones that have answered.
+        """
         former = self._learned.keys() - self._voters - self._reached
         given = [one for one in self.given if str(one) not in former]
         names = _by_name(self.given)
@@ -73,7 +86,7 @@ class KnownEndpoints:
 
     @property
     def spares(self) -> list[Endpoint]:
-        """All others."""
+        """The endpoints known from member lists that are not in `in_use`. They are only dialed in the background."""
         in_use = _by_name(self.in_use)
         given = _by_name(self.given)
         return [given.get(name, one) for name, one in self._learned.items() if name not in in_use]

@@ -1,6 +1,7 @@
-"""A client's namespace: it goes before each key that is sent, and is taken off each key that arrives. Pure.
+"""Prepends a client's namespace to each key that is sent, and strips it from each key that arrives. Pure.
 
-This happens at the wire, so no recipe or command knows of it. The keys are those of Go's `clientv3/namespace`.
+This happens as messages are encoded and decoded, so recipes and commands never see the prefix. The stored keys are the
+same as with Go's `clientv3/namespace`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _FIRST_KEY: Final = b"\0"
 
 @define(eq=False)
 class Namespace:
-    """Translates the calls and the messages of a client. `name` is not empty."""
+    """Adds the namespace prefix to the keys of requests, and removes it from responses. `name` is never empty."""
 
     name: str
     prefix: bytes = field(init=False)
@@ -34,9 +35,14 @@ class Namespace:
         self.end = prefix_end(self.prefix)
 
     def add_to(self, call: Call) -> None:
-        """Put the namespace before the keys of a call, once. Raises what a node would, and then changes nothing."""
+        """Prepend the namespace to the keys of a call, unless that was done for an earlier attempt.
+
+        For an invalid call, such as one with an empty key, this raises the error that a node would return, and leaves
+        the call unchanged.
+        """
         if not call.has_namespace:
-            # The steps of a lock encode their transaction themselves.
+            # The lock recipe passes its transaction already encoded, so that has to be decoded before its keys can be
+            # changed.
             arguments = decode(call.arguments) if type(call.arguments) is bytes else call.arguments
             guard = call.guard and _with_key(self, call.guard)
             call.arguments = _added(self, call.code, arguments)
@@ -44,7 +50,7 @@ class Namespace:
             call.has_namespace = True
 
     def remove_from(self, frame: Frame, connection: Connection) -> None:
-        """Take the namespace off the keys of a message, in place."""
+        """Strip the namespace from all keys in a received frame, in place."""
         if frame.kind != ServerMessage.REPLIES:
             for notification in frame.items:
                 if notification[0] == Notification.EVENTS:
@@ -59,12 +65,17 @@ class Namespace:
                     error[2][1] = error[2][1].removeprefix(self.prefix)
                 continue
             call = connection.pending.get(reply[0]) or connection.late.get(reply[0])
-            # A put that waits for a lock is answered with where it stands, and that has no key.
+            # Skip calls that wait for a lock. Even for a put, the reply is the status in the lock's queue, which
+            # contains no key.
             if call is not None and call.lock_wait is None:
                 _remove(self, call.code, reply[2])
 
     def _explained(self, text: str) -> str:
-        """A refusal names whole keys, because a role needs those. The program has never seen their beginning."""
+        """Append the client's namespace to a "permission denied" message, and return other messages unchanged.
+
+        The message shows keys with their namespace prefix, as needed to grant a role. Without the hint, the user would
+        not recognize that prefix.
+        """
         return f"{text} (the client's namespace is {self.name!r})" if kind_of(text) is Kind.PERMISSION_DENIED else text
 
 
@@ -72,7 +83,8 @@ class Namespace:
 
 
 def _added(space: Namespace, code: int, arguments: Sequence[Any]) -> Sequence[Any]:
-    # An unknown code raises. To send it as it is could write outside the namespace.
+    # An unknown code deliberately raises `KeyError`. Sending such a request unchanged could write outside the
+    # namespace.
     return arguments if code in WITHOUT_KEYS else RULES[code].add(space, arguments)
 
 
@@ -82,7 +94,7 @@ def _as_they_are(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
 
 def _with_key(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
     if not arguments[0]:
-        raise empty_key()  # with the namespace before it, a node would take it
+        raise empty_key()  # the node cannot detect an empty key once the prefix has been added
     return [space.prefix + arguments[0], *arguments[1:]]
 
 
@@ -123,12 +135,13 @@ def _import_part(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
 
 
 def _key_list(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
-    # The key that is the namespace itself has no name in it.
+    # By default, start just after the bare prefix. A key that equals the namespace would be the empty key within it.
     return [space.prefix + arguments[0], space.prefix + (arguments[1] or _FIRST_KEY), *arguments[2:]]
 
 
 def _incidents(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
-    # The answer has only sentences, and a key in a sentence stays whole.
+    # Add the prefix to the name of the lock, service or key that the request asks about. It is not stripped from the
+    # answer, which consists of sentences that mention keys with their prefix.
     return [*arguments[:2], *(space.prefix + lock for lock in arguments[2:3]), *arguments[3:]]
 
 
@@ -139,7 +152,8 @@ def _authors(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
 def _permission(before: int) -> Callable[[Namespace, Sequence[Any]], list[Any]]:
     def add(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
         keys = list(arguments[before:])
-        # All keys are the very permission that `coord user add --namespace` grants, so that it can be revoked.
+        # Translate "all keys" to exactly the range that `coord user add --namespace` grants, so that this permission
+        # can be revoked from within the namespace.
         keys = [space.prefix, space.end] if keys == [_FIRST_KEY, FROM_KEY] else _with_interval(space, keys)
         return [*arguments[:before], *keys]
 
@@ -201,7 +215,7 @@ def _newest_writes_result(space: Namespace, result: Any) -> None:
 
 
 def _permissions(space: Namespace, result: Any) -> None:
-    """Keep what each permission allows within the namespace."""
+    """Clip a role's permissions to the namespace and strip the prefix, in place. Drop those that lie outside it."""
     size = len(space.prefix)
     within = []
     for key, range_end, *rest in result:
@@ -214,7 +228,7 @@ def _permissions(space: Namespace, result: Any) -> None:
 
 
 class Rule(NamedTuple):
-    """Where a request and its answer have keys."""
+    """For one type of request: the functions that add the namespace to its keys, and strip it from its answer."""
 
     add: Callable[[Namespace, Sequence[Any]], list[Any]]
     remove: Callable[[Namespace, Any], None] = _has_no_keys
@@ -245,7 +259,7 @@ RULES: Final[Mapping[int, Rule]] = {
     Method.NEWEST_WRITES: Rule(_with_interval, _newest_writes_result),
     Method.AUTHORS: Rule(_authors),
 }
-"""By `Op` or `Method`. Each of these is either here or in `WITHOUT_KEYS`."""
+"""The namespace rule for each `Op` or `Method` that has keys. All others must be listed in `WITHOUT_KEYS`."""
 
 WITHOUT_KEYS: Final = frozenset(
     (
@@ -260,14 +274,16 @@ WITHOUT_KEYS: Final = frozenset(
         *(Method.STATUS, Method.ALARM_LIST, Method.OVERVIEW, Method.MEMBER_REPORT),
         *(Method.CA_STATUS, Method.CA_STEP, Method.MEMBER_CA),
         *(Method.CLIENT_LIST, Method.CONNECTIONS, Method.MEMBER_CONNECTIONS),
-        # A quota above the namespace limits it too, so quotas keep their whole prefixes.
+        # Quota prefixes are not translated, because a quota on a shorter prefix, outside the namespace, limits the
+        # namespace too.
         *(Op.QUOTA_SET, Method.QUOTA_LIST),
         *(Op.USER_LIMIT, Method.LIMIT_USE, Method.MEMBER_LIMIT_USE, Method.USER_LEASES),
         *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE, Method.USER_DETAILS),
-        # A report is no call, and `LossReports` adds the namespace itself.
+        # The report of a lost session is not sent as a normal call, and `LossReports` adds the namespace to its keys
+        # itself.
         Method.SESSION_LOST,
         Method.BACKUP_REPORT,
-        # These describe the whole cluster. A key in a backup or in a log line stays whole.
+        # These requests concern the whole cluster. Keys in a backup or in a log line keep their namespace prefix.
         *(Method.HASH_KV, Method.SNAPSHOT, Method.EVENTS, Method.REVISION_SEEN, Method.MEMBER_AUTHORS),
     )
 )

@@ -1,7 +1,8 @@
-"""Chooses a near member for serializable reads, if the member for all other calls is far away. Pure.
+"""Sends serializable reads to a nearby member when the active connection goes to a distant one. Pure.
 
-Each such read names the revision that the client has seen (S29), so the choice decides only the speed. The hello gives
-the first round trip of a connection. Probes give later ones, but only while the program makes serializable reads.
+Each such read carries the highest revision that the client has seen (S29), so the choice of member affects only speed.
+A connection's round-trip time is first measured with its hello. Probes update it later, but only while the program
+makes serializable reads.
 """
 
 from __future__ import annotations
@@ -17,29 +18,31 @@ from coord.protocol.client_protocol import Frame
 from coord.protocol.ops import Method
 
 _GAIN_S_MIN: Final = 0.01
-"""A follower learns of a write some milliseconds after the leader, so a smaller gain is none."""
+"""The least saving in round-trip time for which reads go to a nearer member.
+
+A follower learns of a write a few milliseconds after the leader, which would cancel out a smaller saving."""
 _PROBE_INTERVAL_S: Final = 2.0
 _SAMPLES: Final = 3
-"""The least of so many round trips counts, because load only adds to them."""
+"""How many round-trip samples are kept per connection. The minimum is used, because load only ever adds delay."""
 
 
 @define(eq=False)
 class NearReads:
-    """Measures and compares the connections of a client."""
+    """Measures the round-trip time of each connection, and picks the nearest one for serializable reads."""
 
     core: ClientCore
     is_used: bool = False
-    """The program has made a serializable read while its active connection was far."""
+    """True once the program has made a serializable read while the active connection had a long round-trip time."""
     _next_probe_at: float = -NEVER
 
     @property
     def wants_connection(self) -> bool:
-        """True if a member without a connection could be much nearer than those with one."""
+        """True if it is worth dialing other members, because all working connections have a long round-trip time."""
         serving = [_round_trip_s(one) for one in self.core.connections if not one.has_failed]
         return self.is_used and min(serving, default=0.0) >= _GAIN_S_MIN
 
     def is_worth_keeping(self, connection: Connection) -> bool:
-        """Return whether a connection is much nearer than all others that serve."""
+        """Return whether a connection is useful for reads because it is much nearer than all other working ones."""
         others = [one for one in self.core.connections if one is not connection and not one.has_failed]
         return self.is_used and not connection.has_failed and all(_is_nearer(connection, one) for one in others)
 
@@ -58,7 +61,7 @@ class NearReads:
         return nearest if nearest is not None and (active is None or _is_nearer(nearest, active)) else None
 
     def probe(self, now: float) -> bool:
-        """Queue a probe on each connection if it is time for that, and return whether it was."""
+        """Queue a latency probe on each connection if the probe interval has passed, and return whether it had."""
         if now < self._next_probe_at or len(self.core.connections) < 2:
             return False
         self._next_probe_at = now + _PROBE_INTERVAL_S
@@ -72,10 +75,12 @@ class NearReads:
 
 
 def _note_answer(connection: Connection, sent_at: float, revision: int, _: Frame, reply: Any) -> None:
-    # A member that is cut off answers fast. A program that only reads would get its old data for ever.
+    # Check whether the member lags behind the others. A partitioned member still answers quickly, so a program that
+    # only reads would otherwise get its stale data forever.
     connection.is_behind = reply[1] < revision
     connection.probed_revision = reply[1]
-    # An answer that has waited behind a large one says nothing of the distance.
+    # Discard the sample if a large message was arriving meanwhile. The answer was queued behind it, so its delay does
+    # not reflect the distance.
     if connection.partial_at < sent_at:
         connection.round_trips_s = (*connection.round_trips_s, connection.heard_at - sent_at)[-_SAMPLES:]
 

@@ -1,9 +1,11 @@
-"""Gives calls more time while their requests or answers are on a narrow link (S45). Pure.
+"""Extends the deadlines of calls whose requests or answers are still being transferred over a slow link (S45). Pure.
 
-A second request would share that link with the first, and a retry after a timeout would start from nothing.
+Retrying such a call would not help: a second copy would compete for the same bandwidth, and a retry after a timeout
+would restart the transfer.
 
-A small call gains nothing by waiting behind a large one, so it goes to another member as usual. The size of an answer
-is unknown in advance. The client goes by what each call has asked for, and by the start of the arriving message.
+A small call gains nothing by waiting behind a large one, so it is retried on another member as usual. The size of an
+answer is not known in advance, so the client guesses it from what each call asked for, and from the first bytes of the
+arriving message.
 """
 
 from __future__ import annotations
@@ -19,9 +21,11 @@ from coord.protocol.ops import Method, Op
 from coord.protocol.ranges import RangeRequest
 
 LONG_FRAME_BYTES: Final = 4096
-"""A copy of a shorter frame takes no bandwidth that matters."""
+"""Frames above this size count as large. A smaller one can be sent twice without using significant bandwidth."""
 _FAILURES_MAX: Final = 3
-"""Without this bound, a call that is refused each time, or whose link always breaks halfway, would never end."""
+"""After this many refusals or lost connections, a call's deadline is no longer extended.
+
+Otherwise a call that is always refused, or whose connection always breaks halfway, would never end."""
 _SMALL_CALLS: Final = (
     Op.LEASE_REVOKE, Method.LEASE_KEEP_ALIVE, Method.LOCK_WAIT, Method.WATCH_CREATE, Method.WATCH_PROGRESS
 )  # fmt: skip
@@ -29,46 +33,57 @@ _PREV_KV_PLACES: Final[dict[int, int]] = {Op.PUT: 3, Op.DELETE_RANGE: 2}
 
 
 def prolong_arriving(connection: Connection, now: float) -> None:
-    """Move the deadlines of the calls whose answers may be arriving on a connection, or wait behind what is."""
+    """Extend the deadlines of calls whose answers may be in the message that is arriving, or queued behind it."""
     if connection.partial_at + ATTEMPT_TIMEOUT_S_MAX <= now:
         return
     calls = connection.pending | connection.late
     first = calls.get(first_reply_id(connection.partial_start) or 0)
-    # Events, a list or the answer to a call that has ended explain the bytes. Else any answer may be in this frame.
+    # Can we tell why the arriving message is large? We can if it holds watch events, or starts with the answer to a
+    # bulk read or to a call that has already ended. Otherwise, any call's answer could be the large one, so none of
+    # them is retried elsewhere.
     is_explained = first is None or _is_bulk_read(first)
     for call in filter(_may_return_values, calls.values()):
         _prolong(call, connection.partial_at, stays=not is_explained or _is_bulk_read(call))
 
 
 def note_sending(connection: Connection, open_ids: Iterable[int], now: float) -> None:
-    """Handle a `ReceivingNotice`. A request that the node has already gains nothing from the progress of others."""
+    """Record a node's `ReceivingNotice`, which says that large requests of this client are still arriving.
+
+    `open_ids` are the requests that the node has received in full. Further notices do not extend their deadlines.
+    """
     known = connection.delivered_at
     connection.delivered_at = {number: known.get(number, connection.sending_at) for number in open_ids}
     connection.sending_at = now
 
 
 def prolong_sending(connection: Connection, unsent: Iterable[Call]) -> None:
-    """Move the deadlines of the calls that are on their way to a node, and of the `unsent` ones behind them."""
+    """Extend the deadlines of calls that are still being uploaded to a node, and of the `unsent` calls behind them."""
     if connection.sending_at == -NEVER:
         return
-    # A lone call is sent by a shorter way, which does not measure it.
+    # A single call is sent by a fast path that does not record its size, so compute the size here.
     if (first := next(iter(connection.pending.values()), None)) is not None and not first.frame_bytes:
         first.frame_bytes = len(encode(first.arguments))
     for number, call in (connection.pending | connection.late).items():
         moved_at = connection.delivered_at.get(number, connection.sending_at)
         _prolong(call, moved_at, stays=call.frame_bytes > LONG_FRAME_BYTES)
-    # Repeats are no progress: in an outage, each window of writes would get a timeout of its own.
+    # Unsent calls only get more time while some call is on its first attempt. If retries counted as progress, each
+    # successive window of writes would get a fresh timeout during an outage.
     if any(call.sends == 1 for call in connection.pending.values()):
         for call in unsent:
             _prolong(call, connection.sending_at, stays=False)
 
 
 def _prolong(call: Call, moved_at: float, *, stays: bool) -> None:
-    """Count the timeout from `moved_at`. With `stays`, no other member is asked meanwhile."""
-    # S26: the release of a lock cannot be cancelled, so it has to end in time.
+    """Restart a call's timeout from `moved_at`, the last time at which data was transferred.
+
+    With `stays`, also postpone the retry on another member.
+    """
+    # Never extend a shielded call, such as the release of a lock. Its caller cannot cancel it, so it must end on time
+    # (S26).
     if call.is_shielded or call.code in _SMALL_CALLS or call.attempts + call.lost_links >= _FAILURES_MAX:
         return
-    # An earlier deadline means that the bytes moved before the call was made.
+    # If the new deadline is earlier than the current one, the transfer happened before this call was made and does not
+    # concern it.
     if (deadline := moved_at + call.timeout) >= call.deadline:
         call.deadline = deadline
         if stays:

@@ -1,4 +1,4 @@
-"""How failed calls end, and which errors allow a retry. Pure."""
+"""Decides which errors allow a retry, and builds the errors with which failed calls end. Pure."""
 
 from __future__ import annotations
 
@@ -37,17 +37,24 @@ from coord.protocol.user_limits import REFUSAL_START
 
 TRANSIENT_LIMITS: Final = (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED, Kind.TOO_MANY_REQUESTS)
 TIMEOUT_DEFAULT_S: Final = 5.0
-"""The default of `timeout`, as in etcdctl. It outlasts an election."""
+"""The default timeout of a call, the same as in etcdctl. It is long enough to ride out an election."""
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
-"""A slow sync should not make clients send everything twice."""
+"""The shortest wait before a call is also sent to another node. A slow fsync should not make clients send everything
+twice."""
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
-"""The default election timeout: by then another node may serve. The first may still answer (S45)."""
+"""The longest initial wait before a call is also sent to another node.
+
+It equals the default election timeout, after which another node may have taken over. The first node's answer is still
+accepted (S45)."""
 _ATTEMPT_SHARE: Final = 0.25
 _REFUSING: Final = frozenset(
     (ConnectionCause.CERTIFICATE_REFUSED, ConnectionCause.CERTIFICATE_REQUIRED, ConnectionCause.FORBIDDEN)
 )
 _RELEASE_WITH_ALL_ARGUMENTS: Final = "0.2"
-"""No later release has added an argument to an older call."""
+"""The release to name if a node answers `Unimplemented` to a call that the first release already had.
+
+Such a call can only fail that way because of an argument that was added later, and this release added the last of
+those."""
 
 
 class EndpointUnusable(ProtocolViolation):
@@ -64,9 +71,9 @@ class Verdict(Enum):
     FINAL = "final"
     """The error is the result of the call."""
     RETRY = "retry"
-    """This attempt did nothing, or its outcome is unknown. Another one may be answered."""
+    """The call should be retried, because this attempt had no effect or its outcome is unknown."""
     CLIENT_EXPIRED = "client expired"
-    """The cluster does not know the client, and did nothing."""
+    """The write was not applied, because the cluster does not know this client id. The client must register again."""
 
 
 def error_of(reply: Any, node: ServerHello | None, code: int = 0) -> ApiError:
@@ -89,7 +96,7 @@ def error_of(reply: Any, node: ServerHello | None, code: int = 0) -> ApiError:
 
 
 def knows(node: ServerHello, method: Method) -> bool:
-    """Return whether the release of a node has a method."""
+    """Return whether the node runs a release that supports `method`."""
     return numbers_of(node.server_version) >= numbers_of(SHAPES[method].release)
 
 
@@ -99,33 +106,34 @@ def attempt_timeout_s(timeout: float) -> float:
 
 
 def is_clear_refusal(error: ApiError) -> bool:
-    """Return whether nothing was proposed, so that even a change may be sent again (S14)."""
+    """Return whether the error guarantees that nothing was proposed to Raft, so even a write can be retried (S14)."""
     return isinstance(error, Unavailable) and not isinstance(error, OutcomeUnknown)
 
 
 def is_at_limit(error: BaseException) -> bool:
-    """Return whether a limit of the user has refused a call, which has then changed nothing (S53)."""
+    """Return whether a call was refused because its user has reached a limit. Such a call changed nothing (S53)."""
     return isinstance(error, ResourceExhausted) and error.text.startswith(REFUSAL_START)
 
 
 def is_refusal(error: Exception | None) -> bool:
-    """Return whether a member was reached, and has turned the client away for its user, its certificate or a limit."""
+    """Return whether a reachable member rejected the client because of its credentials, permissions or a limit."""
     if isinstance(error, ConnectionFailed):
         return not _REFUSING.isdisjoint(error.causes.values())
     return needs_login(error) or isinstance(error, PermissionDenied | ResourceExhausted | InvalidArgument)
 
 
 def classify(error: ApiError, *, is_deduplicated: bool, is_in_doubt: bool) -> Verdict:
-    """Classify an error that a call was answered with.
+    """Decide whether the error that a node returned ends the call, or leads to a retry.
 
-    With `is_deduplicated`, the call is a write that the cluster applies only once. With `is_in_doubt`, an earlier
-    attempt was not answered.
+    `is_deduplicated` means that the call is a write that the cluster applies only once. `is_in_doubt` means that an
+    earlier attempt was not answered.
     """
     if not is_deduplicated:
         return Verdict.RETRY if is_clear_refusal(error) else Verdict.FINAL
     if isinstance(error, ClientExpired):
         return Verdict.CLIENT_EXPIRED
-    # S57: a cluster that has gone back gives out its ids again, so another client may have used this number.
+    # S57: a cluster that was rolled back assigns the same client ids again, so another client may have used this
+    # sequence number. Register again to get a new id.
     if isinstance(error, SequenceClosed | SequenceReused) and not is_in_doubt:
         return Verdict.CLIENT_EXPIRED
     if isinstance(error, Unavailable | SequenceClosed | SequenceAhead):
@@ -136,31 +144,34 @@ def classify(error: ApiError, *, is_deduplicated: bool, is_in_doubt: bool) -> Ve
 
 
 def lost_after_sending(endpoint: object, why: object) -> OutcomeUnknown:
-    """Return the error of a change whose connection ended before the answer."""
-    # S14: a second attempt could apply it twice, so the caller has to decide.
+    """Return the error for a write or a cluster change whose connection was lost before the answer arrived."""
+    # S14: do not retry, because a second attempt could apply the change twice. The caller has to decide what to do.
     return OutcomeUnknown(f"{unanswered(endpoint, why)}: the change may still be applied")
 
 
 def closed_before_answer() -> ClosedBeforeAnswer:
-    """Return the error of a change whose client was closed before the answer."""
+    """Return the error for a write or a cluster change that was still unanswered when the client was closed."""
     return ClosedBeforeAnswer("the client was closed before the answer came: the change may still be applied")
 
 
 def expired_in_doubt() -> OutcomeUnknown:
-    """Return the error of a write that may have been applied, but whose record is gone (S17)."""
+    """Return the error for a write that may have been applied, but cannot be retried safely (S17).
+
+    The cluster has dropped its record of this client, so it would not recognize a duplicate.
+    """
     return OutcomeUnknown("the write may have been applied: the cluster no longer has this client's record")
 
 
 def unanswered(endpoint: object, why: object) -> str:
-    """Return why an attempt was not answered."""
+    """Return the text which explains that an attempt went unanswered because its connection was lost."""
     return f"connection to {endpoint} lost ({why})"
 
 
 def timed_out(timeout: float, is_in_doubt: bool, refusal: ApiError | None, doubt: str = "") -> ApiError:
-    """Return the error of a call that was not answered within `timeout` seconds.
+    """Return the error for a call that was not answered within `timeout` seconds.
 
-    With `is_in_doubt`, it may have been done, and `doubt` says why an earlier attempt was not answered. A call that was
-    refused each time ends with its last refusal, which says more.
+    With `is_in_doubt`, the call may have taken effect, and `doubt` says why an earlier attempt was not answered. If
+    every attempt was refused, the last refusal is returned, because it is more informative than a timeout.
     """
     if is_in_doubt:
         why = f"; {doubt}" if doubt else ""
@@ -182,24 +193,27 @@ def unreachable(timeout: float, rotation: Rotation) -> CoordError:
 
 
 def needs_login(error: Exception | None) -> bool:
-    """Return True if a new login may help: the password was set again, or the user was made after the last login."""
+    """Return whether logging in again may cure the error.
+
+    That is so if the password was reset, or if the user was only created after the client's last login.
+    """
     return isinstance(error, Unauthenticated) or (isinstance(error, InvalidArgument) and error.kind is Kind.NO_LOGIN)
 
 
 def has_no_leader(error: ApiError) -> bool:
-    """Return whether the node knows no leader, or does not keep up with it. Another member may."""
+    """Return whether the error says that the node knows no leader or lags behind it. Another member may do better."""
     return error.kind in (Kind.NO_LEADER, Kind.NOT_CURRENT)
 
 
 def other_cluster(known: int, found: int) -> EndpointUnusable:
-    """Return why an endpoint of another cluster is not used: its revisions and leases are different ones."""
+    """Return the error for an endpoint that belongs to another cluster, whose revisions and leases are unrelated."""
     whose = f"it belongs to cluster {found:x}" if found else "it has no cluster yet"
     cause = ConnectionCause.OTHER_CLUSTER if found else ConnectionCause.BUSY
     return EndpointUnusable(f"cluster ID mismatch: {whose}, this client belongs to {known:x}", cause)
 
 
 def is_outage(error: BaseException) -> bool:
-    """Return whether the same request may succeed later: the cluster is away, slow, busy or full."""
+    """Return whether the error is temporary, because the cluster is unreachable, slow, busy or full."""
     if isinstance(error, ResourceExhausted):
         return error.kind in TRANSIENT_LIMITS
     if isinstance(error, ConnectionFailed):

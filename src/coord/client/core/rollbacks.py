@@ -26,17 +26,21 @@ _MEMBER_LIST: Final = int(Method.MEMBER_LIST)
 
 
 def is_fresh_and_linearizable(call: Call) -> bool:
-    """Return whether the revision of a call's answer is at least that of all that was committed before it was sent."""
+    """Return whether the answer to this call must reflect everything that was committed before the call was sent."""
     if call.is_write:
-        return call.sends == 1  # S20
-    # S54: a leader renews leases also while it cannot apply, so a keep-alive proves nothing.
+        return call.sends == 1  # S20: a retried write may get the stored answer of its first attempt
+    # Lease keep-alives are deliberately not included. A leader renews leases even while it cannot apply entries, so
+    # their revision may be stale (S54).
     if call.code in KEY_READS:
         return not is_serializable(call)
     return call.code == _MEMBER_LIST and any(call.arguments)
 
 
 def linearizable_check(call_id: int) -> Call:
-    """Return a call of the client itself that gives such an answer to every user, and waits out any outage."""
+    """Return an internal call whose only purpose is to get a linearizable answer with the current revision.
+
+    It lists the members, which every user may do. It has no deadline, so it outlasts any outage.
+    """
     arguments: list[Any] = [True]
     call = Call(call_id, False, _MEMBER_LIST, arguments, REQUEST_TIMEOUT_MS_DEFAULT, NEVER, None)
     call.attempt_timeout_s = ATTEMPT_TIMEOUT_S_MAX

@@ -9,30 +9,33 @@ from coord.limits import CLIENT_WINDOW
 
 @define(eq=False)
 class SequenceNumbers:
-    """The sequence numbers of one registration. If the cluster forgets the client, it registers again.
+    """The sequence numbers issued under one client id. If the cluster forgets the id, the client registers again.
 
-    A number is open until it has an answer, or until nobody waits for one. Every frame of writes carries `low`. The
-    cluster never applies a lower number. So a write that was given up may still be applied until a frame arrives whose
-    `low` is above it.
+    A number is open until its write is answered or abandoned. Every frame of writes carries `low`, the lowest open
+    number, and the cluster never applies a write with a lower number. An abandoned write may therefore still be applied
+    until the cluster receives a frame whose `low` is above its number.
     """
 
     client_id: int = 0
     """0 until the cluster has given an id."""
     low: int = 1
-    """The lowest open number, or the next one to be issued."""
+    """The lowest sequence number whose write is still unanswered, or the next one to be issued if there is none."""
     given_up: int = 0
-    """The highest number that was closed with an unknown outcome."""
+    """The highest sequence number of a write that was abandoned with an unknown outcome."""
     _next: int = 1
     _closed: set[int] = field(factory=set)
-    """The closed numbers above `low`."""
+    """Sequence numbers that are finished, but that `low` cannot pass yet because a lower number is still open."""
 
     @property
     def capacity(self) -> int:
-        """How many numbers can be issued now. A client's record holds a window of them, from `low` on."""
+        """How many more numbers can be issued now.
+
+        The cluster only tracks `CLIENT_WINDOW` numbers, starting at `low`.
+        """
         return CLIENT_WINDOW - (self._next - self.low) if self.client_id else 0
 
     def issue(self) -> int:
-        """Return a number for a new write; only while there is capacity."""
+        """Return the next sequence number for a new write. Call this only while `capacity` is positive."""
         number = self._next
         self._next = number + 1
         return number

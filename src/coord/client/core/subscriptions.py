@@ -1,4 +1,4 @@
-"""All watches of a client: how to create them, feed them, and continue them after a break. Pure."""
+"""Manages a client's watches: creates them, delivers their events, and resumes them after a disconnect. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ EVENT_BYTES: Final = 400
 """The approximate memory of an event, without its key and value."""
 
 _RESUMABLE: Final = (Kind.NO_LEADER, Kind.SERVER_STOPPED)
-"""A node that ends a watch for one of these reasons cannot serve it now. Another node can, or the same one later."""
+"""If a node cancels a watch for one of these reasons, the client recreates the watch, because the cause is
+temporary."""
 _CREATE: Final = int(Method.WATCH_CREATE)
 _CANCEL: Final = int(Method.WATCH_CANCEL)
 _CANCEL_CALL: Final = int(Method.CANCEL)
@@ -52,33 +53,35 @@ class Subscriptions:
 
     core: Core
     progress_revision: int = 0
-    """The highest revision of an unrequested progress notification. Watches go on from there."""
+    """The highest revision in a progress notification that a node sent unasked. Idle watches resume after that
+    revision."""
     rollbacks: int = 0
-    """How often the client has found that its cluster has gone back."""
+    """How many times the client has detected that its cluster was rolled back to an earlier state."""
 
     def subscribe(self, subscription: Subscription) -> None:
-        """Create a watch on the connection for new calls."""
+        """Submit the request that creates a watch. It is sent on the active connection."""
         self.core.submit(self._create(subscription))
 
     def unsubscribe(self, subscription: Subscription) -> None:
-        """End a watch, here and on its node."""
+        """Stop a watch in the client, and cancel it on its node."""
         connection = subscription.connection
         call = subscription.call
         if call is not None:
             call.is_done = True
             connection = call.connection
             if connection is not None and connection.pending.pop(call.id, None) is not None:
-                # The node may still wait for ReadIndex before it creates the watch. It would then create it after
-                # the request that ends it.
+                # Cancel the pending create request too. The node may still be waiting for ReadIndex, and would
+                # otherwise create the watch after it has processed the watch's cancellation.
                 connection.control_requests.append((self.core.next_id(), _CANCEL_CALL, 0, (call.id,)))
         if connection is not None:
-            # This request comes after the creation, so it also ends a watch that is not confirmed yet.
+            # The cancellation is sent after the create request, so it also ends a watch that the node has not confirmed
+            # yet.
             connection.subscriptions.pop(subscription.state.watch_id, None)
             connection.control_requests.append((self.core.next_id(), _CANCEL, 0, (subscription.state.watch_id,)))
         subscription.connection = subscription.call = None
 
     def resume(self, subscription: Subscription) -> None:
-        """Continue a paused watch, because its batches were taken."""
+        """Recreate a watch that was paused for a slow consumer, now that the consumer has read its buffered events."""
         subscription.is_paused = False
         self.subscribe(subscription)
 
@@ -92,21 +95,21 @@ class Subscriptions:
         connection.subscriptions.clear()
 
     def move_from(self, connection: Connection) -> None:
-        """Create the watches of a connection anew, also those that it has not confirmed yet."""
+        """Cancel and recreate all watches of a connection, including those that its node has not confirmed yet."""
         unconfirmed = [call.subscription for call in connection.pending.values() if call.code == _CREATE]
         for subscription in filter(None, (*connection.subscriptions.values(), *unconfirmed)):
             before = subscription.call
             self.unsubscribe(subscription)
             call = self._create(subscription)
             if before is not None:
-                # S45: all nodes may be slow, so each has longer than the last one.
+                # S45: double the time that the next node has to confirm the watch, because all nodes may just be slow.
                 call.attempt_timeout_s = min(2 * before.attempt_timeout_s, PING_IDLE_S)
             self.core.submit(call)
             self.core.counters.watches_resumed += subscription.is_created
             self._wake(subscription)
 
     def fail(self, subscription: Subscription, error: Exception) -> None:
-        """End a watch with an error. Its consumer gets the error after the batches."""
+        """End a watch with an error, which its consumer gets after reading the events that are still buffered."""
         self.unsubscribe(subscription)
         subscription.error = error
         self._wake(subscription)
@@ -127,7 +130,10 @@ class Subscriptions:
         self._wake(subscription)
 
     def end_all(self, connections: Iterable[Connection]) -> None:
-        """S57: end the watches, whose revisions will come again. Those without a node end when they get one."""
+        """Fail all watches as compacted after a cluster rollback, because their revisions will be reused (S57).
+
+        Watches that have no connection at the moment fail when they are next created.
+        """
         self.rollbacks += 1
         self.progress_revision = 0
         for connection in connections:
@@ -135,7 +141,7 @@ class Subscriptions:
                 self.fail(subscription, compacted(FIRST_REVISION))
 
     def progressed(self, subscription: Subscription, revision: int) -> None:
-        """Handle the answer to a request for progress. It comes after the events that it covers."""
+        """Handle the answer to a watch's progress request. All events up to `revision` have arrived before it."""
         self._deliver(subscription, subscription.state.progress(revision))
 
     def receive(self, connection: Connection, notifications: Iterable[Any], now: float) -> int:
@@ -149,7 +155,8 @@ class Subscriptions:
                 self._canceled(connection, ids, revision, notification[3], now)
                 continue
             if not ids:
-                # This is for all watches of the connection. Those that are just being created have had no events yet.
+                # A notification without watch ids reports progress for all watches on the connection. Watches that are
+                # still being created are not advanced, because they have not received their events yet.
                 for subscription in connection.subscriptions.values():
                     subscription.state.advance(revision)
                 self.progress_revision = max(self.progress_revision, revision)
@@ -159,7 +166,8 @@ class Subscriptions:
                 for subscription in self._subscriptions_of(connection, ids):
                     self._deliver(subscription, subscription.state.progress(revision))
             elif kind == Notification.EVENTS:
-                # Decode the events once for all watches of the revision. With many, that is most of the work.
+                # Decode the events once, and share them among all watches that receive them. With many watches,
+                # decoding would otherwise be most of the work.
                 self._receive_events(connection, ids, *r.batch(notification))
         return highest
 
@@ -187,7 +195,8 @@ class Subscriptions:
             if compact_revision > 0:
                 self.fail(subscription, compacted(compact_revision))
             elif kind_of(reason) in _RESUMABLE:
-                # S30: the watch continues, on another connection if there is one.
+                # S30: do not fail the watch. Mark this connection as failed and recreate the watch, on another
+                # connection if there is one.
                 connection.refusals = max(connection.refusals + 1, REFUSALS_BEFORE_MOVING)
                 self.core.counters.watches_resumed += 1
                 self.core.retry_later(self._create(subscription), now)
@@ -202,7 +211,7 @@ class Subscriptions:
                 self.fail(subscription, ApiError(reason, code=Code.CANCELED))
 
     def _create(self, subscription: Subscription) -> Call:
-        # Each creation gets a new id, so that late messages for the old one are not taken for this one's.
+        # Use a new watch id each time the watch is created, so that late messages for the previous id are ignored.
         subscription.state.watch_id = self.core.next_id()
         if subscription.rollbacks is None:
             subscription.rollbacks = self.rollbacks
@@ -215,7 +224,7 @@ class Subscriptions:
 
     @staticmethod
     def _subscriptions_of(connection: Connection, ids: list[int]) -> list[Subscription]:
-        # A watch that was just ended may still be named.
+        # Skip unknown ids: a notification may still mention a watch that the client has just cancelled.
         return [connection.subscriptions[one] for one in ids if one in connection.subscriptions]
 
     def _wake(self, subscription: Subscription) -> None:
@@ -225,10 +234,14 @@ class Subscriptions:
 
 
 def _has_gone_back(before: Connection | None, now: Connection) -> bool:
-    """S49: a successor ends a watch itself, as compacted. An older cluster would wait for its revision in silence."""
+    """Return whether a watch is resuming on a different cluster that is not a successor of its previous one (S49).
+
+    A successor, such as a restored cluster, cancels the watch as compacted by itself. An older cluster would silently
+    wait for the watch's revision, so the client must end the watch.
+    """
     if before is None or before.hello is None or now.hello is None:
         return False
     known = before.hello.cluster_id
     found = now.hello.cluster_id
-    # A member that was still catching up at its hello has named no cluster.
+    # Cluster id 0 means unknown: the member was still catching up when it sent its hello.
     return found != 0 and known not in (0, found) and not is_successor(known, found)

@@ -1,4 +1,4 @@
-"""What a client knows of one watch: what it asked for, and where to continue after a break. Pure."""
+"""The parameters of one watch, and the revision from which it resumes after a disconnect. Pure."""
 
 from __future__ import annotations
 
@@ -12,28 +12,30 @@ from coord.types import Event, Revision
 
 @define(eq=False)
 class WatchState:
-    """A watch, over all the connections that have served it.
+    """The state of a watch that is kept when it moves from one connection to another.
 
-    S30: it continues only at whole revisions. `next_revision` moves when all events of a revision are here, or when the
-    node says that there are none up to a revision. A break drops an incomplete revision. `next_revision` is set from
-    `created` on, so nothing is lost before the first event.
+    S30: a watch only resumes at the start of a revision. `next_revision` advances when all events of a revision have
+    arrived, or when the node reports that there are none up to some revision. A partly received revision is dropped at
+    a disconnect. `next_revision` is set as soon as the watch is created, so nothing is lost if the connection breaks
+    before the first event.
     """
 
     watch_id: int
     key: bytes
     range_end: bytes
     next_revision: int
-    """The first revision not seen yet; 0 means the one at which the watch is created."""
+    """The first revision that the watch has not seen yet. 0 means that it starts at whatever revision is next on
+    creation."""
     no_put: bool = False
     no_delete: bool = False
     prev_kv: bool = False
     progress_notify: bool = False
     start_revision: int = 0
-    """Where the node that serves it now has started it."""
+    """The revision at which the current node started the watch."""
     _fragments: list[Event] = field(factory=list)
 
     def create_arguments(self) -> list[Any]:
-        """Return coord.cddl's `watch-create`, for a connection that does not serve this watch yet."""
+        """Return the arguments of a `watch-create` request (see coord.cddl) that starts or resumes this watch."""
         self._fragments.clear()
         return [
             self.key,
@@ -71,10 +73,10 @@ class WatchState:
         return batch
 
     def advance(self, revision: int) -> None:
-        """Handle an unrequested progress notification: every later event has a higher revision.
+        """Move the resume point past `revision`, after a progress notification that the consumer did not ask for.
 
-        The consumer does not see it. But a watch on keys that seldom change would otherwise continue from its last
-        event, which may be compacted by then.
+        The consumer does not see the notification. Without it, a watch on keys that seldom change would resume from its
+        last event, which may have been compacted by then.
         """
         if revision >= self.next_revision and not self._fragments:
             self.next_revision = revision + 1
