@@ -16,7 +16,10 @@ from coord.transport.tls.inline import InlineTls
 
 
 async def warn_of_expiry(loop: Loop, settings: Callable[[], object]) -> None:
-    """Check now and then daily the certificate that the next connection would use. Open ones outlast its expiry."""
+    """Log a warning if the client certificate is about to expire, checking at the start and then daily.
+
+    This checks the certificate that the next connection would use. Open connections keep working after it expires.
+    """
     while True:
         tls = settings()
         if isinstance(tls, Tls) and (expiry := _read(tls)) is not None and time.time() >= expiry.warn_at:
@@ -26,7 +29,8 @@ async def warn_of_expiry(loop: Loop, settings: Callable[[], object]) -> None:
 
 def _read(tls: Tls) -> Expiry | None:
     pem = dict(tls.texts).get(tls.cert_file, "").encode() if isinstance(tls, InlineTls) else b""
-    # The dial reports a file that is wrong. A pipe gives its text once, and the dial needs that.
+    # Ignore errors here, because connecting reports a bad certificate file anyway. Read only regular files: a pipe can
+    # be read just once, and the connection needs its contents.
     with suppress(OSError, TypeError):
         if not pem and Path(tls.cert_file).is_file():
             pem = read_pem(tls.cert_file)

@@ -1,4 +1,4 @@
-"""Endpoints: how they are written, the order in which they are tried, and the pauses between."""
+"""Parses endpoints, and decides in which order to try them and how long to back off between attempts."""
 
 from __future__ import annotations
 
@@ -19,17 +19,18 @@ PORT_DEFAULT: Final = 7379
 ENDPOINTS_DEFAULT: Final = f"127.0.0.1:{PORT_DEFAULT}"
 VARIABLE: Final = "COORD_ENDPOINTS"
 BACKOFF_FIRST_S: Final = 0.025
-"""A fraction of the fastest failover."""
+"""The first backoff delay. It is a fraction of the time that even the fastest failover takes."""
 BACKOFF_MAX_S: Final = 2.0
-"""A cluster that returns is found well within the default TTL."""
+"""The cap on the reconnect backoff. A client finds a recovered cluster well within a session's default TTL."""
 REFUSAL_PAUSE_MAX_S: Final = 0.2
-"""About as long as the fastest failover."""
+"""The cap on the backoff before a refused call is retried. It is about as long as the fastest failover."""
 STAGGER_S: Final = 0.25
-"""If an endpoint has not said hello by then, the next one is tried as well. The first to say hello is used."""
+"""If an endpoint has not sent its hello within this time, the next one is dialed in parallel. The first to answer
+wins."""
 ANOTHER_TRY_S: Final = 0.5
-"""A refused call is not sent again if it has less time left than this. The answer could come too late, and then it
-would be unknown whether a write was applied.
-"""
+"""A refused call is only retried if at least this much time remains before its deadline.
+
+With less, the answer could come too late, and a definite refusal would turn into a write of unknown outcome."""
 REFUSALS_BEFORE_MOVING: Final = 2
 """After this many refusals in a row, the client changes to another node."""
 NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
@@ -52,7 +53,8 @@ class Endpoint:
     port: int
     is_tls: bool = False
     address: tuple[str, int] | None = None
-    """One address of the name `host`. The certificate and the `Host` header are still those of the name."""
+    """If set, the resolved IP address and port to dial. The certificate check and the `Host` header still use
+    `host`."""
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -60,12 +62,12 @@ class Endpoint:
 
     @property
     def given(self) -> Endpoint:
-        """The endpoint as the program gave it."""
+        """The endpoint as the program configured it, without a resolved address."""
         return self if self.address is None else evolve(self, address=None)
 
     @property
     def text(self) -> str:
-        """The endpoint as `parse_endpoint` takes it."""
+        """The endpoint as a string that `parse_endpoint` accepts."""
         return "https://" * self.is_tls + self.description
 
     @property
@@ -89,7 +91,7 @@ _NO_ANSWER: Final = Failure(ConnectionCause.TIMED_OUT, "no answer yet")
 def parse_endpoint(text: str) -> Endpoint:
     """Parse `host:port`, `[v6]:port`, or an `http(s)://` or `ws(s)://` URL. The default port is 7379.
 
-    `NAME:PORT at ADDRESS` is one address of a name. Raises `ValueError`, which says what is wrong.
+    `NAME:PORT at ADDRESS` pins a host name to one of its IP addresses. Raises `ValueError`, which says what is wrong.
     """
     _refuse_login(text)
     if (shown := hide_login(text, text.strip())) != text:
@@ -128,7 +130,7 @@ def over_tcp(urls: Sequence[str]) -> list[str]:
 
 
 def _refuse_login(text: str) -> None:
-    """Refuse an endpoint with a secret, or with a user, who may have a password. Do not repeat it."""
+    """Raise `ValueError` if an endpoint contains a secret or a `user@` part, without echoing it in the message."""
     refuse_secret("an endpoint", text)
     if "@" in text:
         raise ValueError("an endpoint has no user and no password: give them by --user, or as user= and password=")
@@ -148,7 +150,8 @@ def parse_endpoints(endpoints: str | Sequence[str] | None) -> list[Endpoint]:
         except ValueError as error:
             raise ValueError(f"{VARIABLE}: {error}") from None
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-    # A comma in a password would make an endpoint of its first part.
+    # Check the whole text for credentials before parsing the parts. If a password contains a comma, its first half
+    # would otherwise be taken for an endpoint.
     _refuse_login("".join(texts))
     found = list(dict.fromkeys(parse_endpoint(text) for text in texts if text.strip()))
     if not found:
@@ -157,16 +160,16 @@ def parse_endpoints(endpoints: str | Sequence[str] | None) -> list[Endpoint]:
 
 
 def backoff_s(attempt: int, random: Random, longest_s: float = BACKOFF_MAX_S) -> float:
-    """Return the pause before try number `attempt`, from 1 on. It doubles up to a limit, and varies by ± 50 %.
+    """Return the backoff before retry number `attempt`, counted from 1. It doubles up to a limit, with ± 50 % jitter.
 
-    Without the variation, all clients of a dead node would call the next one at the same moments.
+    Without jitter, all clients of a dead node would dial the next node at the same moments.
     """
     full: float = min(BACKOFF_FIRST_S * 2 ** min(attempt - 1, 16), longest_s)
     return full * random.uniform(0.5, 1.5)
 
 
 def refusal_pause_s(attempt: int, random: Random) -> float:
-    """Return the pause before a refused call is sent again; it is short, because an election is short."""
+    """Return the backoff before a refused call is retried. It stays short, because elections end quickly."""
     return backoff_s(attempt, random, REFUSAL_PAUSE_MAX_S)
 
 
@@ -179,21 +182,21 @@ class Rotation:
     """
 
     endpoints: list[Endpoint]
-    """As the program gave them, or as they follow from its profile."""
+    """The endpoints that the program configured, or that the client took from its profile and the member list."""
     random: Random
     targets: list[Endpoint] = field(init=False)
-    """What is dialed: the endpoints, with each name that was looked up replaced by its addresses."""
+    """The addresses to dial: `endpoints`, with each resolved host name replaced by one entry per IP address."""
     failures: dict[Endpoint, Failure] = field(factory=dict)
     """Why the last try of each endpoint failed. An endpoint that was reached since is not in it."""
     leader_id: int = 0
     is_closed: bool = False
-    """The client ends its connections itself."""
+    """True once the client is shutting down, so that its closed connections are not reported as failures."""
     was_reached: bool = False
-    """An endpoint has served this client, so its settings were right once."""
+    """True once the client has connected to any endpoint, which shows that its settings were correct at that time."""
     follows_members: bool = False
-    """The client learns endpoints, so two of them may well reach one member."""
+    """True if the client learns endpoints from the member list, so that two endpoints may lead to the same member."""
     lacks_profile: bool = False
-    """Neither the program nor its environment has said which profile to use, or that there is none."""
+    """True if neither the program nor the environment has chosen a profile, or explicitly chosen to use none."""
     _not_ready: dict[Endpoint, str] = field(factory=dict)
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0
@@ -205,20 +208,23 @@ class Rotation:
         self._next = self.random.randrange(len(self.targets))
 
     def targets_of(self, given: Endpoint) -> list[Endpoint]:
-        """Return what is dialed for an endpoint that the program gave."""
+        """Return the addresses to dial for one configured endpoint."""
         return [target for target in self.targets if given in (target, target.given)]
 
     def resolved(self, given: Endpoint, addresses: Collection[tuple[str, int]]) -> None:
-        """Note the addresses that a name has now. Each is an endpoint, because each may be another member."""
+        """Record the IP addresses that a host name resolves to.
+
+        Each is dialed separately, as each may be another member.
+        """
         known = [target for target in self.targets_of(given) if target.address in addresses]
-        # Name servers may give all clients the same order.
+        # Shuffle the addresses, because DNS may give all clients the same order.
         new = [evolve(given, address=address) for address in self.random.sample(sorted(addresses), len(addresses))]
         own = list(dict.fromkeys((*known, *new)))
         self.targets = [target for one in self.endpoints for target in (own if one == given else self.targets_of(one))]
         self._prune()
 
     def replace(self, endpoints: list[Endpoint]) -> None:
-        """Go on with other endpoints. A new one is tried next, and without a pause."""
+        """Replace the list of endpoints. If it contains new ones, one of them is tried next, without a backoff."""
         new = [one for one in endpoints if one not in self.endpoints]
         self.targets = [target for one in endpoints for target in self.targets_of(one) or [one]]
         self.endpoints = endpoints
@@ -233,7 +239,7 @@ class Rotation:
                 del table[gone]
 
     def same_member(self, endpoint: Endpoint, member_id: int) -> list[Endpoint]:
-        """Return the addresses that reach the member at an endpoint too, such as those of its name in both families."""
+        """Return the known addresses of the member at `endpoint`, such as its IPv4 and its IPv6 address."""
         others = self._members if self.follows_members else self.targets_of(endpoint.given)
         return [one for one in others if member_id and self._members.get(one) == member_id]
 
@@ -242,11 +248,11 @@ class Rotation:
         return self._members.get(endpoint, 0)
 
     def has_failed(self, endpoint: Endpoint) -> bool:
-        """Return whether the last try of `endpoint` that has ended was in vain."""
+        """Return whether the last completed attempt to connect to `endpoint` failed."""
         return self.failures.get(endpoint, _NO_ANSWER) is not _NO_ANSWER
 
     def next_endpoint(self, avoid: Collection[Endpoint] = ()) -> Endpoint:
-        """Return the endpoint to try now. One of `avoid` is used only if there is no other."""
+        """Return the endpoint to try next. An endpoint in `avoid` is only returned if there is no other."""
         if self.leader_id and not self._failed_in_row:
             for endpoint, member_id in tuple(self._members.items()):
                 if member_id == self.leader_id and endpoint not in avoid:
@@ -267,7 +273,11 @@ class Rotation:
         return bool(self.leader_id) and self._members.get(endpoint) == self.leader_id
 
     def leader_candidate(self) -> Endpoint | None:
-        """Return the leader's endpoint, or one whose member is not known yet. None if no leader is known."""
+        """Return an endpoint that may lead to the leader, or None if no leader is known.
+
+        This is the leader's endpoint if that is known, and otherwise an endpoint whose member has not been identified
+        yet.
+        """
         if not self.leader_id:
             return None
         leading = (endpoint for endpoint in self.targets if self.is_leader(endpoint))
@@ -293,9 +303,10 @@ class Rotation:
         *,
         is_standby: bool = False,
     ) -> None:
-        """Note that `endpoint` could not be reached, or was lost, and why.
+        """Record that `endpoint` could not be reached, or that its connection was lost, and why.
 
-        The failure of a standby does not lengthen the next pause, because the next call must be served at once.
+        The failure of a standby connection does not increase the reconnect backoff, so that it cannot delay a later
+        failover.
         """
         self.failures[endpoint] = Failure(cause, reason)
         self._not_ready.pop(endpoint, None)
@@ -309,8 +320,9 @@ class Rotation:
     def _report_outage(self) -> None:
         """Warn once when all endpoints have failed, and once when all turn out to belong to another cluster.
 
-        A node that returns without its data is down first, so the first warning cannot name the other cluster. Waiting
-        does not end that outage, so a program that has not set up `logging` shows the second warning too.
+        Two warnings are needed because a node that loses its data is first down, and only later returns as another
+        cluster. Waiting does not end that kind of outage, so the second warning is shown even if the program has not
+        set up `logging`.
         """
         if self.was_reached and not self._has_reported_foreign and all(map(self._is_foreign, self.endpoints)):
             self._has_reported_foreign = True
@@ -319,10 +331,11 @@ class Rotation:
             LOG.warning("no endpoint can be reached; the client goes on trying: %s", self.explain())
 
     def _is_foreign(self, given: Endpoint) -> bool:
-        """Return whether an endpoint that the program gave leads only to another cluster.
+        """Return whether a configured endpoint leads only to another cluster.
 
-        Each address of a name may be a member, and one that is down may still have the data. But most nodes listen
-        only on IPv4 or only on IPv6, so it is enough that all addresses of one family answer for another cluster.
+        Each address of a host name may be a different member, and one that is down may still belong to our cluster. But
+        most nodes listen only on IPv4 or only on IPv6, so it is enough that all addresses of one family answer as
+        another cluster.
         """
         causes_by_family: dict[bool, set[ConnectionCause]] = {}
         for target in self.targets_of(given):
@@ -336,12 +349,12 @@ class Rotation:
 
     @property
     def why_not_ready(self) -> str:
-        """What a node said that was reached but does not accept clients yet; empty if there is none."""
+        """The reason given by a node that was reached but does not accept clients yet; empty if there is none."""
         return next(iter(self._not_ready.values()), "")
 
     @property
     def rounds(self) -> int:
-        """How often all endpoints have failed since one was last reached."""
+        """How many full rounds through the endpoints have failed since the last successful connection."""
         return self._failed_in_row // len(self.targets)
 
     def pause_s(self) -> float:
@@ -354,18 +367,19 @@ class Rotation:
         return refusal_pause_s(self.rounds, self.random) if self._not_ready else backoff_s(self.rounds, self.random)
 
     def cause_of(self, given: Endpoint) -> ConnectionCause:
-        """Return why an endpoint that the program gave cannot be used.
+        """Return why a configured endpoint cannot be used, choosing the most informative cause among its addresses.
 
-        An address at which nobody listens says least: `localhost` has two, and most nodes listen at one.
+        "Unreachable" ranks last: `localhost` has two addresses, for example, and most nodes listen on only one of them.
         """
         causes = [self.failures.get(target, _NOT_TRIED).cause for target in self.targets_of(given)]
         return min(causes, key=lambda cause: (cause is ConnectionCause.UNREACHABLE, not cause.may_pass))
 
     @property
     def may_pass(self) -> bool:
-        """True if waiting can bring a connection.
+        """True if the failure to connect may be temporary, so that retrying can succeed.
 
-        A client that has worked also outlasts wrong certificates and schemes: the nodes may be amid a rotation.
+        Once a client has been connected, wrong certificates and schemes also count as temporary, because the nodes may
+        be in the middle of changing their TLS setup.
         """
         causes = set(map(self.cause_of, self.endpoints))
         if self.was_reached:
@@ -374,9 +388,10 @@ class Rotation:
 
     @property
     def is_hopeless(self) -> bool:
-        """True if a new client need not try until its timeout.
+        """True if retrying cannot help, so that a new client can fail at once instead of waiting for its timeout.
 
-        During a deploy, a proxy without a route answers as a server of another protocol does.
+        An endpoint that speaks another protocol does not count as hopeless, because a proxy that briefly has no route
+        during a deploy looks the same.
         """
         return not self.may_pass and ConnectionCause.OTHER_PROTOCOL not in map(self.cause_of, self.endpoints)
 

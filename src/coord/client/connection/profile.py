@@ -19,12 +19,16 @@ if TYPE_CHECKING:
 
 VARIABLE: Final = "COORD_PROFILE"
 HOST_PROFILE: Final = "/etc/coord/client.toml"
-"""The profile of root on a member. Only commands look for it: a program must not become root unasked."""
+"""The profile of the root user on a member's host.
+
+Only the command line falls back to it. A program that uses the library must not become root without asking for that."""
 NAMESPACE_BYTES_MAX: Final = 128
 _FILE_BYTES_MAX: Final = 1 << 20
 _PEM_KEYS: Final = ("cacert", "cert", "key")
 _TEXT_KEYS: Final = ("namespace", "user", "password", "members-file", *_PEM_KEYS)
-"""In the order of a file. One that is cut short must not have a login without its namespace."""
+"""The profile's string settings, in the order in which they are written to a file.
+
+The namespace comes first, so that a truncated file never has the credentials without the namespace."""
 _PEM_MARK: Final = "-----BEGIN "
 
 
@@ -39,18 +43,28 @@ class Profile:
     user: str = field(default="", repr=redacted_repr)
     password: str = field(default="", repr=False)
     members_file: str = ""
-    """The `--members-file` of a node on this host. `read_profile` adds its members, and prefers `HostFiles`."""
+    """The `--members-file` of a node on this host.
+
+    `read_profile` adds the endpoints of the members listed there. On a member's host, it also prefers the certificates
+    that the node keeps (`HostFiles`) to the profile's own."""
     namespace: str | None = field(default=None, kw_only=True)
-    """None if it is not set. An empty one overrides that of a file."""
+    """The prefix for all keys, or None if it is not set. An empty string overrides the namespace in a profile file."""
     path: str = field(default="", eq=False)
     """The file that it was read from, if any."""
     requires_tls: bool = field(default=False, eq=False)
-    """True if the file has only `https://` endpoints. Other endpoints must not get its password in plain text."""
+    """True if the file lists only `https://` endpoints.
+
+    TLS is then used for all endpoints, including overriding and learned ones, so that the password is never sent in
+    plain text."""
 
     def overridden_by(self, given: Profile) -> Profile:
-        """Return this profile with all that `given` sets. Parts of two identities are never mixed."""
+        """Return a copy of this profile in which the settings of `given` take precedence.
+
+        Credentials are never mixed: for example, a different user does not inherit this profile's password.
+        """
         has_certificate = bool(given.cert or given.key)
-        # A login counts before a certificate, so the profile's user would hide a given certificate.
+        # If a certificate is given, drop the profile's user. Nodes prefer a password login to a certificate, so the
+        # given certificate would otherwise be ignored.
         user = given.user or ("" if has_certificate else self.user)
         return evolve(
             self,
@@ -64,10 +78,10 @@ class Profile:
         )
 
     def tls(self, *, verify: bool = True) -> Tls | None:
-        """Return how the client uses TLS, or None if the scheme of each endpoint decides."""
+        """Return the profile's TLS settings, or None if it has none, in which case each endpoint's scheme decides."""
         if verify and not (self.cacert or self.cert or self.key or self.requires_tls):
             return None
-        from coord.transport.tls.context import Tls  # only here: it loads OpenSSL
+        from coord.transport.tls.context import Tls  # imported late, because it loads OpenSSL
         from coord.transport.tls.inline import InlineTls
 
         values = {"cacert": self.cacert, "cert": self.cert, "key": self.key}
@@ -78,8 +92,8 @@ class Profile:
 
 
 def read_profile(path: str | os.PathLike[str]) -> Profile:
-    """Read a profile. Raises `ValueError`, which names the file and what is wrong, and repeats no secret."""
-    from pathlib import Path  # only here: most commands start faster without these
+    """Read a profile. Raises `ValueError`, which names the file and the problem, but never includes a secret."""
+    from pathlib import Path  # imported late, so that commands without a profile start faster
 
     from coord.helpers.text_file import decode_text, parse_toml
 
@@ -104,11 +118,12 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
     if members_file := texts.pop("members-file"):
         from coord.helpers.members_file import read_members
 
-        # A copy of the profile works where that file cannot be read.
+        # Ignore an unreadable members file, so that the profile still works when it is copied to another host.
         with suppress(ValueError):
             listed = [url for member in read_members(file.parent / members_file).values() for url in member.client_urls]
             endpoints = tuple(dict.fromkeys((*endpoints, *listed)))
-        # A copy may lie on a host of another cluster, and must not become root there.
+        # Use the host's certificates only if the profile lies next to a node's `coord.toml`. A copy of the profile on a
+        # host of another cluster must not pick up that cluster's root certificate.
         if file.resolve().with_name("coord.toml").exists():
             texts |= _texts_of_host(file.parent / members_file, has_certificate=bool(texts["cert"]))
     given: dict[str, Any] = texts | {"namespace": texts["namespace"] or None}
@@ -116,7 +131,7 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
 
 
 def check_namespace(namespace: str) -> str:
-    """Return a namespace, which may be empty. Raises `ValueError`."""
+    """Validate a namespace and return it. It may be empty. Raises `ValueError` if it is invalid."""
     if not namespace.isprintable() or namespace != namespace.strip() or len(namespace.encode()) > NAMESPACE_BYTES_MAX:
         raise ValueError(
             f"a namespace is printable text of at most {NAMESPACE_BYTES_MAX} bytes without a space at either end, "
@@ -126,7 +141,10 @@ def check_namespace(namespace: str) -> str:
 
 
 def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, str]:
-    """Return what has replaced a profile's own texts on a member's host, as far as it can be read."""
+    """Return the current CA, certificate and key that the node on this host keeps, as far as they are readable.
+
+    They override the copies in the profile, which may be outdated.
+    """
     from coord.helpers.host_files import HostFiles
 
     host = HostFiles(members_file)
@@ -148,7 +166,8 @@ def _texts_in(table: Mapping[str, Any]) -> dict[str, str]:
     for key, text in texts.items():
         if not isinstance(text, str):
             raise ValueError(f"{key} must be a text in quotes")
-        # A damaged key must not be taken for a path, which messages repeat.
+        # Reject damaged PEM text here. Otherwise a private key would be treated as a file path, and appear in error
+        # messages.
         if key in _PEM_KEYS and _PEM_MARK not in text and not text.isprintable():
             raise ValueError(f"{key} must be a path, or a text that begins with {_PEM_MARK.strip()}")
     check_namespace(texts["namespace"])
@@ -177,7 +196,7 @@ def render_profile(profile: Profile) -> str:
 
 
 def render_value(value: str | Sequence[str]) -> str:
-    """Return the value of a key in TOML."""
+    """Format a string or a list of strings as a TOML value."""
     return _quoted(value) if isinstance(value, str) else f"[{', '.join(map(_quoted, value))}]"
 
 
@@ -188,7 +207,10 @@ def _quoted(text: str) -> str:
 
 
 def pem_of(value: str) -> str:
-    """Return the text of a profile's `cacert`, `cert` or `key`, also if that is a path. Raises `OSError`."""
+    """Return the PEM text of a profile's `cacert`, `cert` or `key`, reading the file if it is a path.
+
+    Raises `OSError`.
+    """
     from coord.transport.tls.context import read_pem
 
     return value if not value or _PEM_MARK in value else read_pem(value).decode("ascii", "ignore")

@@ -1,4 +1,4 @@
-"""The profile of a running client. It is read again, and the last good one stays while the file is broken."""
+"""Reloads the profile file of a running client. While the file is invalid, the last valid profile stays in effect."""
 
 from __future__ import annotations
 
@@ -28,19 +28,23 @@ _KEPT: Final = "the client keeps its last good profile: %s"
 
 @define(eq=False, getstate_setstate=False)
 class ProfileFile:
-    """`profile` is the one in effect: the file, with what `given` overrides. `credentials` follow it."""
+    """A client's profile file, which can be reloaded while the client runs.
+
+    `profile` holds the settings in effect: those of the file, overridden by `given`. `credentials` is updated when they
+    change.
+    """
 
     profile: Profile
     given: Profile
-    """The arguments of the client."""
+    """The settings that were passed to the client as arguments. They override those in the file."""
     verify: bool
     follows_members: bool
     credentials: Credentials = field(init=False)
     endpoints: KnownEndpoints = field(init=False)
     writes: int = field(init=False, default=0)
-    """How often `reload` has found that the file was written."""
+    """How many times `reload` has found a new modification time on the file."""
     is_replaced: bool = field(init=False, default=False)
-    """True once `reload` has found another profile in the file, or a broken one."""
+    """True once `reload` has found that the file's settings have changed, or that the file has become invalid."""
     _written_ns: int = field(init=False)
     _context: ReloadingContext | None = field(init=False, default=None)
     _error: str = field(init=False, default="")
@@ -51,11 +55,11 @@ class ProfileFile:
         self._written_ns = _written_ns(self.profile.path)
 
     def __fspath__(self) -> str:
-        """Commands pass this object where programs pass a path."""
+        """Return the file's path, so that commands can pass this object wherever a profile's path is expected."""
         return self.profile.path
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Another process gets what this one has learned, but no token and no TLS context."""
+        """Pickle the settings and the learned endpoints, but not the login token or the TLS context."""
         arguments = self.profile, self.given, self.verify, self.follows_members
         return ProfileFile, arguments, (None, {"endpoints": self.endpoints})
 
@@ -65,7 +69,10 @@ class ProfileFile:
         return self.profile.tls(verify=self.verify)
 
     def tls_context(self) -> ReloadingContext | Tls | None:
-        """Return what makes the TLS context of a connection. It outlasts broken files, if they were good once."""
+        """Return the source of the TLS context for a new connection, or None if the profile has no TLS settings.
+
+        Once the certificate files have been loaded successfully, the last good context is kept if they become invalid.
+        """
         if self._context is None:
             with suppress(ValueError):
                 self._context = _context_of(self.tls)
@@ -74,7 +81,7 @@ class ProfileFile:
     def reload(self) -> None:
         """Read the file again."""
         if not self._written_ns:
-            return  # a pipe gives its text once, and to open it again could block
+            return  # not a regular file: a pipe can only be read once, and reopening it could block
         try:
             written_ns = _written_ns(self.profile.path)
             if not written_ns:
@@ -97,7 +104,8 @@ class ProfileFile:
         if lost := _lost_part(old, new):
             raise ValueError(f"profile {new.path}: it has no {lost} any more; if that is meant, restart this program")
         if new.namespace != old.namespace:
-            # Its locks and watches are in the old one, and the new login may have no permission there.
+            # Refuse to change the namespace of a running client. Its locks and watches are in the old namespace, where
+            # the new credentials may have no permissions.
             raise ValueError(f"profile {new.path}: its namespace has changed; if that is meant, restart this program")
         endpoints = parse_endpoints(new.endpoints)
         if (tls := new.tls(verify=self.verify)) != self.tls:
@@ -113,14 +121,20 @@ class ProfileFile:
 
 
 def _written_ns(path: str) -> int:
-    """Return when a regular file was last written, or 0 for all else. Images often set the time 0."""
+    """Return a regular file's modification time, or 0 if the path is missing or is not a regular file.
+
+    The lowest bit is always set, because files in container images often have the time 0.
+    """
     with suppress(OSError):
         return os.stat(path).st_mtime_ns | 1 if os.path.isfile(path) else 0  # noqa: PTH113, PTH116  # pathlib loads slowly
     return 0
 
 
 def _lost_part(old: Profile, new: Profile) -> str:
-    """The first lines of a file that is being written are a valid profile too, but one with less protection."""
+    """Return which security setting `old` has and `new` lacks, or an empty string.
+
+    This detects a half-written file, whose first lines are a valid profile too, but one with less protection.
+    """
     if (old.password or old.cert) and not (new.password or new.cert):
         return "password or cert"
     if old.cacert and not new.cacert:
@@ -131,7 +145,7 @@ def _lost_part(old: Profile, new: Profile) -> str:
 def _context_of(tls: Tls | None) -> ReloadingContext | None:
     if tls is None:
         return None
-    from coord.transport.tls.context import ReloadingContext  # only here: it loads OpenSSL
+    from coord.transport.tls.context import ReloadingContext  # imported late, because it loads OpenSSL
 
     files = [file for file in (tls.ca_file, tls.cert_file, tls.key_file) if file]
     return ReloadingContext(tls.context, files, lambda why: PROFILE_LOG.warning(_KEPT, why))
@@ -145,8 +159,11 @@ def with_profile(
     follow_members: bool | None = None,
     namespace: str | None = None,
 ) -> tuple[list[Endpoint], Tls | None, Credentials, str, ProfileFile | None]:
-    """Return the arguments of a client, completed by the profile that it or `COORD_PROFILE` names, and that profile."""
-    if isinstance(path, ProfileFile):  # a command has applied its own rules
+    """Merge a client's arguments with the profile that `path` or `COORD_PROFILE` names.
+
+    Returns the endpoints, TLS settings, credentials and namespace to use, and the profile, if there is one.
+    """
+    if isinstance(path, ProfileFile):  # a CLI command has already merged its flags with the profile
         return path.endpoints.in_use, path.tls, path.credentials, path.profile.namespace or "", path
     if namespace is None:
         namespace = os.environ.get(NAMESPACE_VARIABLE, "").strip() or None
@@ -170,9 +187,10 @@ def with_profile(
 
 
 def _without_file(endpoints: list[Endpoint], tls: Tls | None, login: Credentials, namespace: str | None) -> ProfileFile:
-    """Return a profile that has only a client's arguments, so that the client can follow the members."""
+    """Build an in-memory profile from a client's arguments, so that it can learn endpoints without a file."""
     texts = tuple(endpoint.text for endpoint in endpoints)
-    # A learned `http://` address must not get the password in plain text. A given `tls` sees to that by itself.
+    # If all given endpoints use TLS, require it everywhere, so that the password is never sent in plain text to a
+    # learned `http://` address. An explicit `tls` argument already has that effect.
     requires_tls = tls is None and all(endpoint.is_tls for endpoint in endpoints)
     given = Profile(texts, user=login.user, password=login.password, namespace=namespace, requires_tls=requires_tls)
     return ProfileFile(given, given, verify=True, follows_members=True)

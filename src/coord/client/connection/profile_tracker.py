@@ -1,4 +1,4 @@
-"""Keeps a client current with its profile and with the members of its cluster."""
+"""Updates a running client when its profile file or the membership of its cluster changes."""
 
 from __future__ import annotations
 
@@ -23,23 +23,28 @@ from coord.protocol.release import numbers_of
 from coord.runtime.loop import Nursery
 
 POLL_S: Final = 2.0
-"""How often the file is read, and a node without notices is asked for the members."""
+"""How often the profile file is reread. A node too old to announce membership changes is polled at the same
+interval."""
 LOGIN_GRACE_S: Final = 10.0
-"""After a refused password, calls wait so long for the profile to get the new one."""
+"""After the password is rejected, calls wait this long for a new password to appear in the profile file."""
 _RELOAD_PAUSE_S: Final = 0.1
-"""Each refused call asks for a login, and there may be thousands."""
+"""The least time between rereads of the profile while its password is rejected.
+
+Each refused call triggers a login, and there may be thousands of them."""
 _PASSWORD_PAUSES_S: Final = (5.0, 20.0, 80.0, 300.0)
-"""Before a wrong password is sent again. After five, a node makes even the right one wait."""
+"""The successive pauses before a rejected password is tried again.
+
+They are long because after five wrong passwords, a node throttles even logins with the right one."""
 _THROTTLED_PAUSE_S: Final = 1.0
 _SPARE_PAUSE_S_MIN: Final = 1.0
-"""A program that ends sooner dials no spare."""
+"""The least delay before a newly learned endpoint is test-dialed, so that short-lived programs never dial one."""
 _SPARE_PAUSE_S_MAX: Final = 60.0
 _NOTICES_RELEASE: Final = numbers_of("0.5")
 
 
 @define(eq=False)
 class _Refusal:
-    """Nodes refuse the password of the profile."""
+    """Records that nodes reject the profile's password: the error, since when, and when to try again."""
 
     error: ApiError
     since: float
@@ -49,7 +54,11 @@ class _Refusal:
 
 @define(eq=False)
 class ProfileTracker:
-    """Works beside a `Reconnector`. Its requests belong to no call, so they delay none and count nowhere."""
+    """Rereads a client's profile, learns endpoints from the member list, and logs in again when needed.
+
+    It runs alongside a `Reconnector`. Its requests are internal, so they neither delay the program's calls nor appear
+    in the counters.
+    """
 
     driver: Driver
     nursery: Nursery
@@ -57,14 +66,14 @@ class ProfileTracker:
     open_spare: Callable[[Endpoint], Awaitable[bool]]
     on_endpoints: Callable[[], None]
     _spares: set[Endpoint] = field(factory=set)
-    """Each has a task."""
+    """The learned endpoints that are not in use yet, and for which a `_try_spare` task is running."""
     _read_at: float = -inf
     _writes_at_outage: int | None = None
     _is_login_due: bool = False
     _refusal: _Refusal | None = None
 
     def start(self) -> None:
-        """Start its tasks."""
+        """Hook into the client's core, and start the task that polls the profile."""
         core = self.driver.core
         core.log_in = self.log_in
         core.on_members = self._note_members
@@ -88,11 +97,14 @@ class ProfileTracker:
         self._update_endpoints()
 
     def is_chosen(self, endpoint: Endpoint) -> bool:
-        """Return whether somebody has saved the profile with this endpoint since the client lost its cluster."""
+        """Return whether the profile lists this endpoint, and was saved after the client lost its connection.
+
+        That is taken as an operator's decision that the client should use the cluster at this endpoint.
+        """
         return self._writes_at_outage not in (None, self.file.writes) and endpoint.given in self.file.endpoints.given
 
     def opened(self, connection: Connection) -> None:
-        """Note a connection that has logged in."""
+        """Handle a new connection that has logged in: the outage is over, and the member list is requested."""
         self._writes_at_outage = None
         self._list_members(connection)
 
@@ -105,11 +117,14 @@ class ProfileTracker:
             self.reload()
             if (active := core.active) is None or active.hello is None:
                 continue
-            # A node that hands the lead to a new member may be the last old one, and about to be removed.
+            # Fetch the member list at once if the leader is a member that we do not know. The connected node may be the
+            # last of the old members, and about to be removed. Nodes too old to announce membership changes are polled
+            # every time.
             if is_news() or numbers_of(active.hello.server_version) < _NOTICES_RELEASE:
                 self._list_members(active)
             if self._is_login_due and core.credentials.user:
-                # Then `coord user get` shows that this program does without the old password.
+                # The credentials have changed, so log in again on the open connections. `coord user get` then shows
+                # that this program no longer depends on the old password.
                 self._is_login_due = False
                 for connection in core.connections:
                     self._send_password(connection)
@@ -137,7 +152,7 @@ class ProfileTracker:
                 self.log_in(connection)
 
         if self.file.follows_members:
-            # Not linearizable, because a node that is cut off must still name the others.
+            # Ask for a serializable list, so that even a node without a quorum can tell us the other members.
             self._request(connection, Method.MEMBER_LIST, [False], answered)
 
     def _note_members(self, wire: Any, *, is_current: bool = True) -> None:
@@ -146,11 +161,11 @@ class ProfileTracker:
         known.note_members([Member.from_wire(member) for member in wire], is_current=is_current)
         for connection in self.driver.core.connections:
             if connection.member_id in before - known.member_ids:
-                connection.mark_failed()  # it may run on, and never hear of its removal
+                connection.mark_failed()  # a removed member may keep running without learning of its removal
         self._update_endpoints()
 
     def unreachable(self, endpoint: Endpoint) -> None:
-        """Note that a dial has failed. A learned endpoint becomes a spare again."""
+        """Record a failed dial. A learned endpoint whose addresses have all failed is taken out of the rotation."""
         rotation = self.driver.core.rotation
         if all(map(rotation.has_failed, rotation.targets_of(endpoint.given))):
             self.file.endpoints.note_try(endpoint, has_answered=False)
@@ -168,7 +183,11 @@ class ProfileTracker:
                 self.nursery.start_soon(self._try_spare, endpoint)
 
     async def _try_spare(self, endpoint: Endpoint) -> None:
-        """Dial a voter now and then, and any spare as soon as the client needs a connection."""
+        """Dial a learned endpoint in the background until it answers, and then add it to the rotation.
+
+        A voter's endpoint is tried at growing intervals. Any endpoint is tried immediately when the client needs a
+        connection.
+        """
         driver = self.driver
         known = self.file.endpoints
         random = self.driver.core.rotation.random
@@ -194,12 +213,15 @@ class ProfileTracker:
 
     @property
     def is_patient(self) -> bool:
-        """True while calls wait for a login, although the password may be refused."""
-        grace_s = LOGIN_GRACE_S if self.file.profile.path else 0.0  # only a file can bring a new password
+        """True if calls should keep waiting for a login: the password has not been rejected, or only recently."""
+        grace_s = LOGIN_GRACE_S if self.file.profile.path else 0.0  # no file, so no new password to wait for
         return self._refusal is None or self.driver.now() < self._refusal.since + grace_s
 
     def log_in(self, connection: Connection) -> bool:
-        """Log in on a connection whose login has ended. Return whether calls should wait for that."""
+        """Log in again on a connection whose login is no longer valid.
+
+        Return whether calls should wait for the result.
+        """
         self.token_refused()
         if all(method != Method.AUTHENTICATE for method, _ in connection.own_requests.values()):
             is_refused = self.why_not_log_in() is not None
@@ -210,20 +232,26 @@ class ProfileTracker:
         return self.is_patient
 
     def token_refused(self) -> None:
-        """Note that the login has ended. The user has changed, so a password that was wrong may be right now."""
+        """Discard the login token, which a node has rejected.
+
+        The rejection suggests that the user was modified, so a password that was refused earlier may now be right.
+        """
         if self.file.credentials.token:
             self.file.credentials.token = ""
             self._refusal = None
 
     def why_not_log_in(self) -> ApiError | None:
-        """Read the profile again. Return the last refusal of its password, if it is too early for another try."""
+        """Reload the profile. If it is too early to retry a rejected password, return the last login error."""
         now = self.driver.now()
         if self._refusal is None or now >= self._read_at + _RELOAD_PAUSE_S:
             self.reload()
         return self._refusal.error if self._refusal is not None and now < self._refusal.retry_at else None
 
     def note_login(self, arguments: Sequence[str], error: ApiError | None) -> None:
-        """Note the answer to a login. It counts only if it had the password that the profile has now."""
+        """Record the result of a login, for the backoff.
+
+        It is ignored unless the login used the profile's current password.
+        """
         credentials = self.file.credentials
         now = self.driver.now()
         if list(arguments) != [credentials.user, credentials.password]:
@@ -247,7 +275,7 @@ class ProfileTracker:
             self.note_login(arguments, error := _error_in(reply, connection))
             if error is None and reply[2] and arguments[0] == credentials.user:
                 credentials.token = reply[2]
-                self._list_members(connection)  # a node sends no notices while the login has ended
+                self._list_members(connection)  # membership notices were missed while we were logged out
 
         self._request(connection, Method.AUTHENTICATE, arguments, answered)
 

@@ -49,17 +49,26 @@ Dial = Callable[[Endpoint, float], Awaitable[Link]]
 """Opens a link to an endpoint within this many seconds. Raises `LinkFailed`."""
 
 STANDBY_RETRY_S: Final = 2.0
-"""Nobody waits for a standby, so a member that is down is dialed seldom."""
+"""The pause between attempts to open a standby connection. It is long, because no call is waiting for the standby."""
 NEAR_RETRY_S: Final = 20.0
-"""Between two searches for a near member. A client that is far from all members searches in vain each time."""
+"""The pause between searches for a nearby member for serializable reads.
+
+It is long, because a client that is far from all members repeats the search in vain."""
 REDIAL_PAUSE_S: Final = 0.5
-"""Between two connections that replace open ones. Without a leader, each new one would be replaced at once."""
+"""The pause after replacing a connection that was open but not working, before doing so again.
+
+While the cluster has no leader, each new connection would otherwise be replaced immediately."""
 DIALS_MAX: Final = 8
-"""At one endpoint and one time. If a balancer sends one in three to a lost host, all hang once in 6 561 times."""
+"""The most parallel dials to one endpoint while the first dial hangs.
+
+If a load balancer sends one in three dials to a dead host, all eight hang only once in 6 561 times."""
 _NEXT_DIAL_S: Final = 1.0
-"""Times the number of dials so far. A node may be slow just because all its clients dial."""
+"""While a dial hangs, the pause before the next parallel dial is this value times the number of dials so far.
+
+The pause grows, because a node may be slow just because all its clients are dialing it."""
 _NEXT_DIAL_DIVISOR: Final = 6
-"""The next dial waits at most for the time that a session has left, divided by this."""
+"""The pause before the next parallel dial is capped at the remaining lease time of the client's sessions divided by
+this."""
 _OTHER_SCHEME_TIMEOUT_S: Final = 1.0
 _REPLACED: Final = (
     "cluster %x at %s has replaced cluster %x, and this client goes on with it. %s, up to revision %d, may be missing "
@@ -86,15 +95,16 @@ async def dial_websocket(endpoint: Endpoint, timeout: float, tls: Tls | Reloadin
 
 
 def dial_with(profile: ProfileFile | None, dial: Dial) -> Dial:
-    """Return `dial`, or what takes its place for the TLS settings that a profile has now."""
+    """Return a dial function that uses the profile's current TLS settings, or `dial` itself if there are none."""
     context = None if profile is None else profile.tls_context()
     return dial if context is None else partial(dial_websocket, tls=context)
 
 
 async def _after_other_scheme(error: LinkFailed, endpoint: Endpoint, *, had_tls: bool) -> LinkFailed:
-    """Return why a server has hung up. A proxy without a node does that, but so does etcd at a wrong scheme.
+    """Find out why a server hung up by redialling with TLS toggled, and return the error to report.
 
-    Only the other scheme tells them apart. Its handshake has no certificate or login of this client.
+    A proxy without a backend hangs up, but so does etcd when it is dialed with the wrong scheme. Only trying the other
+    scheme tells the two apart. That attempt sends neither the client's certificate nor its credentials.
     """
     from coord.transport.tls.context import Tls
 
@@ -104,12 +114,13 @@ async def _after_other_scheme(error: LinkFailed, endpoint: Endpoint, *, had_tls:
     except LinkFailed as second:
         if second.cause.may_pass or second.cause in (ConnectionCause.TLS_REQUIRED, ConnectionCause.TLS_UNSUPPORTED):
             return error
-    # A node would have said which scheme it wants.
+    # The server answers on the other scheme, so it is not a coord node: a node would have said which scheme it expects
+    # instead of hanging up.
     return LinkFailed(f"{error}, but it answers {'without' if had_tls else 'with'} TLS", ConnectionCause.OTHER_PROTOCOL)
 
 
 class LoginRefused(Exception):
-    """Carries the `error` with which a node refuses the user."""
+    """Raised when a node rejects the client's login. `error` is the node's answer."""
 
     def __init__(self, error: ApiError) -> None:
         super().__init__(error)
@@ -117,7 +128,7 @@ class LoginRefused(Exception):
 
 
 def _cause_of(error: CoordError) -> ConnectionCause:
-    """Return why the hellos or the login have failed on an open link."""
+    """Classify an error that occurred after the link was opened, during the exchange of hellos or the login."""
     if isinstance(error, EndpointUnusable):
         return error.cause
     if isinstance(error, ApiError):
@@ -128,20 +139,20 @@ def _cause_of(error: CoordError) -> ConnectionCause:
 
 @define(eq=False)
 class Reconnector:
-    """Opens connections for a driver while its tasks run."""
+    """Runs the background tasks that dial nodes, log in, and replace a client's connections when they fail."""
 
     driver: Driver
     nursery: Nursery
     name: str
     dial: Dial
     connected: Event
-    """Set by the first connection, or when it is refused."""
+    """Set when the first connection is ready, or when the nodes have definitely rejected the client."""
     profile: ProfileFile | None = None
     _tracker: ProfileTracker | None = None
     _refreshing: set[Endpoint] = field(factory=set)
-    """The names whose addresses are being looked up again."""
+    """The endpoints whose host names are currently being resolved again in the background."""
     _checking_password: set[Endpoint] = field(factory=set)
-    """Where a login with the password is under way."""
+    """The endpoints at which a password login is in progress."""
     _has_standby_task: bool = False
     _has_readers_task: bool = False
     _has_near_task: bool = False
@@ -151,7 +162,7 @@ class Reconnector:
         self.driver.dial_readers = self._start_readers
         self.driver.dial_near = self._start_near
         if self.profile is not None:
-            from coord.client.connection.profile_tracker import ProfileTracker  # only here: other clients start faster
+            from coord.client.connection.profile_tracker import ProfileTracker  # late, to start faster
 
             spare = partial(self._open, timeout=HANDSHAKE_TIMEOUT_S, is_standby=True)
             self._tracker = ProfileTracker(self.driver, self.nursery, self.profile, spare, self._start_standby)
@@ -163,7 +174,7 @@ class Reconnector:
             self.nursery.start_soon(self._refresh_token)
         self._start_standby()
         if self._tls() is not None:
-            from coord.client.connection.certificate import warn_of_expiry  # only here: it loads OpenSSL
+            from coord.client.connection.certificate import warn_of_expiry  # late: it loads OpenSSL
 
             self.nursery.start_soon(warn_of_expiry, self.driver.loop, self._tls)
 
@@ -181,7 +192,7 @@ class Reconnector:
             self.nursery.start_soon(self._dial_readers)
 
     async def _dial_readers(self) -> None:
-        """Try each member that has no connection, and pause."""
+        """Open connections for spreading reads to members that have none yet, then pause before the next round."""
         driver = self.driver
         rotation = self.driver.core.rotation
         for endpoint in rotation.random.sample(rotation.targets, len(rotation.targets)):
@@ -197,10 +208,14 @@ class Reconnector:
             self.nursery.start_soon(self._dial_near)
 
     async def _dial_near(self) -> None:
-        """Try all members that have no connection, and pause. The driver keeps only one that is much nearer."""
+        """Dial all members without a connection, in search of a nearby one, and then pause before the next search.
+
+        The driver only keeps such a connection if it is much nearer than the existing ones.
+        """
         driver = self.driver
         rotation = driver.core.rotation
-        # By then a command has ended, or a probe has shown that only the hello was slow.
+        # Wait a moment first. By then a short-lived command has exited, or a probe has shown that the current member is
+        # near and only its hello was slow.
         await driver.loop.sleep(STAGGER_S)
         if driver.near_reads.wants_connection:
             reached = {one.member_id for one in driver.core.connections if not one.has_failed}
@@ -224,15 +239,16 @@ class Reconnector:
                     await driver.changed.park()
                     continue
                 if len(driver.core.rotation.targets) == 1:
-                    # Refusals mostly end with an election, which is not worth a new connection from every client.
+                    # With a single endpoint, wait a little before replacing a connection that refuses calls. Refusals
+                    # usually stop when an election ends, which does not justify a new connection from every client.
                     await driver.wait_until(lambda: not self._is_refused(), driver.changed.park, ATTEMPT_TIMEOUT_S_MAX)
                 is_redial = driver.is_connected and driver.needs_connection
                 await self._connect_to_fastest()
                 if is_redial:
                     await self._pause_while_connected(REDIAL_PAUSE_S * driver.core.rotation.random.uniform(0.5, 1.5))
         except self.driver.loop.cancelled:
-            # `asyncio.run` cancels all tasks at its end. Then no task sends calls or ends them at their deadlines, and
-            # the release of a lock would wait forever.
+            # `asyncio.run` cancels all tasks when it ends. After that, no task sends calls or enforces their deadlines,
+            # so the release of a lock would wait forever. Close the client so that such calls fail instead.
             self.driver.close()
             raise
 
@@ -244,10 +260,10 @@ class Reconnector:
         await self.driver.wait_until(lambda: not self.driver.is_connected, self.driver.changed.park, seconds)
 
     async def _connect_to_fastest(self) -> None:
-        """Open a connection to the endpoint that says hello first, so that a silent one delays nobody.
+        """Dial the endpoints with staggered starts and use the first that answers, so a silent one costs little.
 
-        That may be the endpoint of a connection that does not serve: a balancer may have dropped the flow, or may
-        choose another member. Each step has the time that a node allows for a handshake.
+        This may redial the endpoint of a connection that has stopped working, because a load balancer may have dropped
+        that flow, or may pick another member next time. Each step gets as much time as a node allows for a handshake.
         """
         driver = self.driver
         rotation = self.driver.core.rotation
@@ -265,7 +281,8 @@ class Reconnector:
                 attempt_ended.set()
 
             tries = 0
-            # The need may pass meanwhile. A dial that has begun goes on, or a slow one would never end (S45).
+            # Let dials that have started finish, even if the old connection recovers meanwhile. If they were aborted
+            # each time, a slow dial would never complete (S45).
             while driver.needs_connection or dialing:
                 if driver.is_connected:
                     await self._pause_while_connected(backoff_s(tries, rotation.random) if tries else 0.0)
@@ -284,10 +301,11 @@ class Reconnector:
                     await attempt_ended.wait()
 
     async def _open_hedged(self, target: Endpoint, on_open: Callable[[], object]) -> None:
-        """Dial an endpoint, and dial it again while that first dial hangs. `on_open` has to cancel this.
+        """Dial an endpoint, and start further dials in parallel while the first one hangs.
 
-        A balancer goes on choosing a lost host for a while. Such a dial hangs for longer than a session has left, but
-        the next one may reach another member. The first is not given up for that, because it may only be slow (S45).
+        `on_open` is called on success, and must cancel this coroutine. A load balancer keeps routing to a dead host for
+        a while. Such a dial hangs for longer than a session's lease lasts, whereas the next dial may reach another
+        member. The first dial is not aborted, because it may only be slow (S45).
         """
         driver = self.driver
 
@@ -330,14 +348,16 @@ class Reconnector:
                 await self.driver.loop.sleep(STANDBY_RETRY_S * core.rotation.random.uniform(0.5, 1.5))
 
     async def _target_of(self, endpoint: Endpoint, timeout: float, *, is_standby: bool) -> Endpoint | None:
-        """Return what to dial for an endpoint: for a name, one of its addresses. None if the lookup has failed."""
+        """Resolve an endpoint to the address to dial. Returns None if the DNS lookup fails."""
         rotation = self.driver.core.rotation
         given = endpoint.given
-        # A simulated network has names of its own.
+        # Skip the DNS lookup for an IP address, and for a custom dial function: a simulated network has its own host
+        # names.
         if getattr(self.dial, "func", self.dial) is not dial_websocket or address_of(given.host, given.port):
             return endpoint
         if endpoint.address is not None:
-            # The known addresses are dialed meanwhile, so a name server that fails causes no outage.
+            # Refresh the DNS lookup in the background and dial the known address meanwhile, so that a failing name
+            # server causes no outage.
             if given in rotation.endpoints and given not in self._refreshing:
                 self._refreshing.add(given)
                 self.nursery.start_soon(self._refresh, given)
@@ -369,7 +389,7 @@ class Reconnector:
         rotation = self.driver.core.rotation
         rotation.dialing(endpoint)
         if isinstance(core.refusal, ConnectionFailed):
-            core.refusal = None  # the files may be new, so later calls wait for this try
+            core.refusal = None  # the TLS files may have been fixed, so let new calls wait for this attempt
         began = self.driver.now()
         try:
             link = await dial_with(self.profile, self.dial)(endpoint, timeout)
@@ -381,7 +401,8 @@ class Reconnector:
             rotation.failed(endpoint, str(failure).removeprefix(f"{endpoint}: "), failure.cause, is_standby=is_standby)
             if self._tracker is not None:
                 self._tracker.unreachable(endpoint)
-            # A new client fails at once if waiting cannot help. Its first try may end before its first call begins.
+            # A client that has never connected fails immediately if retrying cannot help. The error is also stored,
+            # because this attempt may end before the program makes its first call.
             if not rotation.was_reached and rotation.is_hopeless:
                 self._refuse(rotation.error("no endpoint reached"))
             return False
@@ -410,7 +431,10 @@ class Reconnector:
         self.connected.set()
 
     async def _handshake(self, connection: Connection, link: Link, timeout: float, began: float) -> bool:
-        """Exchange hellos; return whether the connection is used. Raises `LinkClosed`, `ProtocolViolation`."""
+        """Exchange hellos, log in, and hand the connection to the driver. Return True once the driver owns the link.
+
+        Raises `LinkClosed`, `ProtocolViolation`, `LoginRefused`.
+        """
         core = self.driver.core
         tracker = self._tracker
         sent_at = self.driver.now()
@@ -425,9 +449,10 @@ class Reconnector:
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
         if self._follow(hello, connection.endpoint):
-            # S17, S38: the node has refused this connection, as that of another cluster. On the next one, writes with
-            # the old client's id are refused too, and the client registers again.
-            self.driver.abort_links()  # S49: not one more write goes to the former cluster
+            # Our hello carried the old cluster id, so the node has refused this connection and we must dial again. On
+            # the next connection, writes under the old client id are refused, which makes the client register again
+            # (S17, S38).
+            self.driver.abort_links()  # S49: no further write may reach the replaced cluster
             raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
         if core.cluster_id and hello.cluster_id != core.cluster_id:
             raise other_cluster(core.cluster_id, hello.cluster_id)
@@ -436,7 +461,8 @@ class Reconnector:
         connection.hello = hello
         core.has_pages = knows(hello, Method.RANGE_PAGE)
         if not self.connected.is_set():
-            # TCP and the WebSocket take a round trip each.
+            # Halve the elapsed time for a first estimate of the round trip: the TCP and WebSocket handshakes take one
+            # round trip each.
             core.note_round_trip((self.driver.now() - began) / 2)
             self.driver.note_handshake(self.driver.now() - began)
         if core.credentials.user:
@@ -456,7 +482,7 @@ class Reconnector:
         return True
 
     def _follow(self, hello: protocol.ServerHello, endpoint: Endpoint) -> bool:
-        """Go on with the cluster of a hello if it replaces this client's, and return whether it does (S49)."""
+        """Switch to the cluster in a node's hello if it replaces ours, and return whether it did (S49)."""
         core = self.driver.core
         tracker = self._tracker
         known = core.cluster_id
@@ -475,7 +501,10 @@ class Reconnector:
     async def _log_in_in_turn(
         self, endpoint: Endpoint, link: Link, hello: protocol.ServerHello, timeout: float
     ) -> list[bytes]:
-        """Send an endpoint one password at a time. Each costs the node a slow hash, and it counts the wrong ones."""
+        """Log in, but first wait for any other password login at the same endpoint to finish.
+
+        Each password costs the node a slow hash, and wrong ones count towards its login throttling.
+        """
         while endpoint in self._checking_password:
             await self.driver.loop.sleep(STAGGER_S)
         if not self.driver.core.credentials.token:
@@ -486,7 +515,10 @@ class Reconnector:
             self._checking_password.discard(endpoint)
 
     def _is_redundant(self, connection: Connection) -> bool:
-        """Return whether the active connection reaches the same member by another address. Both would fail together."""
+        """Return whether a new connection reaches the same member as the active one, through another address.
+
+        It would be useless as a standby, because both would fail together.
+        """
         active = self.driver.core.active
         rotation = self.driver.core.rotation
         if active is None or active.is_degraded or active.endpoint == connection.endpoint:
@@ -494,7 +526,7 @@ class Reconnector:
         return connection.endpoint in rotation.same_member(active.endpoint, active.member_id)
 
     async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
-        """Authenticate, and return the messages that came beside the answer.
+        """Authenticate, and return any other messages that arrived while waiting for the answer.
 
         Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
         """
@@ -531,7 +563,8 @@ class Reconnector:
                     tracker.token_refused()
                 credentials.token = ""
                 continue
-            # The first release has no authentication.
+            # `Unimplemented` is not a failure: nodes of coord's first release have no authentication, so no login is
+            # needed.
             if error is not None and not isinstance(error, Unimplemented):
                 raise LoginRefused(error)
             credentials.token = reply[2] or ""
@@ -549,4 +582,4 @@ class Reconnector:
             except Unauthenticated:
                 core.credentials.token = ""
             except CoordError:
-                continue  # the old one is still valid at the next attempt
+                continue  # the old token will still be valid at the next attempt
