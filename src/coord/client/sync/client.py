@@ -110,7 +110,7 @@ def connect_sync(
 
 
 def _copy(first: tuple[Any, ...], last: tuple[Any, ...]) -> BlockingClient:
-    """Each copy of a pickled client needs random numbers of its own."""
+    """Rebuild an unpickled client, with a new random generator so that copies do not draw the same numbers."""
     arguments: tuple[Any, ...] = *first, Random(), *last
     return BlockingClient(*arguments)
 
@@ -156,7 +156,7 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         super().__init__(driver)
 
     def __reduce__(self) -> tuple[Callable[[], BlockingClient], tuple[()]]:
-        """Make a client like this one in another process, such as a worker of `multiprocessing`."""
+        """Pickle only the client's settings, so that another process, such as a worker, gets an equivalent client."""
         driver = self._driver
         first = driver.rotation.endpoints, driver.timeout, driver.connect_timeout, driver.name, driver.exactly_once
         credentials = Credentials(driver.credentials.user, driver.credentials.password)
@@ -171,9 +171,10 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         self.close()
 
     def close(self) -> None:
-        """Close the client. Its holders learn of their loss, and then all its sessions end at once.
+        """Close the client. Holders of its locks are told that they have lost them, and then all its sessions end.
 
-        Waiting threads and later calls get `ClientClosed`. For a write that was sent, it is an `OutcomeUnknown` too.
+        Waiting threads and later calls get `ClientClosed`. For a write that was already sent, that error is also an
+        `OutcomeUnknown`.
         """
         self._driver.close()
 
@@ -238,13 +239,13 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
 
     @checked
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
-        """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
+        """Check one endpoint: make a linearizable read, look for alarms, and ask whether the member keeps up."""
         started = time.monotonic()
         error = ""
         probe = self._probe(endpoint, timeout)
         try:
             with probe:
-                with suppress(PermissionDenied):  # the node checks permissions after the read
+                with suppress(PermissionDenied):  # fine: permissions are only checked after the read
                     probe.get("health")
                 error = r.describe_alarms(probe.alarms().alarms) or r.why_unhealthy(probe.status())
         except CoordError as failure:
@@ -276,7 +277,7 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
 
         Raises `ValueError` if the client was made with `exactly_once=False`.
         """
-        # Imported here, so that scripts that only put and get do not load it.
+        # Imported here, so that scripts that only put and get do not pay for loading the session recipe.
         from coord.client.recipes.session.sync import BlockingSession
 
         require_exactly_once(self._driver.exactly_once)
@@ -355,7 +356,7 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
     def supervisor(self, *, ttl: int = SESSION_TTL_S_DEFAULT, grace: float = 20.0) -> BlockingSupervisor:
         """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
 
-        `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.
+        `ttl` is the TTL of its sessions. When the supervisor is stopped, running work has `grace` seconds to finish.
         """
         from coord.client.recipes.workers.supervisor.sync import BlockingSupervisor
 

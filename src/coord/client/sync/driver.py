@@ -1,4 +1,7 @@
-"""The driver of the blocking client: hands calls of any thread to a `Portal`, and makes a new one after a fork."""
+"""The driver of the blocking client, which passes calls from any thread to the client's background thread.
+
+A `Portal` owns that thread. The driver creates it on demand, and again after a fork.
+"""
 
 from __future__ import annotations
 
@@ -40,11 +43,11 @@ if TYPE_CHECKING:
 
 Outcome = TypeVar("Outcome")
 LONGEST_S: Final = 1e6
-"""Stands for no limit, which the locks of threads do not accept."""
+"""Used in place of an infinite timeout, which `threading` locks do not accept."""
 
 
 def is_importing() -> bool:
-    """Return whether the import of a module has led to this call."""
+    """Return whether the caller is running as part of a module's import, judging by the call stack."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
         frame = frame.f_back
@@ -53,9 +56,9 @@ def is_importing() -> bool:
 
 @define(eq=False)
 class BlockingDriver(Unpicklable):
-    """The calls of one client; `timeout` and `connect_timeout` are in seconds.
+    """Runs the calls of one blocking client on its background thread, which starts with the first call.
 
-    The client's thread starts with the first call.
+    `timeout` and `connect_timeout` are in seconds.
     """
 
     rotation: Rotation
@@ -65,36 +68,44 @@ class BlockingDriver(Unpicklable):
     name: str
     clock: Clock
     exactly_once: bool = True
-    """Writes have sequence numbers, so that they may be sent again (S18)."""
+    """If True, writes carry sequence numbers, so that they can be retried without being applied twice (S18)."""
     tls: Tls | None = None
     credentials: Credentials = field(factory=Credentials)
     profile: ProfileFile | None = None
     namespace: str = ""
     counters: Counters = field(factory=Counters, init=False)
     refused_timeout: float = field(default=NEVER, init=False)
-    """Takes the place of a longer `connect_timeout` if every endpoint has failed by then."""
+    """A shorter limit than `connect_timeout`: a call gives up after this time if every endpoint has already failed."""
     is_command: bool = field(default=False, init=False)
-    """True in coord's own commands. They do not fork, so the client's thread may load modules."""
+    """True in coord's own CLI commands. They never fork, so modules can safely be imported lazily on the client's
+    thread."""
     is_of_module: bool = field(factory=is_importing, init=False)
-    """True if an import has made it. coord's fixtures redirect such a client, and cannot tell that afterwards."""
+    """True if the client was created while a module was being imported.
+
+    coord's pytest fixtures redirect such clients to the test cluster. It is recorded at creation, because it cannot be
+    determined later."""
     is_closed: bool = field(default=False, init=False)
     recipe_states: dict[type, Any] = field(factory=dict, init=False)
     core: ClientCore = field(init=False)
     _portal: Portal | None = field(default=None, init=False)
     _portal_lock: threading.RLock = field(factory=threads.rlock, init=False)
-    """Held while a portal is made."""
+    """Held while the portal is created, so that concurrent first calls do not create two."""
 
     def __attrs_post_init__(self) -> None:
         self.core = self._new_core(0, 0)
         forks.register(self)
 
     def __del__(self) -> None:
-        # A client that the program has forgotten must not keep its thread and its connections.
+        # Close a client that is garbage-collected without `close()`, so that it does not leak its thread and
+        # connections.
         if not sys.is_finalizing() and hasattr(self, "_portal") and (portal := self._started_portal) is not None:
             portal.close_soon()
 
     def reset_after_fork(self) -> None:
-        """S21: connections, client id, locks and the thread are the parent's. Random numbers must differ from its."""
+        """In a forked child, drop the connections, client id, locks and thread, which belong to the parent (S21).
+
+        The random generator is reseeded, so that the child does not draw the same numbers as its parent.
+        """
         self.rotation.random.seed()
         self._portal_lock = threads.rlock()
         portal, self._portal = self._portal, None
@@ -116,7 +127,8 @@ class BlockingDriver(Unpicklable):
         if not self.is_command:
             load_all()
         core = self._new_core(self.core.cluster_id, self.core.revision)
-        # S49: without these, a forked process could go back to a cluster that its parent has left.
+        # S49: carry over what is known about which cluster has replaced which. Otherwise a forked child could go back
+        # to a cluster that its parent has left.
         core.choices = dict(self.core.choices)
         core.first_revision = self.core.first_revision
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
@@ -124,13 +136,16 @@ class BlockingDriver(Unpicklable):
 
     @property
     def _started_portal(self) -> Portal | None:
-        """The portal of this process, if it has one."""
+        """The portal to the client's thread, or None if this process has not created one. A fork is detected first."""
         forks.count()
         return self._portal
 
     @property
     def portal(self) -> Portal:
-        """The portal of this process, which is made if needed."""
+        """The portal to the client's thread in this process.
+
+        It is created on first use, or if the last one has ended.
+        """
         portal = self._started_portal
         if portal is None or not (portal.is_running or self.is_closed):
             with self._portal_lock:
@@ -146,7 +161,7 @@ class BlockingDriver(Unpicklable):
 
     def seconds(self, timeout: float | None) -> float:
         """Return the timeout for a call that was given `timeout`; None means the client's."""
-        # Locks do not accept an infinite timeout.
+        # Cap the timeout, because `threading` locks do not accept an infinite one.
         try:
             return min(self.timeout if timeout is None else timeout, LONGEST_S)
         except TypeError:
@@ -154,14 +169,14 @@ class BlockingDriver(Unpicklable):
 
     @property
     def cleanup_timeout_s(self) -> float:
-        """The same as `Driver.cleanup_timeout_s`."""
+        """How long the cleanup at the end of a `with` block may take; see `Driver.cleanup_timeout_s`."""
         return CLEANUP_TIMEOUT_S_MIN if self._portal is None else self._portal.driver.cleanup_timeout_s
 
     def _usable_portal(self) -> Portal | None:
-        """Return the portal that this thread may wait for. Raises `ClientClosed`.
+        """Return the portal to the client's thread, or None if the caller cannot wait for that thread.
 
-        A destructor may make calls where the client's thread does not run: in that thread itself, and at the end of the
-        interpreter. It gets None, and needs a portal without a thread.
+        That happens when a destructor makes a call on the client's thread itself, or while the interpreter shuts down.
+        The caller must then use a portal without a thread. Raises `ClientClosed`.
         """
         if self.is_closed:
             raise ClientClosed("the client is closed")
@@ -179,13 +194,16 @@ class BlockingDriver(Unpicklable):
             return threadless.run(function, threadless.driver, *arguments)
 
     def run_call(self, function: Callable[[Driver], Coroutine[Any, Any, Outcome]], timeout: float) -> Outcome:
-        """Do the same as `run` for a part of a call, to which `connect_timeout` applies."""
+        """Wait up to `connect_timeout` for a connection, and then run `function` on the client's event loop."""
         if self.connect_timeout is not None and (portal := self._usable_portal()) and portal.core.active is None:
             portal.run(_await_connection, portal.driver, min(self.connect_timeout, timeout), self.refused_timeout)
         return self.run(function)
 
     def call_on_loop(self, function: Callable[[], object]) -> None:
-        """Do the same as `post`, under the name that `Driver` has for it."""
+        """Have the client's thread call a function soon.
+
+        This is an alias of `post` that matches `Driver`'s interface.
+        """
         self.post(function)
 
     def send(self, request: Request[Answer], timeout: float | None) -> Answer:
@@ -198,7 +216,7 @@ class BlockingDriver(Unpicklable):
     def call_all(
         self, code: int, arguments: Sequence[Sequence[Any]], timeout: float | None, fence: Fence | None
     ) -> list[Call]:
-        """Do the same as `Driver.call_all`."""
+        """Make several writes, and block until all have ended. This is the blocking form of `Driver.call_all`."""
         return self.run(Driver.call_all, code, arguments, self.seconds(timeout), fence)
 
     def call(
@@ -210,8 +228,9 @@ class BlockingDriver(Unpicklable):
         fence: Fence | None = None,
         attempt_s: float = NEVER,
     ) -> Call:
-        """Do the same as `Driver.call`."""
-        # S24: the lock may be lost on the way from this thread to the client's, which therefore checks it again.
+        """Make one call, and block until it is answered. This is the blocking form of `Driver.call`."""
+        # S24: check the fence here, and pass `check` on so that the client's thread checks it again just before
+        # sending. The lock may be lost in between.
         guard, check = (None, None) if fence is None else (guard_of(fence), fence.check)
         seconds = self.seconds(timeout)
         if (portal := self._usable_portal()) is None:
@@ -222,7 +241,7 @@ class BlockingDriver(Unpicklable):
         return portal.call(is_write, code, arguments, seconds, guard, attempt_s, check)
 
     def post(self, call: Callable[[], object]) -> None:
-        """Have the client's thread call a function soon, if there is one."""
+        """Have the client's thread call a function soon. Does nothing if the client has not been started."""
         if (portal := self._started_portal) is not None:
             portal.post(call)
 
@@ -230,7 +249,8 @@ class BlockingDriver(Unpicklable):
         """End the sessions, and close the connections. Waiting threads and later calls get `ClientClosed`."""
         portal = self._started_portal
         if portal is not None and portal.sessions is not None and sys.is_finalizing():
-            # The client's thread no longer runs.
+            # The interpreter is shutting down and the client's thread no longer runs, so revoke the sessions' leases
+            # from this thread.
             with suppress(CoordError):
                 for session in portal.sessions.keepalive.sessions():
                     self.send(lease_revoke(session.lease), self.cleanup_timeout_s)
@@ -240,7 +260,11 @@ class BlockingDriver(Unpicklable):
 
 
 async def _await_connection(driver: Driver, seconds: float, refused_s: float) -> None:
-    """Wait for a connection, unless a node was reached that does not accept clients yet. Raises an error in time."""
+    """Wait up to `seconds` for a connection, or only `refused_s` if all endpoints have failed by then.
+
+    Raises an error if there is still no connection, unless a node was reached that does not accept clients yet. In that
+    case the call goes on waiting for its own timeout.
+    """
     core = driver.core
     wait = partial(driver.wait_until, lambda: core.active or core.refusal, driver.changed.park)
     await wait(min(seconds, refused_s))

@@ -1,6 +1,7 @@
-"""What coord's own commands need of a blocking client beyond its public methods. It is no promise to programs.
+"""Internal access to a blocking client for coord's own CLI commands. This is not a public API.
 
-A public method would have to stay for good. With these functions, only `client/` knows how a client is built.
+Public methods would have to be supported forever. These functions also keep knowledge of the client's internals within
+`client/`.
 """
 
 from __future__ import annotations
@@ -27,13 +28,16 @@ Result = TypeVar("Result")
 
 
 def prepare(client: BlockingClient, refused_timeout_s: float) -> None:
-    """Make a new client that of a command. Its calls end after `refused_timeout_s` if every endpoint has failed."""
+    """Configure a new client for a CLI command.
+
+    Calls give up after `refused_timeout_s` if all endpoints have failed.
+    """
     client._driver.refused_timeout = refused_timeout_s
     client._driver.is_command = True
 
 
 def has_missed_dial_timeout(client: BlockingClient) -> bool:
-    """After an error, return whether the client has never connected, although its user has set a time for that."""
+    """Return whether the user set an explicit dial timeout and the client never connected. Call this after an error."""
     return math.isinf(client._driver.refused_timeout) and not client._driver.core.cluster_id
 
 
@@ -49,7 +53,7 @@ def user_of(client: BlockingClient) -> str:
 
 
 def send(client: BlockingClient, request: Request[Result]) -> Result:
-    """Make a request that has no method, with the client's timeout and retries."""
+    """Send a request for which the client has no public method, with the client's timeout and retries."""
     return client._driver.send(request, None)
 
 
@@ -63,7 +67,7 @@ def run_steps(client: BlockingClient, steps: Steps[Outcome]) -> Outcome:
 def find_authors(
     client: BlockingClient, search: AuthorSearch, writes: Sequence[tuple[bytes, int]]
 ) -> dict[int, Author]:
-    """Run `search.find`. If the client's node is too old to ask the others, the search names it as silent."""
+    """Look up who made `writes`. If the node is too old for that, record it in `search.silent` and return nothing."""
     from coord.client.admin.authors import of_older_node
 
     try:
@@ -74,7 +78,7 @@ def find_authors(
 
 
 def range_cache(client: BlockingClient, key: bytes, end: bytes) -> BlockingRangeCache:
-    """Return a cache of an interval, to be entered."""
+    """Return a local cache of a key range, which a watch keeps current. Use it in a `with` block."""
     from coord.client.recipes.views.cache.sync import BlockingRangeCache
 
     return BlockingRangeCache(client._driver, key, end, None)

@@ -1,7 +1,8 @@
-"""The portal from a program's threads to the client's thread, which runs the same driver as the async client.
+"""Passes calls from a program's threads to the client's background thread, which runs the async driver.
 
-The program's threads only wait. So threads share connections and frames, an exception from a signal handler cannot
-interrupt the core, and a call may be made while another one is under way in the same thread.
+The program's threads only wait for results. As a consequence, all threads share connections and frames, an exception
+from a signal handler cannot interrupt the core, and a thread may make a call, say in a signal handler, while another of
+its calls is in progress.
 """
 
 from __future__ import annotations
@@ -35,25 +36,30 @@ from coord.runtime.running_threads import await_threads
 
 Outcome = TypeVar("Outcome")
 POLL_S: Final = 1.0
-"""A signal that comes right before a wait does not end it. So a waiting thread wakes this often, and handles it."""
+"""How often a blocked thread wakes up to run pending signal handlers.
+
+A signal that arrives just before a wait begins does not interrupt that wait."""
 CLOSE_S: Final = 1.0
 """How long `close` waits for the client's thread, beyond the time for revoking leases."""
 _CLOSED: Final = "the client is closed"
 _PARENTS: Final[list[Portal]] = []
-"""What this process has inherited by `fork`."""
+"""The portals inherited from the parent process by `fork`. They are kept here so that they are never finalized."""
 _NATIVE_IDS: Final[deque[int]] = deque(maxlen=1024)
-"""The threads of the latest clients. A thread stays here after its `_run`, because OpenSSL cleans up only then."""
+"""The native ids of the most recent client threads, which the process waits for when it exits.
+
+An id stays here after the thread's `_run` has returned, because OpenSSL only cleans up the thread's state after
+that."""
 atexit.register(await_threads, _NATIVE_IDS)
 
 
 class _Waiter:
-    """A thread that waits for something that the client's thread does."""
+    """Lets a program's thread block until the client's thread delivers a result or an error."""
 
     __slots__ = ("error", "has_ended", "outcome")
 
     def __init__(self) -> None:
         self.has_ended = threading.Lock()
-        """Held until it is done."""
+        """A lock used as a one-shot signal: it stays locked until the result is ready."""
         self.has_ended.acquire()
         self.outcome: Any = None
         self.error: BaseException | None = None
@@ -65,9 +71,10 @@ class _Waiter:
 
 
 class Portal:
-    """The core of a client, and the event loop that runs it.
+    """Owns a client's core and the event loop that runs it, and lets other threads run calls on that loop.
 
-    With `has_thread=False`, the event loop runs only during `run`, in the thread that calls it.
+    With `has_thread=False`, there is no background thread: the event loop runs only during `run`, in the calling
+    thread.
     """
 
     def __init__(
@@ -85,7 +92,8 @@ class Portal:
         self.clock = clock
         self.has_thread = has_thread
         self._owner = threading.Lock()
-        """Taken for good by the thread of the event loop."""
+        """Acquired once and never released by the thread that runs the event loop, so that no second thread can run
+        it."""
         self._name = name
         self._dial = dial
         self._profile = profile
@@ -95,11 +103,15 @@ class Portal:
             self.driver = Driver(core, timeout)
             self._closing = self._loop.event()
             self.nursery = Nursery(self._scheduler)
-            """For tasks that end with the client."""
+            """The nursery for background tasks, which are cancelled when the client closes."""
         self.sessions: Any = None
-        """The `SessionPool`. The first session sets it, so that other scripts load no recipe."""
+        """The client's `SessionPool`, or None. It is set on first use, so that scripts without sessions need not import
+        it."""
         self.kept_open: object = None
-        """The client's driver, once the program has forgotten a lock. The client has to renew that for good."""
+        """A reference that keeps the client's driver from being garbage-collected, and so keeps the client open.
+
+        It is set when the program drops a lock object while still holding the lock, whose lease must then go on being
+        renewed."""
         self.driver.check_event_loops = self._call_polled
         self._polled: dict[Callable[[], object], None] = {}
         self._is_polling = False
@@ -117,11 +129,14 @@ class Portal:
 
     @property
     def is_this_thread(self) -> bool:
-        """True in the thread of the event loop, which must not wait for itself. Destructors may run there."""
+        """True if called on the event loop's own thread, as a destructor may be.
+
+        That thread must not wait for itself.
+        """
         return self._thread == threading.get_ident()
 
     def post(self, call: Callable[[], object]) -> None:
-        """Have the thread call a function soon."""
+        """Have the client's thread call a function soon, without waiting for it."""
         self._scheduler.post(call)
 
     def run(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
@@ -141,7 +156,7 @@ class Portal:
         return outcome
 
     async def run_async(self, function: Callable[..., Coroutine[Any, Any, Outcome]], *arguments: Any) -> Outcome:
-        """Do the same as `run` for a task of the program's event loop, which goes on meanwhile."""
+        """Run a function on the client's event loop like `run`, but without blocking the program's own loop."""
         waiting = _Waiter()
         scope = Scope(self._scheduler)
         has_ended = current_loop().event()
@@ -172,10 +187,10 @@ class Portal:
         attempt_s: float = NEVER,
         check: Callable[[], object] | None = None,
     ) -> Call:
-        """Make a call as `Driver.call` does.
+        """Make a call as `Driver.call` does, and block until it is answered.
 
-        `check` is called right before it is sent, and raises if the call must not be sent. This does the same as `run`
-        with `Driver.call`, but needs no task. A single call takes a tenth less time.
+        `check` is called right before sending, and raises if the call must not be sent. This is equivalent to passing
+        `Driver.call` to `run`, but needs no task, which makes a single call a tenth faster.
         """
         waiting = _Waiter()
         attempt_s = min(attempt_s, attempt_timeout_s(timeout))
@@ -200,7 +215,10 @@ class Portal:
         return call
 
     def _wait(self, waiting: _Waiter, start: Callable[[], object], cancel: Callable[[], object]) -> None:
-        """Have the client's thread call `start`, and wait for the end. Any exception here makes it call `cancel`."""
+        """Have the client's thread call `start`, and block until `waiting` has a result.
+
+        If the wait is interrupted by an exception, such as `KeyboardInterrupt`, the client's thread calls `cancel`.
+        """
         try:
             self._start(waiting, start)
             while not self._wait_briefly(waiting):
@@ -214,11 +232,13 @@ class Portal:
 
     def _start(self, waiting: _Waiter, start: Callable[[], object]) -> None:
         if self.has_thread and not self._thread and self.is_running:
-            # Ctrl-C may have prevented an earlier start. Of several threads, one serves.
+            # Start the client's thread if it is not running yet, also if Ctrl-C interrupted an earlier attempt. Should
+            # several be started, only the one that acquires `_owner` runs the event loop.
             threads.start(self._run, name="coord client")
         self._scheduler.post(start)
-        # The thread looks for posted functions once more after its end was noted. It may also have sent a write
-        # and ended since the last line, and then only the call's own error tells the truth.
+        # If the client's thread has ended without answering, fail now. Checking after posting is enough, because the
+        # thread runs the posted functions once more after it is marked as ended. But if the call already has a result,
+        # keep that: the thread may have sent a write just before it ended, and only the call's own error says so.
         if not self.is_running and waiting.has_ended.locked():
             raise self._closed()
 
@@ -254,15 +274,16 @@ class Portal:
     def close_soon(self) -> None:
         """Close the client soon, without waiting for that."""
         if self.has_thread and self._owner.acquire(blocking=False):
-            # No call was made, so no thread has started, and none will.
+            # `_owner` was still free, so no thread has ever run the event loop. Now that we hold it, none will.
             self._has_ended.set()
             self._scheduler.close()
             return
         self.post(self._closing.set)
 
     def close_after_fork(self) -> None:
-        """Close what a forked process has inherited. The parent goes on."""
-        # The parent's thread may have been in the middle of anything. Nothing of it must be cleaned up here.
+        """In a forked child, close the inherited sockets without disturbing the parent, which keeps using them."""
+        # Keep this portal referenced forever. The parent's thread may have been in the middle of any operation at the
+        # fork, so its objects must not be finalized in the child.
         _PARENTS.append(self)
         with suppress(Exception):
             self.driver.abort_links()
@@ -320,7 +341,7 @@ class Portal:
             await self._closing.wait()
             if self.sessions is not None:
                 await self.sessions.close()
-            # All tasks are cancelled first. Otherwise one of them would replace the closed connections.
+            # Cancel all tasks before closing the connections. Otherwise the reconnect task would open new ones.
             nursery.cancel_scope.cancel()
             self.driver.close()
 
@@ -331,7 +352,8 @@ class Portal:
     def _closed(self) -> ClientClosed:
         if self._failure is None:
             return ClientClosed(_CLOSED)
-        # S19: the thread has not ended its calls one by one, so any of them may have sent a write.
+        # S19: the client's thread crashed without resolving its open calls, so any of them may have sent a write.
+        # Report the outcome as unknown.
         error = ClosedBeforeAnswer(f"the client failed: {self._failure!r}")
         error.__cause__ = self._failure
         return error

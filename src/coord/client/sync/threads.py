@@ -1,4 +1,7 @@
-"""Threads of the blocking client. They do not keep the program from ending."""
+"""Threads, locks and events for the blocking client that are safe against Ctrl-C, `fork` and interpreter exit.
+
+The threads are daemons, so they do not keep the program from ending.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +20,19 @@ from coord.runtime import forks
 _context: ContextVar[object] = ContextVar("context")
 _START_S_MAX: Final = 5.0
 _starting: set[threading.Thread] = set()
-"""The threads that were asked for, and do not run yet."""
+"""The threads whose start was requested, but that are not running yet."""
 
 
 def current_task() -> tuple[int, object]:
-    """Return who is asking for a lock: the thread, and what tells apart the requests that it serves.
+    """Identify the caller that asks for a lock: its thread, plus a token for its `contextvars` context.
 
-    1. A web framework runs the first half of a dependency in a thread of its pool. That takes a lock, and yields.
-    2. The same thread runs the dependency for the next request, which must wait, and not be refused as the holder.
+    The thread alone is not enough, because a pool thread serves many requests:
 
-    Such a pool gives each call its own context. The main thread is in no pool, so it is always one task.
+    1. A web framework runs the first half of a dependency in a thread of its pool. It takes a lock, and yields.
+    2. The same thread runs the dependency for the next request. That request must wait for the lock, and must not be
+       rejected as already holding it.
+
+    Such a pool gives each call its own context. The main thread is in no pool, so it always counts as one caller.
     """
     thread = threading.get_ident()
     if thread == threading.main_thread().ident:
@@ -37,7 +43,7 @@ def current_task() -> tuple[int, object]:
 
 
 def require_threads() -> None:
-    """Raise `RuntimeError` at the end of the interpreter, where a wait for another thread would never end."""
+    """Raise `RuntimeError` if the interpreter is shutting down, when waiting for another thread would hang forever."""
     if sys.is_finalizing():
         raise RuntimeError("the program is ending: no thread runs any more")
 
@@ -55,14 +61,14 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
         try:
             thread.start()
         except RuntimeError:
-            # Use this thread instead.
+            # The real thread could not be started, so do the work in this helper thread instead.
             _starting.discard(thread)
             work(*arguments)
         finally:
             _starting.discard(thread)
 
-    # If a signal handler raises while a thread starts, the thread stays half started. Signal handlers run only in the
-    # main thread, so another thread starts it.
+    # Start the thread from a low-level helper thread. If a signal handler raised during `Thread.start()`, the thread
+    # would be left half started, and signal handlers only run in the main thread.
     try:
         _starting.add(thread)
         _thread.start_new_thread(begin, ())
@@ -73,11 +79,11 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
 
 @atexit.register
 def await_starts() -> None:
-    """Keep the interpreter from ending while a thread starts. Debian 12's Python 3.11.2 would crash:
+    """Delay the interpreter's exit while a thread is starting. Otherwise Debian 12's Python 3.11.2 can crash:
 
-    1. Python makes the state of a new thread, and asks the system for the thread.
+    1. Python allocates the state of a new thread, and asks the operating system to create the thread.
     2. The program ends, and Python frees the states of all daemon threads.
-    3. The new thread gets a processor, and reads its state.
+    3. The new thread is scheduled, and reads its freed state.
     """
     forks.count()
     deadline = time.monotonic() + _START_S_MAX
@@ -90,17 +96,18 @@ forks.after_fork(_starting.clear)
 
 class _RLock(_thread.RLock):  # type: ignore[misc]
     def __enter__(self) -> bool:  # type: ignore[override]
-        # Python 3.14 runs signal handlers after it has called an `__enter__` in C, and before `with` protects the
-        # block. It runs none after unpacking, or after a function in Python. `__exit__` must stay the one in C.
+        # Keep Ctrl-C from leaking the lock. Python 3.14 runs signal handlers after calling an `__enter__` that is
+        # written in C, before `with` protects the block. It runs none after unpacking an iterator, or after a Python
+        # function returns, hence this odd way to call `acquire`. `__exit__` must remain the C implementation.
         (is_acquired,) = map(self.acquire, [True])
         return is_acquired
 
 
 class _LazyRLock:
-    """Stands for a lock, which is made at its first use.
+    """A proxy for a reentrant lock that is only created at its first use.
 
-    `gunicorn --preload` imports the program, forks, and only then lets gevent patch `threading`. To a lock from
-    before the patch, all green threads are one thread.
+    `gunicorn --preload` imports the program, forks, and only then lets gevent patch `threading`. A lock created before
+    the patch would treat all green threads as the same thread.
     """
 
     def __init__(self) -> None:
@@ -109,10 +116,11 @@ class _LazyRLock:
     def _real(self) -> Any:
         if not self._made:
             self._made.append(_new_rlock())
-        # Two threads may each have made one. Both use the first.
+        # Two threads may have raced to create a lock. Both use the first one in the list.
         return self._made[0]
 
-    # These are properties, so that `with` calls the real lock's methods, with no code between for Ctrl-C to interrupt.
+    # `__enter__` and `__exit__` are properties, so that `with` calls the real lock's methods directly. A wrapper method
+    # would add Python code in between, where Ctrl-C could strike and leave the lock held.
     __enter__ = property(lambda self: self._real().__enter__)
     __exit__ = property(lambda self: self._real().__exit__)
 
@@ -122,20 +130,20 @@ class _LazyRLock:
 
 def _new_rlock() -> threading.RLock:
     lock = threading.RLock()
-    # Green threads need the kind that their library has put in its place.
+    # If a library such as gevent has patched `threading.RLock`, keep its lock, which green threads need.
     return _RLock() if type(lock) is _thread.RLock else lock  # type: ignore[redundant-expr]
 
 
 def rlock() -> threading.RLock:
-    """Return a reentrant lock that `with` releases, wherever Ctrl-C comes."""
+    """Return a reentrant lock that a `with` block always releases, no matter when Ctrl-C arrives."""
     return cast("threading.RLock", _LazyRLock())
 
 
 class _Event(threading.Event):
-    """An event whose `set` never waits, so the client's thread may call it.
+    """An event whose `set` never blocks, so that the client's thread can safely call it.
 
-    Python's own event has a lock inside. A signal handler can interrupt the thread that holds this lock, Ctrl-C can
-    leave the lock taken, and so can a fork.
+    `threading.Event` uses an internal lock, on which `set` could hang: a signal handler may interrupt the thread that
+    holds it, and Ctrl-C or a fork may leave it locked.
     """
 
     def __init__(self) -> None:
@@ -162,5 +170,8 @@ class _Event(threading.Event):
 
 
 def event() -> threading.Event:
-    """Return an event that any thread can set without waiting. gevent's own is one already."""
+    """Return an event that any thread can set without blocking.
+
+    If gevent has patched `threading`, its event is used.
+    """
     return _Event() if threading.Event.__module__ == "threading" else threading.Event()

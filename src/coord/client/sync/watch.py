@@ -46,7 +46,7 @@ class BlockingWatch:
         self._state = state
         self._header = r.Header(0, 0, Revision(0), 0)
         self._watch: Watch | None = None
-        """What the client's thread serves; None until it is needed, also after a fork."""
+        """The underlying async watch on the client's thread; None until it is started, and again after a fork."""
         self._is_awaited = False
         self._is_closed = False
         self._if_forgotten: weakref.finalize[..., Any] | None = None
@@ -83,7 +83,10 @@ class BlockingWatch:
         return r.Header(known.cluster_id, known.member_id, revision, known.raft_term)
 
     def reset_after_fork(self) -> None:
-        """S21: the watch belongs to the parent, and so does a thread that was waiting."""
+        """In a forked child, forget the parent's watch and its waiting thread (S21).
+
+        The watch is recreated on its next use, from the first batch that was not consumed.
+        """
         if self._watch is not None:
             arrived = self._watch.arrived
             since = arrived[0].revision if arrived else self._watch.next_revision
@@ -97,7 +100,7 @@ class BlockingWatch:
             self._watch = self._calls.run(lambda driver: Watch(driver, self._state, timeout).__aenter__())
             self._if_forgotten = if_forgotten(self, _end_forgotten, self._calls, self._watch, forks.count())
 
-    begin = start  # its other name since 0.3
+    begin = start  # an alias, public since 0.3
 
     def next(self, timeout: float | None = None) -> r.Batch:
         """Return the next batch. Raises `TimeoutError` after `timeout` seconds; None waits forever."""
@@ -125,7 +128,8 @@ class BlockingWatch:
             self._is_awaited = False
         if not arrived:
             return None
-        # There is no call here during which a signal handler could raise, so no batch is lost.
+        # Use indexing and `del` instead of `popleft()`. Signal handlers can run after a function call, and if one
+        # raised there, the batch would be lost.
         batch = arrived[0]
         del arrived[0]
         return batch
@@ -150,7 +154,10 @@ class BlockingWatch:
 
 
 def _end_forgotten(calls: BlockingDriver, watch: Watch, fork_count: int) -> None:
-    """Otherwise the client would receive its events, and a node would count it against the user's limit, for good."""
+    """Close a watch that was garbage-collected without being closed, and warn about it.
+
+    Otherwise the client would receive its events forever, and the node would keep counting it against the user's limit.
+    """
     if fork_count == forks.count() and not calls.is_closed and watch._subscription.error is None:
         calls.post(partial(watch.close, ClientClosed(_CLOSED)))
         key = watch._subscription.state.key.decode(errors="backslashreplace")
