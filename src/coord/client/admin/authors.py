@@ -1,4 +1,4 @@
-"""The request for the authors of writes, and its response."""
+"""The request that asks which client made a given write (its "author"), and its response."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ class Author:
 
 @frozen
 class Silent:
-    """A member that gave no answer. `member` is its id, or 0 if the node that was asked cannot ask the others."""
+    """A member that did not answer the request for authors, and the reason.
+
+    `member` is its id, or 0 if the node that the client asked is too old to query the other members.
+    """
 
     member: int
     name: str
@@ -69,12 +72,12 @@ def request(writes: Sequence[tuple[bytes, int]], skipped: Iterable[int] = ()) ->
 
 
 def of_older_node(connection: Connection | None) -> AuthorsResponse:
-    """Return what stands for the answer of a node whose release does not know the request."""
+    """Return a substitute response, without any authors, for a node that is too old to support this request."""
     name = connection.hello.name if connection is not None and connection.hello is not None else "the node"
     return AuthorsResponse({}, [Silent(0, name, "it runs an older release, which cannot ask the other members")])
 
 
 def why_unknown(silent: Iterable[Silent]) -> str:
-    """Return the reason for an unknown author, as a clause."""
+    """Return a phrase that explains why the author of a write is unknown, for use within a message."""
     reasons = [f"{one.name} gave no answer, because {one.reason}" for one in silent]
     return "; ".join(reasons) or "no member has a record of it"

@@ -1,4 +1,4 @@
-"""The requests for the past of keys, and their responses."""
+"""The requests that read the history of keys or revert them, and their responses."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from coord.types import KeyValue, LeaseId, Revision
 
 @frozen
 class KeyVersion:
-    """One put or delete of a key. A delete has the value None, and 0 in the fields behind it.
+    """One put or delete of a key. For a delete, `value` is None, and `version`, `create_revision` and `lease` are 0.
 
-    `time_ms` is Unix time, good to a second, or None if it is not known. `version` is 1 for a put that created the key.
-    `author` is None if it was not asked for, or is not known.
+    `time_ms` is Unix time, accurate to a second, or None if it is not known. `version` is 1 for a put that created the
+    key. `author` is None if it was not asked for, or is not known.
     """
 
     revision: Revision
@@ -34,7 +34,7 @@ class KeyVersion:
 
 @frozen
 class HistoryResponse:
-    """Versions of a key, the newest first. If older ones follow, `next_revision` is where they begin, and else 0.
+    """A page of a key's versions, the newest first. `next_revision` is where the next page begins, or 0 at the end.
 
     `compact_revision` is 0 if the store was never compacted. Otherwise, earlier versions may be gone. If authors were
     asked for, `silent` names the members that gave no answer, each with the reason.
@@ -54,9 +54,10 @@ class HistoryResponse:
 
 @frozen
 class RevisionAtResponse:
-    """The store had a revision from `low` to `high` at a time. They differ if times there are unknown or disagree.
+    """The store's revision at the requested time, which lies between `low` and `high`.
 
-    Revisions below `compact_revision` cannot be read.
+    The two differ if the times of the revisions around then are unknown or inconsistent. Revisions below
+    `compact_revision` cannot be read.
     """
 
     header: Header
@@ -76,7 +77,10 @@ class KeyChange:
 
 @frozen
 class DiffResponse:
-    """Changes up to `to_revision`, in key order. If more can follow, `next_key` is where they begin, and else empty."""
+    """A page of the changes up to `to_revision`, in key order.
+
+    `next_key` starts the next page, or is empty at the end.
+    """
 
     header: Header
     changes: list[KeyChange]
@@ -96,7 +100,7 @@ def with_authors(page: HistoryResponse, found: AuthorsResponse) -> HistoryRespon
 
 
 def revision_at(time_ms: int) -> Request[RevisionAtResponse]:
-    """Find the revision of a time."""
+    """Ask which revision the store had at the Unix time `time_ms`."""
     arguments = [max(integer(time_ms), 0)]
     return Request(False, Method.REVISION_AT, arguments, lambda header, wire: RevisionAtResponse(header, *wire[:3]))
 
@@ -108,7 +112,7 @@ def diff(prefix: Key, from_revision: int, to_revision: int, start: bytes) -> Req
 
 
 def revert(prefix: Key, values: Mapping[bytes, bytes | None], unchanged_since: int) -> Request[Revision]:
-    """Put and delete keys below a prefix, unless one there was written after a revision."""
+    """Put and delete keys below a prefix atomically, unless any key there was changed after `unchanged_since`."""
     changes = [
         [key_bytes(key)] if value is None else [key_bytes(key), value_bytes(value)] for key, value in values.items()
     ]

@@ -44,7 +44,8 @@ class Incident:
 class IncidentsResponse:
     """Incidents, the oldest first. `more` is True if older ones were left out.
 
-    `silent` names the members that gave no events, each with the reason. `unseen` says what else is missing.
+    `silent` names the members that did not supply their log events, each with the reason. `unseen` describes other gaps
+    in what the events cover.
     """
 
     header: Header
@@ -61,7 +62,8 @@ def request(
     if bool(lock) + bool(service) + bool(key) > 1:
         raise ValueError("give only one of lock, service and key")
     arguments: list[Any] = [integer(limit), bool(with_evidence)]
-    # Nodes before 0.5 refuse the name, and those before 0.8 refuse its kind.
+    # Send the optional arguments only when they are needed. Nodes before 0.5 reject a request with a name, and nodes
+    # before 0.8 reject one that says what kind of name it is.
     if name := lock or service or key:
         arguments.append(key_bytes(name))
     if service or key:

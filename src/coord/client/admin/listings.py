@@ -16,7 +16,11 @@ from coord.types import UsageKind
 
 @frozen
 class ConnectionsResponse:
-    """`count` includes the connections behind the limit. `silent` names the members that gave no answer, and why."""
+    """The client connections of all members.
+
+    `count` is their total number, including those that the limit left out. `silent` names the members that gave no
+    answer, and why.
+    """
 
     header: Header
     connections: list[Connection]
@@ -26,7 +30,11 @@ class ConnectionsResponse:
 
 @frozen
 class Usage:
-    """The space of some keys. `keys` and `size_bytes` are what lives. A compaction would free the rest."""
+    """The space that a key or a group of keys uses.
+
+    `keys` and `size_bytes` cover the current data. `old_versions` and `history_bytes` cover the history, which a
+    compaction would free.
+    """
 
     name: bytes
     kind: UsageKind
@@ -38,7 +46,7 @@ class Usage:
 
 @frozen
 class DiskUsageResponse:
-    """The largest row comes first. `total` includes the `left_out` rows behind the limit."""
+    """Disk usage by prefix, the largest row first. `total` also covers the `left_out` rows that the limit cut off."""
 
     header: Header
     total: Usage
@@ -48,7 +56,10 @@ class DiskUsageResponse:
 
 @frozen
 class ListedKey:
-    """A key, or a folder. A folder has only `keys`, the number of all keys below it."""
+    """A key or a folder in a listing.
+
+    For a folder, the only figure that is set is `keys`, the number of keys below it.
+    """
 
     name: bytes
     is_folder: bool
@@ -60,7 +71,7 @@ class ListedKey:
 
 @frozen
 class KeyListResponse:
-    """One page. `next` is the `start` of the next one, or empty at the end."""
+    """One page of a key listing. Pass `next` as `start` to get the following page; it is empty on the last one."""
 
     header: Header
     items: list[ListedKey]
@@ -89,7 +100,7 @@ def disk_usage(prefix: Key, depth: int, limit: int, serializable: bool) -> Reque
 
 
 def key_list(prefix: Key, start: Key, limit: int, search: Key, serializable: bool) -> Request[KeyListResponse]:
-    """Ask for one page of a level of the tree, or of a search."""
+    """Ask for one page of the keys and folders directly below `prefix`, or of the keys that match `search`."""
 
     def parse(header: Header, wire: Any) -> KeyListResponse:
         return KeyListResponse(header, [ListedKey(*row[:6]) for row in wire[0]], wire[1])

@@ -17,12 +17,17 @@ from coord.protocol.ops import Method
 from coord.types import Holder, LeaseId
 
 _LOCKS_OF_A_NAME: Final = 2
-"""A plain lock and a read-write lock. A list is sorted by name, so both come before all longer names."""
+"""At most two locks can share a name: a plain lock and a read-write lock.
+
+Listings are sorted by name, so a listing by prefix with this limit includes all locks with exactly that name."""
 
 
 @frozen
 class LeaseStatus:
-    """A lease with the whole seconds that it has left. `holder` is None if it was granted before cluster version 3."""
+    """A lease with its remaining TTL in whole seconds.
+
+    `holder` is the client that the lease was granted to. It is None for a lease granted before cluster version 3.
+    """
 
     id: LeaseId
     ttl_s: int
@@ -45,9 +50,13 @@ class LockRequest:
     mode: str
     """`read` or `write` in a read-write lock, and otherwise empty."""
     behind: bytes = b""
-    """For a waiter that only etcd's rule holds back: an older key below the name, if the user may read it."""
+    """For a waiter that is blocked only because etcd's locks wait for any older key below the name: that older key.
+
+    It is empty for other waiters, and if the user may not read the key."""
     may_hold: bool = False
-    """True for such a waiter if its kind of client is not known. A client of coord would hold the lock."""
+    """True if this apparent waiter may in fact hold the lock, because it is unknown which kind of client it is.
+
+    An etcd client would wait for the older key in `behind`, whereas a coord client ignores that key."""
 
 
 @frozen
@@ -75,7 +84,9 @@ class LocksResponse:
     more: bool
     now_ms: int
     restored_ms: int = 0
-    """When the cluster was last restored, recovered or resumed, or 0. It lies far ahead if a clock was wrong."""
+    """The Unix time at which the cluster was last restored, recovered or resumed, or 0 if it never was.
+
+    It can lie far in the future if a clock was wrong at the time."""
 
     def __bool__(self) -> bool:
         return bool(self.locks) or true_with_warning("test `.locks`")
@@ -118,8 +129,9 @@ def holder(name: Key) -> Request[LockRequest | None]:
     exact = key_bytes(name)
 
     def oldest(header: Header, wire: Any) -> LockRequest | None:
-        # S25: the oldest contender holds. A list can show it as a waiter behind an older lock `name/sub`, because the
-        # node only guesses whether it follows etcd's rule. Either way, nobody else can take the lock.
+        # S25: the oldest contender is the holder, even if it is listed as a waiter. The node lists it that way if there
+        # is an older lock `name/sub` and the node guesses that it is an etcd client, which would wait for that lock.
+        # Either way, nobody else can take this lock.
         named = [lock for lock in _locks(header, wire).locks if lock.name == exact]
         contenders = [one for lock in named for one in (*lock.holders, *lock.waiters)]
         return min(contenders, key=lambda one: one.fence, default=None)
@@ -128,7 +140,7 @@ def holder(name: Key) -> Request[LockRequest | None]:
 
 
 def break_lock(holder: LockRequest) -> Request[LeaseRevokeResponse]:
-    """Revoke a holder's lease, if its key still has this fence (S27)."""
+    """Revoke a holder's lease, but only if the holder's lock key still has the same create revision (S27)."""
     return evolve(lease_revoke(holder.lease.id), fence=KeyFence(holder.key, holder.fence))
 
 

@@ -17,7 +17,10 @@ def _by_name(pairs: Any) -> dict[str, int]:
 
 @frozen
 class MemberOverview:
-    """A member, as the node that was asked sees it. None stands for a number that is not known, or not allowed."""
+    """The state of one member, as seen by the node that answered.
+
+    A figure is None if it is unknown or hidden from the user.
+    """
 
     id: int
     name: str
@@ -26,28 +29,30 @@ class MemberOverview:
     """`leader`, `follower`, `candidate`, `learner` or `unknown`."""
     is_reachable: bool
     problem: str
-    """Such as "does not answer". It is empty if the member does its part."""
+    """What is wrong with the member, such as "does not answer"; empty if it is healthy."""
     detail: str
-    """Why it gave no numbers, or why it is not ready."""
+    """Why the member reported no figures, or why it is not ready."""
     lag: int | None
-    """Committed entries that it has not applied."""
+    """The number of committed log entries that the member has not applied yet."""
     sync_us: int | None
-    """The mean time of its latest syncs of the log."""
+    """The mean duration of the member's recent syncs of its write-ahead log, in microseconds."""
     requests_per_s: int | None
     size_bytes: int | None
     quota_bytes: int | None
     release: str | None
     quorum_round_trip_us: int | None = None
-    """Its least recent round trip to its nearest quorum. Each write would wait so long if this member led."""
+    """The shortest recently measured round trip from this member to its nearest quorum.
+
+    Each write would wait this long if this member were the leader."""
     round_trips_us: dict[str, int] = field(factory=dict, converter=_by_name)
-    """Its least recent round trip to each member with which it has a link, by name."""
+    """The shortest recently measured round trip from this member to each connected member, by name."""
 
 
 @frozen
 class Series:
-    """The last 15 minutes, with the oldest value first. None stands for a step without a value.
+    """Time series of the last 15 minutes, with the oldest value first. None stands for a step without a value.
 
-    Requests are summed over the members. The others are those of the worst member.
+    The request rate is summed over the members. The other series show the worst member at each step.
     """
 
     step_s: int
@@ -59,7 +64,7 @@ class Series:
 
 @frozen
 class OverviewResponse:
-    """How the cluster is, as the member `node` sees it."""
+    """The health of the cluster, as the member `node` sees it."""
 
     header: Header
     state: str
@@ -71,18 +76,18 @@ class OverviewResponse:
     node: str
     members: list[MemberOverview]
     alarms: list[tuple[str, str]]
-    """Each with the name of its member first."""
+    """The active alarms, as pairs of member name and alarm."""
     warnings: list[tuple[str, str]]
-    """Each with the name of its member first: certificates that expire, backups that fail."""
+    """Warnings such as expiring certificates and failing backups, as pairs of member name and text."""
     backup_age_s: int | None
     """The age of the newest scheduled backup of any member."""
     requests_per_s: int | None
-    """None without the role `root`."""
+    """The request rate of the whole cluster; None if the user lacks the role `root`."""
     series: Series | None
 
 
 def request(with_series: bool) -> Request[OverviewResponse]:
-    """Ask one node how all members are."""
+    """Ask one node for the health of all members."""
     return Request(False, Method.OVERVIEW, [bool(with_series)], _response)
 
 

@@ -14,9 +14,10 @@ from coord.protocol.ops import Method, Op
 
 @frozen
 class Quota:
-    """The current keys below a prefix, their bytes with those of their values, and the limits. None is no limit.
+    """The quota of a prefix: the current number and size of its keys, and their limits. None means no limit.
 
-    While `is_counting`, the quota is new, and its use lacks some of the keys that exist.
+    `size_bytes` counts keys and values. While `is_counting` is True, the quota is new and the existing keys are still
+    being counted, so the usage is too low.
     """
 
     prefix: bytes

@@ -1,4 +1,4 @@
-"""The responses to calls that inspect or administer a cluster. Import them from `responses.py`."""
+"""The responses to calls that inspect or administer a cluster. Import them from `client/responses.py`."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ class LeaseTimeToLiveResponse:
 
 @frozen
 class SnapshotResponse:
-    """A chunk of a backup. It is empty if the node has not made it yet: ask again.
+    """A chunk of a backup. If `piece` is empty, the node has not produced the chunk yet: ask again.
 
-    `size` is that of the whole file. It is 0 at first, then an estimate, and exact with the last chunk.
+    `size` is the size of the whole file. It is 0 at first, then an estimate, and exact with the last chunk.
     """
 
     header: Header
@@ -105,7 +105,7 @@ class ClusterVersionResponse:
 
 @frozen
 class MemberAddResponse:
-    """`member` is the new member, which is always a learner at first; `members` are all members."""
+    """The answer to adding a member. `member` is the new one, always a learner at first; `members` lists all."""
 
     header: Header
     member: Member
@@ -114,7 +114,7 @@ class MemberAddResponse:
 
 @frozen
 class MemberRemoveResponse:
-    """`members` are the remaining members."""
+    """The answer to removing members. `members` lists the remaining ones."""
 
     header: Header
     members: list[Member]
@@ -122,7 +122,7 @@ class MemberRemoveResponse:
 
 @frozen
 class MemberUpdateResponse:
-    """`members` are all members."""
+    """The answer to changing a member's peer URLs. `members` lists all members."""
 
     header: Header
     members: list[Member]
@@ -130,7 +130,7 @@ class MemberUpdateResponse:
 
 @frozen
 class MemberPromoteResponse:
-    """`members` are all members."""
+    """The answer to promoting a learner. `members` lists all members."""
 
     header: Header
     members: list[Member]
@@ -138,7 +138,7 @@ class MemberPromoteResponse:
 
 @frozen
 class MoveLeaderResponse:
-    """`leader_id` is the new leader."""
+    """The answer to a leadership transfer. `leader_id` is the new leader."""
 
     header: Header
     leader_id: int
@@ -175,7 +175,7 @@ class AlarmResponse:
 
 @frozen
 class AuthResponse:
-    """The change of users or roles is in force."""
+    """Confirms that a change to users, roles or authentication has taken effect."""
 
     header: Header
 
@@ -194,24 +194,30 @@ class AuthStatusResponse:
 
 @frozen
 class ConnectedClient:
-    """The connections of a program from one address. With 0 `connections`, the last one ended `left_s` seconds ago."""
+    """The connections of one program from one address.
+
+    If `connections` is 0, the program has disconnected, and its last connection ended `left_s` seconds ago.
+    """
 
     user: str
-    """Empty if it named none."""
+    """The user name that the client presented; empty if it presented none."""
     address: str
     program: str
-    """The `name` that it gave to `connect`; `gRPC` or `JSON` for etcd's clients."""
+    """The `name` that the program passed to `connect`; `gRPC` or `JSON` for etcd's clients."""
     connections: int
     left_s: int
     is_known: bool
-    """True if there is such a user."""
+    """True if `user` is the name of a user that exists in the cluster."""
     is_password_old: bool
-    """It logged in with a password that `keep_old` has kept."""
+    """True if the client logged in with the user's previous password, which `keep_old` has kept valid."""
 
 
 @frozen
 class ClientListResponse:
-    """The clients of one member. `has_old_password` says whether the user that was asked for has one."""
+    """The clients of one member.
+
+    `has_old_password` says whether the requested user still has a previous password that `keep_old` keeps valid.
+    """
 
     header: Header
     has_old_password: bool
@@ -237,7 +243,7 @@ class Permission:
 
 @frozen
 class RoleResponse:
-    """The permissions of a role, in the order of the keys. `root` needs none."""
+    """The permissions of a role, sorted by key. The role `root` needs none, because it may do everything."""
 
     header: Header
     permissions: list[Permission]
@@ -261,7 +267,10 @@ class Health:
 
 
 def why_not_current(status: StatusResponse) -> str:
-    """Return why a member does not keep up, or "". With a hung disk, it may still answer reads for a while (S43)."""
+    """Return the error in a member's status which says that it lags behind the cluster, or "" if there is none.
+
+    A successful read does not rule that out: a member with a hung disk may still answer reads for a while (S43).
+    """
     return next((text for text in status.errors if text.startswith(not_current("").text)), "")
 
 

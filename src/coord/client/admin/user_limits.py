@@ -1,4 +1,4 @@
-"""The requests for limits of users, for their leases and for closing their connections, and the responses."""
+"""The requests that set and show per-user limits, list a user's leases and close connections, and their responses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from coord.protocol.user_limits import KEEP, LimitUse
 
 @frozen
 class LimitUseResponse:
-    """The limit that is nearest to its use comes first. `silent` names the members that gave no answer, and why."""
+    """Users' limits with their current usage, starting with the limit that is closest to being reached.
+
+    `silent` names the members that gave no answer, and why.
+    """
 
     header: Header
     limits: list[LimitUse]
@@ -24,7 +27,10 @@ class LimitUseResponse:
 
 @frozen
 class CloseClientsResponse:
-    """`silent` names the members that gave no answer, and why. Their connections may still be open."""
+    """The answer to `close_clients`: `closed` is the number of connections that were closed.
+
+    `silent` names the members that gave no answer, and why. Connections to those members may still be open.
+    """
 
     header: Header
     closed: int
@@ -33,7 +39,7 @@ class CloseClientsResponse:
 
 @frozen
 class UserLeasesResponse:
-    """At most 1000 of a user's `count` leases."""
+    """The leases of a user. `leases` has at most 1000 ids, and `count` is the total number."""
 
     header: Header
     leases: list[int]
@@ -41,14 +47,14 @@ class UserLeasesResponse:
 
 
 def user_limit(name: str, *limits: int | None) -> Request[AuthResponse]:
-    """Change the limits of a user, in the order of `Limits`. None keeps one."""
+    """Change the limits of a user, given in the order of the fields of `Limits`. None leaves a limit unchanged."""
     if any(limit is not None and integer(limit) < 0 for limit in limits):
         raise ValueError("a limit cannot be negative: 0 removes it, and None keeps it")
     return auth_change(Op.USER_LIMIT, name, *(KEEP if limit is None else integer(limit) for limit in limits))
 
 
 def limit_use(name: str) -> Request[LimitUseResponse]:
-    """Ask one node for the use of limits at all members."""
+    """Ask one node how much of their limits users are consuming across all members."""
 
     def parse(header: Header, wire: Any) -> LimitUseResponse:
         found = [LimitUse(*row[: len(LimitUse._fields)]) for row in wire[0]]

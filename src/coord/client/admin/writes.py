@@ -32,9 +32,10 @@ class WrittenKey:
 
 @frozen
 class Write:
-    """What one revision did within the interval. `keys` may have fewer than `puts + deletes`.
+    """The changes that one revision made within the key range. `keys` may list fewer keys than `puts + deletes`.
 
-    Below the compacted revision, a write has only those of its keys that nobody had changed again by then.
+    For a revision below the compacted one, only those keys remain that had not been changed again by the time of the
+    compaction.
     """
 
     revision: Revision
@@ -46,7 +47,10 @@ class Write:
 
 @frozen
 class Writes:
-    """All writes above the revision `older`, up to `until`, the newest first. `older` is 0 if no older ones follow."""
+    """A page with all writes after the revision `older`, up to `until`, the newest first.
+
+    `older` is 0 on the last page.
+    """
 
     writes: list[Write]
     until: Revision
@@ -73,7 +77,8 @@ class Query:
 def newest_writes(query: Query) -> Steps[Writes]:
     """Read one page of writes. For the next page, ask again with the answer's `older` as `until`.
 
-    A node searches only some tens of thousands of keys for each request. So this may make many, and merges the answers.
+    A node searches only some tens of thousands of keys per request, so this may send many requests and merge the
+    answers.
     """
     found: dict[int, Write] = {}
     older = 0
@@ -81,7 +86,8 @@ def newest_writes(query: Query) -> Steps[Writes]:
         part, next_key = yield from ask_once(_request(query))
         for write in part.writes:
             found[write.revision] = _joined(found.get(write.revision), write, query.keys_max)
-        # What any part has left out is incomplete in the whole, and so is everything before that.
+        # Each request covers only part of the keys. If any of them omitted a revision, the merged result is incomplete
+        # for that revision and all older ones, so drop those. Also drop the writes beyond the limit.
         older = max([older, part.older, *sorted(found, reverse=True)[query.limit :][:1]])
         found = {revision: write for revision, write in found.items() if revision > older}
         if not next_key:
@@ -117,7 +123,7 @@ def _written_key(record: list[Any], previous: list[Any] | None) -> WrittenKey:
 
 @define
 class AuthorSearch:
-    """Finds the authors for one command. A member that has given no answer is not asked again, or waited for."""
+    """Looks up who made writes, for one run of a command. A member that failed to answer once is skipped afterwards."""
 
     silent: list[Silent] = field(factory=list)
 
@@ -143,5 +149,5 @@ class AuthorSearch:
 
     @property
     def why_unknown(self) -> str:
-        """The reason for an unknown author, as a clause."""
+        """A phrase that explains why an author was not found, for use within a message."""
         return authors.why_unknown(self.silent)

@@ -1,7 +1,8 @@
-"""Which queues and jobs a cluster has. Pure. `ui/page/catalog.js` reads the same keys.
+"""Declares and lists the queues and jobs in a cluster. Pure. `ui/page/catalog.js` reads the same keys.
 
-Each is declared by an empty key, its marker, and nothing is inferred from how other keys look. A marker lies
-among the keys of its user. So permissions decide who sees it, and it keeps its meaning under another prefix.
+Each queue or job is declared by a key with an empty value, its marker. Nothing is inferred from how other keys look. A
+marker is stored next to the keys that it describes, so the usual permissions decide who sees it, and it stays valid
+when the keys are copied under another prefix.
 """
 
 from __future__ import annotations
@@ -42,10 +43,11 @@ _QUEUE_MARKER: Final = MARKER + b"queue"
 _JOB_MARKER: Final = MARKER + b"job"
 _JOB_FOLDER: Final = b"/once/"
 _QUEUE_KEY: Final = re.compile(rb"(records/)?[0-9a-f]{16}\Z|held/|waiting/|set-aside/")
-"""What follows the prefix of a queue in its own keys. A program may keep others there."""
+"""Matches what follows a queue's prefix in the queue's own keys. A program may store unrelated keys under that
+prefix."""
 _PAGE: Final = 1000
 _Read = Callable[[Request[Any]], Steps[Any]]
-"""Reads, in the way that the caller has through an outage."""
+"""A function that performs one read. The caller supplies it, and so decides how to retry during an outage."""
 
 
 @frozen(order=True)
@@ -57,11 +59,11 @@ class Entry:
 
     @property
     def prefix(self) -> bytes:
-        """The prefix of its keys."""
+        """The prefix under which the keys of this queue or job are stored."""
         return self.name + (_JOB_FOLDER if self.kind == JOB else b"/")
 
     def has(self, key: bytes) -> bool:
-        """Return True if a key with its prefix is its own."""
+        """Return whether `key`, which must start with this entry's prefix, belongs to this queue or job."""
         return self.kind == JOB or _QUEUE_KEY.match(key, len(self.name) + 1) is not None
 
 
@@ -79,7 +81,7 @@ class Catalog:
         return sorted({one.name for one in self.markers.values() if one.kind == kind})
 
     def owner_of(self, key: bytes) -> Entry | None:
-        """Return the queue or job that a key belongs to. Of nested ones, that is the outermost."""
+        """Return the queue or job that a key belongs to, or None. If their prefixes are nested, the outermost wins."""
         end = 0
         while self._by_prefix and (end := key.find(b"/", end) + 1):
             if (entry := self._by_prefix.get(key[:end])) and entry.has(key):
@@ -88,12 +90,14 @@ class Catalog:
 
 
 def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
-    """Make a queue known. Return False if another try is worth it at once.
+    """Write the marker key that lists a queue in the catalog. Return False if this failed and should be retried soon.
 
-    Its marker lies beside the prefix, because etcd's lock of the same name would wait for a key below it for ever.
+    The marker is preferably stored next to the queue's prefix rather than under it, because an etcd lock with the same
+    name would wait forever for any key under the prefix.
     """
     below = prefix + _QUEUE_MARKER
-    # Without this look, a user of a certificate who may write only there would be refused again and again.
+    # First look for an existing marker under the prefix. Otherwise a user who logs in by certificate, and may only
+    # write under the prefix, would try the outer marker and be refused every time.
     with suppress(PermissionDenied):
         if (yield from ask(_count(below))).count:
             return True
@@ -103,26 +107,32 @@ def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
 
 
 def declare_job(prefix: bytes, ask: _Read, fence: Fence | None = None) -> Steps[bool]:
-    """Make a job known. With a fence, that works in a full store or prefix too."""
+    """Write the marker key that lists a job in the catalog.
+
+    With a `fence`, the write is accepted even if the store or the prefix's quota is full.
+    """
     return _declare([prefix + _JOB_MARKER], ask, fence)
 
 
 def index_job(name: str, user: str, ask: _Read) -> Steps[None]:
-    """Let `coord runs` of 0.4 find a job too."""
+    """Add a job to the index key range of release 0.4, so that its `coord runs` command finds the job too."""
     if (yield from _may_use(user, key := JOB_INDEX + name.encode(), ask)):
         yield from _declare([key], ask)
 
 
 def read(declared_until: int | None = None) -> Steps[Catalog]:
-    """Return the catalog. With `declared_until`, it lacks what was declared after that revision."""
+    """Read the catalog of queues and jobs. With `declared_until`, omit those declared after that revision."""
     found = yield from _markers()
     found += yield from _indexed_jobs({entry.name for _, entry, _ in found if entry.kind == JOB})
     return Catalog({key: entry for key, entry, at in found if declared_until is None or at <= declared_until})
 
 
 def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
-    """Return False if a user is known to lack a permission for a key. To try it would make the node warn."""
-    with suppress(PermissionDenied, FailedPrecondition):  # its roles may change meanwhile
+    """Return False if the user's roles are known not to allow both reading and writing `key`.
+
+    This is checked in advance, because a denied request would make the node log a warning.
+    """
+    with suppress(PermissionDenied, FailedPrecondition):  # the user's roles may change during the check
         if user and (yield from ask(requests.auth_status())).enabled:
             roles = (yield from ask(requests.names(Method.USER_GET, user))).names
             if "root" in roles:
@@ -138,13 +148,17 @@ def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
 
 
 def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -> Steps[bool]:
-    """Write the first marker that the user may write, unless it exists. Work goes on without one."""
+    """Create the first of `markers` that the user has permission for, unless it exists already.
+
+    A failure is not an error, because queues and jobs work without a marker. Returns False if a retry may soon succeed.
+    """
     for key in markers:
         with suppress(PermissionDenied):
             if (yield from ask(_count(key))).count:
                 return True
             try:
-                # Not by `ask`, which may wait until a full store has space again.
+                # Call the cluster directly instead of through `ask`, which might keep retrying until a full store has
+                # space again.
                 yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], [], fence=fence))
             except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
                 return isinstance(error, ResourceExhausted) and error.kind in (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED)
@@ -155,7 +169,8 @@ def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -
 def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
     found = []
     start = b""
-    # A node that cannot search is older than all jobs, and than `revert`.
+    # A node too old to search for keys predates jobs and the `revert` command, so finding no markers there is
+    # acceptable.
     with suppress(Unimplemented):
         while True:
             page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, False))).answer
@@ -173,7 +188,11 @@ def _declared_by(key: bytes) -> Iterator[Entry]:
 
 
 def _indexed_jobs(declared: set[bytes]) -> Steps[list[tuple[bytes, Entry, int]]]:
-    """Return the jobs in the index of 0.4. Anybody may have keys below that prefix, so a job needs a marker or runs."""
+    """Return the jobs that are listed in the index that release 0.4 keeps under `once/`.
+
+    Any program may have its own keys under that prefix, so an entry only counts if the job also has a marker or
+    recorded runs.
+    """
     found: list[tuple[bytes, Entry, int]] = []
     start = JOB_INDEX
     options: RangeOptions = {"range_end": prefix_end(JOB_INDEX), "limit": _PAGE}

@@ -1,4 +1,4 @@
-"""Whether a job is well. Pure. `ui/views/runs.js` judges alike."""
+"""Determines whether a job is failing or overdue. Pure. `ui/views/runs.js` implements the same rules."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from coord.client.txn import Key
 
 @frozen
 class JobStatus:
-    """The last runs of a job, the newest first. Only a periodic job has `due`."""
+    """The last runs of a job, the newest first, and when the next is `due`, which is None unless it is periodic."""
 
     runs: list[RunRecord]
     due: Due | None
@@ -29,7 +29,8 @@ class JobStatus:
         """Return True if a run should have begun by now."""
         if self.due is None or not self.runs:
             return False
-        # A caller of 0.4 records its run, but not when the next one is due.
+        # A client of release 0.4 records its run, but does not update `due`. So postpone the deadline by however much
+        # later the latest run began than the run that wrote `due`.
         return now_ms > self.due.overdue_ms + max(0, self.runs[0].began_ms - self.due.written_ms)
 
 
@@ -39,7 +40,10 @@ def status_of(name: Key) -> Steps[JobStatus]:
 
 
 def status_or_error(name: bytes) -> Steps[JobStatus | ValueError]:
-    """Return the status of a job, or what is wrong with it. One broken job must not hide the others."""
+    """Return the status of a job, or the `ValueError` if its records are invalid.
+
+    The error is returned instead of raised, so that one broken job does not hide the others in a listing.
+    """
     try:
         return (yield from status_of(os.fsdecode(name)))
     except ValueError as error:
@@ -47,6 +51,6 @@ def status_or_error(name: bytes) -> Steps[JobStatus | ValueError]:
 
 
 def status_of_all() -> Steps[dict[bytes, JobStatus | ValueError]]:
-    """Return that for each job that the user may read."""
+    """Return the status of each job that the user may read, or the error if its records are invalid."""
     names = (yield from catalog.read()).names(catalog.JOB)
     return (yield from together({name: status_or_error(name) for name in names}))

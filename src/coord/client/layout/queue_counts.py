@@ -1,4 +1,4 @@
-"""Counts the items of a queue. Pure. `ui/views/queues.js` counts alike."""
+"""Counts the items of a queue by state. Pure. `ui/views/queues.js` implements the same counting."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class QueueCounts:
     """How many items a queue has, at one revision; made by `Queue.counts`."""
 
     waiting: int
-    """Those that a worker could take now."""
+    """The number of items that a worker could take now."""
     delayed: int
     running: int
     set_aside: int
@@ -51,7 +51,10 @@ class QueueCounts:
 
 
 def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
-    """Count a queue at a Unix time."""
+    """Count the items of the queue under `prefix`.
+
+    `now_s` is the Unix time that decides which delayed items are due.
+    """
     due_end = prefix + delayed_id(now_s)
     delayed_end = prefix + delayed_id(now_s + DELAY_S_MAX + 1)
     gets = [
@@ -74,7 +77,11 @@ def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
 
 
 def _read_with_waiting(prefix: bytes, gets: list[Operation]) -> Steps[list[RangeResponse]]:
-    """Read `gets`, and the oldest key of each interval of waiting items. A foreign one would hide their age."""
+    """Run `gets` in one transaction with reads of the oldest key in each key range that holds waiting items.
+
+    If such an oldest key is not an item of this queue, it would hide the age of the real items, so the read is repeated
+    without that key.
+    """
     foreign: set[bytes] = set()
     for _ in range(_FOREIGN_READS_MAX):
         oldest = [get_oldest(*one, 1, keys_only=True) for one in waiting_intervals(prefix, foreign)]
@@ -87,7 +94,11 @@ def _read_with_waiting(prefix: bytes, gets: list[Operation]) -> Steps[list[Range
 
 
 def _written_at(kv: KeyValue) -> Steps[float | None]:
-    """The cluster knows the time until a compaction. After that there is only the producer's clock, in the id."""
+    """Return the Unix time at which an item was written, or None if that is unknown.
+
+    The cluster knows the time until the revision is compacted. After that, the only source is the producer's clock,
+    which is encoded in the item's id.
+    """
     with suppress(Compacted, Unimplemented):
         for version in (yield from ask_once(history.history(kv.key, kv.mod_revision, 1))).versions:
             if version.time_ms:

@@ -1,10 +1,11 @@
-"""The keys of a queue. Pure.
+"""The layout of a queue's keys. Pure.
 
-An item is a key `name/ID` without a lease, where `ID` has 16 hex digits. Create revisions give the order. A claim moves
-the item below `name/held/`, where no `get` of 0.3 takes it.
+An item is a key `name/ID` without a lease, where `ID` has 16 hex digits. Items are ordered by their create revisions. A
+worker that claims an item moves it below `name/held/`, where the `get` of release 0.3 does not take it.
 
-Older releases find items only in these two places. So a delayed item stays among the waiting ones, under an id that
-begins with `ffff` and says when it is due. They take it early, and this release skips all such items at no cost.
+Older releases look for items only in these two places. A delayed item therefore stays among the waiting ones, under an
+id that begins with `ffff` and encodes when it is due. Older releases take such an item early, whereas this release
+skips all of them at no cost.
 """
 
 from __future__ import annotations
@@ -31,49 +32,61 @@ SET_ASIDE: Final = b"set-aside/"
 FIRST: Final = b"0"
 DELAYED: Final = b"ffff"
 END: Final = b"ffffg"
-"""Ids lie between `FIRST` and this. Those of delayed items begin at `DELAYED`."""
+"""The upper bound of item ids, which sort between `FIRST` and this. The ids of delayed items start at `DELAYED`."""
 
 DELAY_S_MAX: Final = 30 * 86_400
 ERROR_BYTES_MAX: Final = 300
 STOPS_MAX: Final = 3
-"""An item that was handed back so often lets the others go first. A timeout around its work may cancel it for ever."""
+"""Once an item has been handed back unfinished this many times in a row, it is delayed so that others go first.
+
+Otherwise an item whose work is always cancelled by a timeout could block the queue forever."""
 _ID: Final = re.compile(rb"[0-9a-f]{16}")
 _ID_DIGITS: Final = 16
 _BEYOND_ID: Final = re.compile(rb"[0-9a-f]{0,15}[^0-9a-f]|.{17}", re.DOTALL)
-"""The shortest beginning of a name that no id has."""
+"""Matches the shortest prefix of a key's name which proves that the name is not an item id (16 hex digits)."""
 _INTERVALS_MAX: Final = 16
 _TIMED: Final = b"c0d"
-"""Ends an id that begins with the time of its put. Older releases draw all digits at random."""
+"""The suffix that marks an item id as starting with the time of its put. Older releases use fully random ids."""
 _TICKS_PER_S: Final = 2**16
 
 
 @frozen
 class Record:
-    """What is stored beside an item once it was claimed, delayed or set aside (S50)."""
+    """The retry state that is stored next to an item once it has been claimed, delayed or set aside (S50)."""
 
     first_id: str
-    """A delay changes the item's id. This one stays, and names its owner's key."""
+    """The item's original id. Delaying an item changes its id, so the key of the item's owner is named after this
+    one."""
     attempts: int = 0
     error: str = ""
-    """How the last attempt has ended."""
+    """The error with which the last attempt to process the item failed; empty if there was none."""
     is_lost: bool = False
-    """True if its worker has not ended the last attempt."""
+    """True if the worker of the last attempt never reported an outcome, for example because it crashed.
+
+    It is set when the item is claimed, and cleared when the worker reports a failure."""
     version: int = 0
-    """Of the held item. A worker of 0.4 writes no record, so each later version is one of its attempts."""
+    """The key version of the held item that this record accounts for.
+
+    A worker of release 0.4 rewrites the item but not the record, so each higher version counts as one more attempt."""
     delay_s: float = 0.0
     stops: int = 0
-    """How many claims in a row have handed it back."""
+    """How many times in a row a worker has handed the item back unfinished, without reporting a failure."""
     overruns: int = 0
-    """How often its work has outlasted the grace period of a stop. 0.5 neither writes nor keeps this."""
+    """How many times work on this item has outlasted the grace period of a stopping worker.
+
+    Release 0.5 does not write this field, and drops it when it rewrites the record."""
 
     def encode(self) -> bytes:
-        """Return it as JSON."""
+        """Return the record as JSON."""
         stored = {name: value for name, value in asdict(self).items() if value or name != "overruns"}
         return json.dumps(stored, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def record_of(item_id: bytes, *stored: KeyValue) -> Record:
-    """Return the first stored record. One that is missing or damaged counts as new, so that it blocks nothing."""
+    """Decode an item's record from the first of `stored`.
+
+    If it is missing or damaged, return a fresh record, so that a bad record never blocks the queue.
+    """
     new = Record(item_id.decode())
     try:
         found = {"overruns": 0} | json.loads(stored[0].value)
@@ -90,7 +103,10 @@ def is_id(text: bytes) -> bool:
 
 
 def is_item(kv: KeyValue, prefix: bytes) -> bool:
-    """Return whether a key is `prefix` and an id. The contenders of a lock can look the same, but have a lease."""
+    """Return whether a key is a queue item: `prefix` followed by an id, and without a lease.
+
+    The keys of a lock's contenders can look the same, but they have a lease.
+    """
     return not kv.lease and is_id(kv.key[len(prefix) :])
 
 
@@ -100,7 +116,10 @@ def id_of(kv: KeyValue) -> bytes:
 
 
 def timed_id(time_us: int) -> bytes:
-    """Return the id of an item that is put at a Unix time. Copies keep no create revisions, but the order of keys."""
+    """Return the id for an item that is put at the Unix time `time_us`, so that ids sort by time.
+
+    This preserves the queue's order in a copy of its keys, which does not keep the create revisions.
+    """
     return b"%013x%s" % (time_us % 2**52, _TIMED)
 
 
@@ -120,27 +139,31 @@ def due_time_s(item_id: bytes) -> float:
 
 
 def is_unused(prefix: bytes, item_id: bytes, but: bytes = b"") -> list[Compare]:
-    """Return the conditions for a new id. A worker of 0.4 moves an item without looking at what it overwrites."""
+    """Return the compares that check that no waiting, held or set-aside item has this id, ignoring the key `but`.
+
+    All three places are checked, because a worker of release 0.4 moves an item without checking what it overwrites.
+    """
     keys = (prefix + place + item_id for place in (b"", HELD_ITEM, SET_ASIDE))
     return [create_revision(key) == 0 for key in keys if key != but]
 
 
 def put_with_record(prefix: bytes, item_id: bytes, value: bytes, record: Record) -> list[Operation]:
-    """Return the writes of a delayed item, or of one that is set aside."""
+    """Return the operations that store an item together with its record, as when it is delayed or set aside."""
     return [op.put(prefix + item_id, value), op.put(prefix + RECORDS + item_id, record.encode())]
 
 
 def delete_with_record(prefix: bytes, key: bytes) -> list[Operation]:
-    """Return the writes that remove an item, wherever it is."""
+    """Return the operations that delete the item at `key` and its record, whether or not the item is held."""
     item_id = key[-_ID_DIGITS:]
     place = HELD_RECORD if key == prefix + HELD_ITEM + item_id else RECORDS
     return [op.delete(key), op.delete(prefix + place + item_id)]
 
 
 def waiting_intervals(prefix: bytes, passed: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return where the waiting items are, without the keys `passed`, and without all that begin like a foreign one.
+    """Return the key ranges that hold a queue's waiting items, split so that they exclude the keys in `passed`.
 
-    The keys of the queue `mail/bulk` lie among the ids of `mail`, and there may be a million.
+    If a passed key is not an item id, all keys with the same non-id beginning are excluded too. For example, the keys
+    of the queue `mail/bulk` sort among the ids of the queue `mail`, and there may be a million of them.
     """
     found: list[tuple[bytes, bytes]] = []
     start = prefix + FIRST
@@ -154,14 +177,17 @@ def waiting_intervals(prefix: bytes, passed: Iterable[bytes]) -> list[tuple[byte
 
 
 def get_oldest(start: bytes, end: bytes, limit: int, *, keys_only: bool, revision: int = 0) -> Operation:
-    """Return the read of the oldest keys of an interval. A filter would make the node visit all of them."""
+    """Return an operation that reads the `limit` oldest keys of a range, by create revision.
+
+    It deliberately has no revision filter, which would make the node scan every key in the range.
+    """
     options: RangeOptions = {"range_end": end, "limit": limit, "keys_only": keys_only, "revision": revision}
     options |= {"sort_target": SortTarget.CREATE, "sort_order": SortOrder.ASCEND}
     return op.get(start, **options)
 
 
 def checked_delay(seconds: float) -> float:
-    """Return a delay. Raises `TypeError` or `ValueError`."""
+    """Validate a delay in seconds, and return it. Raises `TypeError` or `ValueError`."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise TypeError(f"a delay is a number of seconds, not {seconds!r:.40}")
     if not 0 <= seconds <= DELAY_S_MAX:
@@ -170,14 +196,15 @@ def checked_delay(seconds: float) -> float:
 
 
 def oldest_of(pages: list[RangeResponse], limit: int) -> list[KeyValue]:
-    """Return the oldest keys of several intervals."""
+    """Merge the results of several range reads, and return the `limit` keys that were created first."""
     return sorted((kv for page in pages for kv in page.kvs), key=by_creation)[:limit]
 
 
 def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> list[KeyValue]:
-    """Return the held items without an owner, the oldest first.
+    """Return the claimed items whose worker is gone, so that they can be taken again, the oldest first.
 
-    Each claim writes the item and its owner's key in one revision. That is all that a worker of 0.4 shows.
+    A claim writes the item and its owner's key in the same revision, so the two are matched by revision. A worker of
+    release 0.4 leaves no other link between them.
     """
     fences = {kv.create_revision for kv in owners.kvs if kv.lease}
     found = [kv for kv in held.kvs if is_item(kv, prefix + HELD_ITEM) and kv.mod_revision not in fences]
@@ -185,5 +212,5 @@ def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> li
 
 
 def by_creation(kv: KeyValue) -> int:
-    """Return what orders the items."""
+    """Return the sort key that gives the order of a queue's items: the create revision."""
     return kv.create_revision

@@ -31,20 +31,20 @@ class RunRecord:
     """A run of a job; see `Session.once`."""
 
     id: str
-    """The id, or the start of the period."""
+    """The id that the caller gave this run, or for a periodic job the start of its period."""
     client: str
     """The name of the client that ran it."""
     fence: int
     began_ms: int
-    """The Unix time on that client's clock."""
+    """When the run began, as Unix time on the clock of the client that ran it."""
     took_ms: int
-    """0 unless it has succeeded or failed."""
+    """How long the run took. It is 0 while the run is in progress, and for a lost run."""
     status: str
     """`running`, `succeeded`, `failed`, or `lost` if it lost its lock before it had recorded its end."""
     error: str
-    """The exit status, or the class of the exception."""
+    """For a failed run: the command's exit status, or the class name of the exception."""
     is_early: bool
-    """True if the client's clock was far ahead, and the period had not begun."""
+    """True if the run began before its period did, because the client's clock was far ahead of the cluster's."""
 
 
 @frozen
@@ -52,18 +52,20 @@ class Due:
     """When a periodic job has to run again, in Unix time by the cluster's clock. Each run writes it as it begins."""
 
     schedule: str
-    """Such as `every 3600s` or `cron 0 3 * * *`."""
+    """The job's schedule as text, such as `every 3600s` or `cron 0 3 * * *`."""
     next_ms: int
     """The start of the next period."""
     overdue_ms: int
     """The job is overdue if no run has begun by then."""
     written_ms: int
-    """`began_ms` of the run that wrote it. A newer run is one of 0.4, which leaves this key alone."""
+    """The `began_ms` of the run that wrote this record.
+
+    Any newer run was made by a client of release 0.4, which does not update the record."""
     zone: str = ""
-    """The name of the schedule's time zone. 0.5 does not store it."""
+    """The name of the schedule's time zone. It is empty in records written by release 0.5."""
 
     def encode(self) -> bytes:
-        """Return the value of the key `SCHEDULE`."""
+        """Return this record as JSON, which is the value of the job's `schedule` key."""
         return json.dumps(asdict(self), separators=(",", ":")).encode()
 
 
@@ -77,7 +79,7 @@ def decode_due(found: Sequence[KeyValue]) -> Due | None:
 
 
 def checked_name(name: Key, what: str) -> str:
-    """Return a name as text. Raises `ValueError` if it would not fit a line of a table."""
+    """Validate a name, and return it as text. Raises `ValueError` unless it is short, printable and not blank."""
     text = name if isinstance(name, str) else key_bytes(name).decode(errors="surrogateescape")
     if not (text.strip() and text.isprintable() and len(text.encode()) <= NAME_BYTES_MAX):
         raise ValueError(f"{what} must be 1 to {NAME_BYTES_MAX} bytes of printable text, not {text[:40]!r}")
@@ -90,7 +92,10 @@ def prefix_of(name: Key) -> bytes:
 
 
 def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
-    """Return the records in a key, if it was found. Raises `ValueError`, since a guess could repeat a job."""
+    """Decode the run records in a job's `runs` key; `found` is empty if the key does not exist.
+
+    Raises `ValueError` if the value is malformed, because guessing at it could make a job run twice.
+    """
     if not found:
         return []
     with suppress(ValueError, TypeError, KeyError, RecursionError):
@@ -102,7 +107,7 @@ def decode(found: Sequence[KeyValue]) -> list[RunRecord]:
 
 
 def unreadable(found: KeyValue, expected: str) -> ValueError:
-    """Return the error for a key of a job that holds something else than the job has stored there."""
+    """Return the error for a job's key whose value is not in the format that jobs write."""
     return ValueError(
         f"the key {found.key.decode()!r} holds no {expected}: if another program owns it, choose another name. "
         "Otherwise save its value, and delete it only if the job may repeat a run"
@@ -110,7 +115,7 @@ def unreadable(found: KeyValue, expected: str) -> ValueError:
 
 
 def ended(run: RunRecord) -> RunRecord:
-    """Return the record of a run that no longer has the lock."""
+    """Return the record of a run that no longer holds its lock: if it still says "running", it is marked as lost."""
     return evolve(run, status=LOST) if run.status == RUNNING else run
 
 
@@ -120,7 +125,7 @@ def last_runs(name: Key, timeout: float | None) -> Steps[list[RunRecord]]:
 
 
 def runs_and_due(name: Key, timeout: float | None) -> Steps[tuple[list[RunRecord], Due | None]]:
-    """Return them, and when the next one is due."""
+    """Return the last runs of a job, the newest first, and when its next run is due (None if it has no schedule)."""
     prefix = prefix_of(name)
     gets = [op.get(prefix + RUNS), op.get(prefix + LOCK, prefix=True, keys_only=True), op.get(prefix + SCHEDULE)]
     runs, contenders, due = ranges_of((yield from call(requests.txn([], gets, []), timeout)).answer)
