@@ -29,7 +29,10 @@ def _of(words: str, *classes: type) -> _Type:
 
 
 def _having(words: str, attribute: str) -> _Type:
-    """Describe a class that need not be loaded, and for which a test may pass a fake."""
+    """Describe a type that is recognized by one of its attributes instead of by `isinstance`.
+
+    That way its class need not be imported, and tests may pass a fake.
+    """
     return _Type(words, lambda value: hasattr(value, attribute))
 
 
@@ -53,17 +56,19 @@ _TYPES: Final = {
     **dict.fromkeys(("Callable", "CheckFunction", "Clock", "Dial"), _Type("a function", callable)),
     **dict.fromkeys(("Session", "BlockingSession"), _having("a session", "lease_deadline")),
 }
-"""Other annotations are not checked. `bool` is among them, because every object has a truth value."""
+"""The check for each type annotation, by name.
+
+Other annotations are not checked. That includes `bool`, because every object has a truth value."""
 
 
 def wrong_type(name: str, wanted: str, value: object) -> TypeError:
-    """Return the error for an argument. It leaves out the value, which may be a secret."""
+    """Return the `TypeError` for an argument of the wrong type. It omits the value, which may be a secret."""
     return TypeError(f"{name} must be {wanted}, not {'None' if value is None else type(value).__name__}")
 
 
 @cache
 def _types_of(annotation: str) -> list[_Type]:
-    """Return the members of a union; nothing if one of them is unknown."""
+    """Return the check for each member of a union annotation, or an empty list if any member has none."""
     types = []
     for name, inner in re.findall(r"([\w.]+)(?:\[(.*)\])?", annotation):
         if name in ("Sequence", "Iterable"):
@@ -76,11 +81,11 @@ def _types_of(annotation: str) -> list[_Type]:
 
 
 def _check(parameter: Parameter, value: Any) -> Any:
-    """Return what to pass on for an argument. Raises `TypeError`."""
+    """Check an argument against its annotation, and return the value to use, perhaps converted. Raises `TypeError`."""
     types = _types_of(parameter.annotation)
     for one in types:
         if one.accepts(value):
-            # To look into an iterator would use it up.
+            # Check the items of real collections only. Iterating over an iterator would consume it.
             if one.item is not None and isinstance(value, list | tuple | set | range | str | bytes):
                 for item in value:
                     if not one.item.accepts(item):
@@ -89,7 +94,8 @@ def _check(parameter: Parameter, value: Any) -> Any:
     if not types:
         return value
     if not parameter.default and (value is None or value is False):
-        # Programs write `password=os.environ.get("PASSWORD")`.
+        # Treat None or False as the default if that default is empty, because programs write things like
+        # `password=os.environ.get("PASSWORD")`.
         return parameter.default
     if _INTEGER in types and isinstance(value, float) and value.is_integer():
         return int(value)
@@ -100,7 +106,8 @@ def _check(parameter: Parameter, value: Any) -> Any:
 
 def checked(function: Function) -> Function:
     """Make a function raise `TypeError` for an argument that its annotation does not allow."""
-    # A command would start later if all signatures were read at the import.
+    # Inspect the signature at the first call. Inspecting all signatures at import time would slow the start of every
+    # command.
     read_parameters = cache(lambda: signature(function).parameters)
 
     def call(*arguments: Any, **options: Any) -> Any:

@@ -13,7 +13,10 @@ _is_eager = False
 
 
 class LazyModule:
-    """Stands for a module. `importlib.util.LazyLoader` does the same, but is not safe for threads in Python 3.11."""
+    """A proxy that imports a module when one of its attributes is first accessed.
+
+    `importlib.util.LazyLoader` does the same, but is not thread-safe in Python 3.11.
+    """
 
     def __init__(self, name: str) -> None:
         self.__name__ = name
@@ -30,10 +33,10 @@ class LazyModule:
 
 
 def load_all() -> None:
-    """Load now what a command loads late. Do so for a program, before it connects.
+    """Import all lazy modules now. This is done before a program connects; only coord's own commands stay lazy.
 
-    Later, it may have no file descriptor left, fork in the middle of an import, or be ending. A write would then be
-    done, and its call would fail for lack of the response's class.
+    A later import could fail: the program may have run out of file descriptors, fork in the middle of the import, or be
+    shutting down. A write could then be applied while its call fails, because the response class cannot be loaded.
     """
     global _is_eager  # noqa: PLW0603
     _is_eager = True

@@ -1,6 +1,7 @@
 """The logger `coord.client`. It logs nothing above `INFO` while all is well.
 
-A program that sets up `logging` sees it. In one that does not, clients show only what would else go unnoticed.
+Its records are visible to a program that sets up `logging`. In a program that does not, the client prints only warnings
+about problems that would otherwise go unnoticed.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ def warn(text: str) -> None:
 def show(text: str) -> None:
     """Log a warning, which goes to standard error if the program has not set up `logging`."""
     LOG.warning("%s", text)
-    # Not a Python warning: that would be shown only once, and `-W error` would raise it in place of the call's error.
+    # Print through logging's last-resort handler instead of `warnings.warn`. A Python warning would be shown only once,
+    # and `-W error` would raise it in place of the call's own error.
     if not _is_set_up() and LOG.isEnabledFor(logging.WARNING) and logging.lastResort is not None:
         logging.lastResort.handle(LOG.makeRecord(LOG.name, logging.WARNING, "", 0, "coord: %s", (text,), None))
 

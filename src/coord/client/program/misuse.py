@@ -1,4 +1,4 @@
-"""Errors for programs that use an object in the wrong way; each names the right way."""
+"""Errors and warnings for programs that misuse the client's objects. Each message explains the correct use."""
 
 from __future__ import annotations
 
@@ -17,26 +17,32 @@ def refuse_another_run() -> NoReturn:
 
 
 def require_exactly_once(exactly_once: bool) -> None:
-    """Raise `ValueError` for a client that cannot have sessions."""
+    """Raise `ValueError` if the client was made with `exactly_once=False`, which is unsafe for sessions and locks."""
     if not exactly_once:
         raise ValueError("a session needs a client with exactly_once=True, or a late write could undo a lock")
 
 
 def true_with_warning(remedy: str) -> bool:
-    """Return True, for the `__bool__` of an object that a program may take for a "no"."""
+    """Warn and return True. This is for the `__bool__` of an object that a program may wrongly expect to be falsy."""
     warnings.warn(f"this object is always true: {remedy}, or test `is not None`", RuntimeWarning, stacklevel=3)
     return True
 
 
 def if_forgotten(one: object, call: Callable[..., object], *arguments: object) -> weakref.finalize[..., Any]:
-    """Call a function once nothing refers to an object any more, unless the result is detached or the program ends."""
+    """Arrange for `call` to run when the object `one` is garbage-collected, but not at the program's exit.
+
+    Detach the returned finalizer to cancel this.
+    """
     finalizer = weakref.finalize(one, call, *arguments)
     finalizer.atexit = False
     return finalizer
 
 
 class Unpicklable:
-    """Cannot be pickled for another process. All objects that are made from a client refer to one of these."""
+    """Base class that refuses to be pickled, with a helpful error.
+
+    Every object made from a client refers to an instance of it, so pickling any of them gives that error.
+    """
 
     __slots__ = ()
 
@@ -48,7 +54,7 @@ class Unpicklable:
 
 
 class EnteredAsync:
-    """Refuses a plain `with`, `await` and a plain `for`, and names the right way."""
+    """Base class for objects that need `async with`. Any other use raises an error that shows the correct one."""
 
     usage: ClassVar[str]
 
@@ -56,7 +62,10 @@ class EnteredAsync:
         self._refuse("a plain `with`")
 
     def __exit__(self, *_: object) -> None:
-        """Python looks this method up before it enters."""
+        """Do nothing.
+
+        This must exist, because `with` looks it up before calling `__enter__`, which raises our error.
+        """
 
     def __await__(self) -> NoReturn:
         self._refuse("`await`")

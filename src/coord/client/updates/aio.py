@@ -1,4 +1,4 @@
-"""Waits for turns, and sends the writes that increments share.
+"""Makes `update` calls wait for their turn at a key, and merges concurrent `increment` calls into one write.
 
 All of this runs on the client's event loop, which in the blocking client is the client's own thread. So it needs no
 locks, Ctrl-C cannot interrupt it, and a forked process begins without any of its state.
@@ -33,7 +33,7 @@ class Updates:
 
     @staticmethod
     def of(driver: Driver) -> Updates:
-        """Return those of a client in this process."""
+        """Return the client's `Updates`, creating a new one at first use and after a fork."""
         driver.require_own_run()
         updates: Updates | None = driver.recipe_states.get(Updates)
         if updates is None or updates.forks != forks.count():
@@ -43,12 +43,12 @@ class Updates:
 
 
 def _call_time(driver: Driver) -> float:
-    """Return the time on the clock of deadlines. S45: the client's first handshake does not count."""
+    """Return the current time for deadlines, which excludes the time spent on the client's first handshake (S45)."""
     return driver.now() - driver.handshake_s
 
 
 def _rounded(timeout: float) -> float:
-    """Round a timeout up to milliseconds, because errors quote it."""
+    """Round a timeout up to whole milliseconds, so that it reads well in error messages."""
     return math.ceil(timeout * 1000) / 1000 if math.isfinite(timeout) else timeout
 
 
@@ -60,7 +60,10 @@ def _too_late(driver: Driver, timeout: float) -> CoordError:
 
 
 async def _await_turn(driver: Driver, lines: Lines, turn: Turn, deadline: float) -> bool:
-    """Wait for a turn until `deadline`, and return whether it has come. If so, the caller has to end it."""
+    """Queue for a key until `deadline`, and return whether the caller got its turn.
+
+    If it did, it must end the turn with `lines.leave`.
+    """
     line = lines.join(turn, driver.now())
     if line.take(turn, driver.now()):
         return True
@@ -74,7 +77,8 @@ async def _await_turn(driver: Driver, lines: Lines, turn: Turn, deadline: float)
                 await woken.park()
         return False
     finally:
-        # Only a holder can be overtaken. A caller that stayed in the line would block it for good.
+        # Leave the queue after a timeout or a cancellation. An overdue holder of the turn gets overtaken, but a waiter
+        # does not, so an abandoned waiter would block the queue forever.
         if turn in line.waiting:
             lines.leave(turn, driver.now())
 
@@ -97,7 +101,7 @@ class Update:
     _updates: Updates | None = None
 
     async def begin(self, driver: Driver) -> Seen:
-        """Wait for the turn, and return the state of the key."""
+        """Wait for this call's turn at the key, and return the key's current value and mod revision."""
         turn = self.turn
         await driver.loop.checkpoint_if_cancelled()
         self._driver = driver
@@ -108,8 +112,9 @@ class Update:
         assert turn.line is not None
         left_s = deadline - _call_time(driver)
         if not left_s > min(4 * turn.line.pace.round_s, turn.timeout / 4):
-            # If callers come faster than they are served, each gets its turn at the last moment. Their writes would all
-            # end with an unknown outcome, so this one makes room for a caller that has enough time.
+            # Too little time is left for the write. Under overload, every caller would get its turn at the last moment,
+            # and every write would time out with an unknown outcome. So give the turn to a caller with more time, and
+            # fail cleanly at the deadline.
             self.end()
             await driver.loop.sleep(max(0.0, left_s))
             raise _too_late(driver, turn.timeout)
@@ -118,7 +123,10 @@ class Update:
         return seen
 
     def end(self) -> None:
-        """Give the turn to the next caller. S21: if `change` has forked, the turn stays the parent's."""
+        """Pass the turn at the key to the next caller.
+
+        S21: in a child process that the `change` function has forked, do nothing, because the turn is the parent's.
+        """
         if self._driver is not None and self._updates is not None and self._updates.forks == forks.count():
             self._updates.lines.leave(self.turn, self._driver.now())
 
@@ -135,12 +143,12 @@ class Increment:
     timeout: float
     deadline: float = math.inf
     may_be_applied: bool = False
-    """True while it is part of a write that has not clearly failed."""
+    """True while this increment is part of a write that was sent and has not definitely failed."""
     outcome: int | Exception | None = None
     has_ended: Event = field(init=False)
 
     async def run(self, driver: Driver) -> int:
-        """Have the increment sent with others, and return its number."""
+        """Join the shared write for this key, wait for it, and return the counter's value after this increment."""
         await driver.loop.checkpoint_if_cancelled()
         updates = Updates.of(driver)
         self.deadline = _call_time(driver) + self.timeout
@@ -154,7 +162,8 @@ class Increment:
         try:
             await driver.wait_until(self.has_ended.is_set, self.has_ended.wait, self.timeout)
             if self.outcome is None and self is batch.most_patient:
-                # The call that is under way ends now too, and its error says more than ours would.
+                # The shared request in flight has this increment's deadline, so it is about to time out too. Wait for
+                # its error, which is more informative than a generic timeout.
                 await self.has_ended.wait()
         finally:
             batch.remove(self)
@@ -167,11 +176,11 @@ class Increment:
 
 @define(eq=False)
 class _Batch:
-    """The increments that wait at one key.
+    """The pending increments of one key, which are combined into shared writes.
 
-    A task of its own sends their writes. If one of the callers did that, its cancellation would lose the answer for
-    all. The task is not in the client's nursery, because shielded cleanup must be able to count after that is
-    cancelled. It ends as soon as nobody waits.
+    A separate task sends the writes. If one of the callers did, its cancellation would lose the answer for all of them.
+    The task is not in the client's nursery, because shielded cleanup code must still be able to increment after that
+    nursery is cancelled. The task ends as soon as no increment is waiting.
     """
 
     driver: Driver
@@ -181,12 +190,12 @@ class _Batch:
     waiting: dict[Increment, None] = field(factory=dict)
     turn: Turn | None = None
     most_patient: Increment | None = None
-    """The increment whose deadline the call that is under way has."""
+    """The increment with the latest deadline in the request in flight. The request uses that deadline."""
 
     def add(self, increment: Increment) -> None:
         self.waiting[increment] = None
         if self.turn is not None and increment.timeout < self.turn.timeout:
-            self.turn.timeout = increment.timeout  # this may shorten a rest
+            self.turn.timeout = increment.timeout  # a shorter timeout may shorten the fairness pause
             self.turn.wake()
 
     def remove(self, increment: Increment) -> None:
@@ -207,7 +216,7 @@ class _Batch:
                 while self.waiting:
                     await self._take_turn()
         finally:
-            # Only the end of the event loop leaves callers behind.
+            # Increments are only still waiting here if the event loop is shutting down. Fail them.
             for increment in tuple(self.waiting):
                 is_sent = increment.may_be_applied
                 self._end(increment, closed_before_answer() if is_sent else ClientClosed("the client is closed"))
@@ -219,7 +228,8 @@ class _Batch:
         try:
             await _await_turn(driver, self.updates.lines, turn, math.inf)
             assert turn.line is not None
-            # Without a connection, a read lets the callers fail with an error that says that nothing was changed.
+            # Without a connection, start with a read instead of writing from the cached value. If the outage lasts, the
+            # callers then get an error that guarantees that nothing was changed.
             seen = None if driver.core.active is None else turn.line.guess(driver.now())
             while self.waiting and turn.written is None:
                 increments = list(self.waiting)
@@ -228,7 +238,7 @@ class _Batch:
                 except Exception as error:
                     for increment in increments:
                         increment.may_be_applied &= isinstance(error, OutcomeUnknown)
-                        self._end(increment, copy(error))  # each caller adds its own traceback
+                        self._end(increment, copy(error))  # a copy, as each caller adds its own traceback
                     return
                 finally:
                     self.most_patient = None
@@ -236,11 +246,16 @@ class _Batch:
             self.updates.lines.leave(turn, driver.now())
 
     async def _try(self, turn: Turn, increments: list[Increment], seen: Seen | None) -> Seen | None:
-        """Try to apply some increments in one write. If it loses the race, return what it has seen of the key."""
+        """Try to apply the increments in one compare-and-set.
+
+        If the compare fails, returns the state of the key for the next attempt, or None if the key has to be read
+        again.
+        """
         if not (increments := self._in_time(increments)):
             return seen
         if seen is None or any(isinstance(one, ValueError) for one in self._numbers(increments, seen).values()):
-            # A guess may be older than a call, so only a read can justify an error.
+            # Read the key if its value is unknown, or if the cached value would make an increment fail. The cache may
+            # be stale, so only a fresh read justifies an error.
             seen = await _read(self.driver, self.key, self._timeout_for(increments))
         numbers: dict[Increment, int] = {}
         for increment, outcome in self._numbers(self._in_time(increments), seen).items():
@@ -252,14 +267,15 @@ class _Batch:
             return seen
         value = b"%d" % next(reversed(numbers.values()))
         request = requests.compare_and_set(self.key, seen.mod_revision, value)
-        request.attempt_timeout_s = attempt_timeout_s(turn.timeout)  # leave a silent node in time for every caller
+        request.attempt_timeout_s = attempt_timeout_s(turn.timeout)  # fail over in time for the shortest timeout
         turn.tries += 1
         for increment in numbers:
             increment.may_be_applied = True
-        # Numbers are given out only for a write that is known to have succeeded. S18: if it is sent again, its recorded
-        # answer says so. After an unknown outcome they are never used, and the write is not made anew.
+        # Callers only get their numbers once the write is known to have succeeded. If the request is retried, the
+        # cluster's stored answer says whether it did (S18). If the outcome stays unknown, the numbers are never handed
+        # out, and no new write is made for these increments.
         response: TxnResponse | None = None
-        with suppress(AnswerGone):  # only the answer to a lost race can be so large
+        with suppress(AnswerGone):  # only a failed compare has an answer too large to store
             response = await self.driver.send(request, self._timeout_for(list(numbers)))
         if response is None or not response.succeeded:
             for increment in numbers:
@@ -279,7 +295,7 @@ class _Batch:
         return [increment for increment in increments if increment in self.waiting]
 
     def _timeout_for(self, increments: list[Increment]) -> float:
-        """Return the timeout of a shared call. It is the longest, so that no caller fails by another's timeout."""
+        """Return the timeout for a shared request: the longest one left, so that no caller is cut short by another."""
         self.most_patient = max(increments, key=lambda increment: increment.deadline)
         return _rounded(self.most_patient.deadline - _call_time(self.driver))
 

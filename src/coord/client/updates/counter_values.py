@@ -1,4 +1,4 @@
-"""The value of a counter, which is decimal text. Pure."""
+"""Parses and adds to the value of a counter, which is stored as decimal text. Pure."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import Final
 
 DIGITS_MAX: Final = 4300
-"""Python's own limit for converting between text and integers, which takes quadratic time."""
+"""The most digits in a counter. This is Python's own limit for converting text to `int`, which takes quadratic time."""
 _TOO_LARGE: Final[int] = 10**DIGITS_MAX
 _DECIMAL: Final = re.compile(rb"-?[0-9]{1,%d}" % DIGITS_MAX)
-"""`int` alone would also accept spaces, underscores and a plus sign."""
+"""The valid form of a counter's value. `int()` alone would also accept spaces, underscores and a plus sign."""
 
 
 def running(key: bytes, value: bytes | None, amounts: Sequence[int]) -> list[int | ValueError]:

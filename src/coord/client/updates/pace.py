@@ -1,13 +1,13 @@
-"""When a client that writes one key without pause takes a rest, so that slower clients get their writes in. Pure.
+"""Decides when a client that updates a key nonstop must pause ("rest"), so that slower clients can write. Pure.
 
 A compare-and-set succeeds only if nobody writes between its read and its write. A client that is far away, or whose
 `change` is slow, therefore needs a moment in which *all* busy clients are quiet. Random pauses hardly ever give it one,
 and it cannot ask for one, because a failed compare leaves no trace that others could see.
 
-So busy clients agree on such moments by the one thing that they all see, the revision. They rest when it passes a
-multiple of a power of two, and they choose the smallest power whose multiples are at least `BUSY_S` apart. Clients that
-choose different powers still meet at the multiples of the larger one. A client rests only between two calls, so every
-call that is under way, however long it has been losing, soon has the key to itself.
+So busy clients synchronize their pauses through the one thing that they all see, the revision. They rest when it passes
+a multiple of a power of two, and they choose the smallest power whose multiples are at least `BUSY_S` apart. Clients
+that choose different powers still meet at the multiples of the larger one. A client rests only between two calls, so
+every call in progress, however long it has been losing, soon has the key to itself.
 """
 
 from __future__ import annotations
@@ -18,35 +18,41 @@ from typing import Final
 from attrs import define, field
 
 BUSY_S: Final = 0.8
-"""Rests are between once and twice this far apart, so that a call with the default timeout meets at least two."""
+"""A busy client pauses at intervals of one to two times this value.
+
+A slow rival's call with the default timeout therefore gets at least two such chances."""
 REST_S: Final = 0.2
-"""The shortest rest. A rival that needs half of this for one try is sure to succeed in it."""
+"""The shortest pause of a busy client. A rival whose compare-and-set takes at most half this time is sure to
+succeed."""
 _REST_S_MAX: Final = 0.7
 _RIVALS: Final = 8
-"""A rest begins with one round for each rival that still has to finish its call. It is longer by this many rounds."""
+"""On a contended key, a pause is extended by the time of this many compare-and-set attempts.
+
+At the start of a pause, each busy rival still finishes its current call, which takes one attempt each."""
 _CREDIT_S_MAX: Final = 0.25
 _REVISION_BITS: Final = 64
 
 
 @define
 class Pace:
-    """How one client has lately used one key."""
+    """Tracks how busily one client has been updating one key, and when it must pause to let other clients write."""
 
     round_s: float = 0.0
-    """How long one try of the last successful call took."""
+    """The average duration of one compare-and-set attempt in the last successful call."""
     rest_from: float = -math.inf
     rest_s: float = 0.0
     _lost_at: float = -math.inf
     _revision: int = 0
     _passed_at: list[float] = field(factory=list)
-    """For each power of two, when the revision last passed one of its multiples."""
+    """At index n: the time at which the key's revision last crossed a multiple of 2**n."""
     _changed_at: float = -math.inf
-    """When the client last began or ceased to use the key."""
+    """When the client last switched between having calls in progress for this key and having none."""
     _credit_s: float = 0.0
-    """The time in calls less the time between them. While this stays positive, the client counts as busy."""
+    """The time spent in calls minus the idle time between them, capped. While it is positive, the client counts as
+    busy."""
 
     def resume(self, now: float) -> None:
-        """Note that a call begins while no other one is under way."""
+        """Record that a call for the key begins after an idle period. A long idle period resets the pacing."""
         self._credit_s -= max(now - max(self._changed_at, self.rest_from + self.rest_s), 0.0)
         self._changed_at = now
         if self._credit_s < 0:
@@ -55,16 +61,16 @@ class Pace:
             self._passed_at = [now] * _REVISION_BITS
 
     def pause(self, now: float) -> None:
-        """Note that the last call has ended."""
+        """Record that the client's last call in progress for this key has ended."""
         self._credit_s = min(self._credit_s + now - self._changed_at, _CREDIT_S_MAX)
         self._changed_at = now
 
     def is_contended(self, now: float) -> bool:
-        """Return whether the client has lately lost a race for the key."""
+        """Return whether one of this client's compare-and-sets on the key has recently lost to another writer."""
         return now - self._lost_at < 2 * BUSY_S
 
     def note_write(self, revision: int, tries: int, took_s: float, now: float) -> None:
-        """Note a call that has succeeded at `revision`, and begin a rest if one is due."""
+        """Record a call that succeeded at `revision`, and start a pause for other clients' sake if one is due."""
         self.round_s = took_s / tries
         if tries > 1:
             self._lost_at = now

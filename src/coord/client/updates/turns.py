@@ -1,7 +1,8 @@
-"""The turns that the callers of one client take at a key. Pure.
+"""Queues the concurrent `update` calls of one client, so that they change a key one at a time. Pure.
 
 Without turns, n concurrent updates cost about n²/2 writes, because each round of compare-and-set has only one winner.
-A turn only saves calls, and the compare-and-set still decides. So nothing breaks when a turn is taken away.
+Turns are only an optimization, and the compare-and-set still ensures correctness. So nothing breaks when a slow
+caller's turn is taken away.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ from coord.client.updates.pace import Pace
 from coord.types import KeyValue
 
 TURN_S: Final = 1.0
-"""After this time the next caller goes ahead. The holder's `change` may be slow, or may itself wait for a turn."""
+"""The longest that one caller keeps its turn at a key before the next may go ahead.
+
+The limit is needed because the caller's `change` function may be slow, or may itself wait for a turn."""
 IDLE_LINES_MAX: Final = 128
-"""The client remembers its pace at this many keys that nobody is updating."""
+"""The client keeps its pacing state and cached value for at most this many keys with no update in progress."""
 _IDLE_VALUE_BYTES_MAX: Final = 64
 _WAIT_SHARE_MAX: Final = 0.25
-"""A rest, or the wait for one slow holder, takes at most this share of a caller's timeout."""
+"""The largest fraction of a caller's timeout that it spends on a fairness pause, or on waiting for one slow caller."""
 
 
 class Seen(NamedTuple):
@@ -44,20 +47,20 @@ class Turn:
     key: bytes
     timeout: float
     wake: Callable[[], object] = lambda: None
-    """Tells the caller to try `Line.take` again."""
+    """A callback that wakes the waiting caller, so that it tries `Line.take` again."""
     line: Line | None = None
     number: int = 0
-    """Its position among all turns that have joined the line."""
+    """This turn's ticket number, counting all turns that have ever joined the key's queue."""
     joined_before: int = 0
-    """The turns up to this number had joined when this one began."""
+    """The highest ticket `number` that had been issued in the key's queue when this turn began."""
     began: float = math.inf
     tries: int = 0
     revision: int = 0
-    """That of its successful write."""
+    """The revision at which this caller's write succeeded."""
     written: Seen | None = None
 
     def note_success(self, value: bytes | None, revision: int) -> None:
-        """Note the write that has ended the caller's work."""
+        """Record the caller's successful write: the new value (None for a delete) and its revision."""
         self.revision = revision
         self.written = Seen(value, 0 if value is None else revision)
 
@@ -71,9 +74,9 @@ class Line:
     waiting: OrderedDict[Turn, None] = field(factory=OrderedDict)
     joined: int = 0
     written: Seen | None = None
-    """What the last turn has written."""
+    """The value and revision that the previous turn wrote; None if it wrote nothing, or they were discarded."""
     written_for: int = 0
-    """The turns up to this number had joined before that write was sent."""
+    """Turns with a ticket `number` up to this one were already queued before the write in `written` was sent."""
 
     @property
     def first(self) -> Turn | None:
@@ -81,18 +84,22 @@ class Line:
         return next(iter(self.waiting), None)
 
     def due(self, turn: Turn) -> float:
-        """Return when a waiting turn may begin, unless it is woken before."""
+        """Return the earliest time at which a waiting turn may begin.
+
+        It is infinite unless the turn is first in line.
+        """
         if turn is not self.first:
             return math.inf
         rested = self.pace.rest_from + min(self.pace.rest_s, turn.timeout * _WAIT_SHARE_MAX)
         if self.holder is None:
             return rested
-        # The holder's timeout counts too, because its `change` may be the caller that waits here.
+        # Limit the wait by the current holder's timeout too. The waiter may be a nested update inside the holder's own
+        # `change` function, which must finish before the holder times out.
         turn_s = min(TURN_S, min(turn.timeout, self.holder.timeout) * _WAIT_SHARE_MAX)
         return max(rested, self.holder.began + turn_s)
 
     def take(self, turn: Turn, now: float) -> bool:
-        """Begin a waiting turn if it is due, and return whether it was."""
+        """Make a waiting caller the one that may update the key, if its time has come. Return whether it has."""
         if now < self.due(turn):
             return False
         del self.waiting[turn]
@@ -103,25 +110,29 @@ class Line:
         return True
 
     def wake_first(self) -> None:
-        """Tell the next caller that its time has changed."""
+        """Wake the first waiting caller, so that it works out again when its turn may begin."""
         if (first := self.first) is not None:
             first.wake()
 
     def guess(self, now: float) -> Seen | None:
-        """Return what the key probably holds, or None if the next turn should read it.
+        """Return what the key probably holds, which is this client's last write, or None if it should be read.
 
-        If other clients write the key too, the winner of a race has to read. That gives the losers a head start.
+        While other clients compete for the key, this returns None. The last winner then has to read first, which gives
+        the losers a head start.
         """
         return None if self.pace.is_contended(now) else self.written
 
     def known_to(self, turn: Turn, now: float) -> Seen | None:
-        """Return the `guess` if the key has held it during the turn's call, so that it is as good as a read."""
+        """Return the cached state of the key if it is as good as a fresh read for this turn, and otherwise None.
+
+        It is if the write that produced it was sent after this turn's call had started.
+        """
         return self.guess(now) if turn.number <= self.written_for else None
 
 
 @define
 class Lines:
-    """The lines of one client. There is one for each key that is being changed, and a few for earlier keys."""
+    """The per-key queues of one client: one for each key that is being updated, and some for recently updated keys."""
 
     active: OrderedDict[bytes, Line] = field(factory=OrderedDict)
     idle: OrderedDict[bytes, Line] = field(factory=OrderedDict)
@@ -141,7 +152,7 @@ class Lines:
         return line
 
     def leave(self, turn: Turn, now: float) -> None:
-        """End a turn or the wait for it. A second call does nothing."""
+        """Remove a turn from its queue, whether it is running or still waiting. Calling this twice is harmless."""
         line = turn.line
         if line is None:
             return
@@ -167,7 +178,11 @@ class Lines:
             self.idle.popitem(last=False)
 
     def _end_overdue_turn(self, now: float) -> None:
-        """Look at one line for each caller that joins, because Ctrl-C or a killed thread can skip `leave`."""
+        """Check one queue, in rotation, and end its current turn if that has lasted too long.
+
+        This runs whenever a caller joins any queue. It cleans up after callers that never called `leave`, because of
+        Ctrl-C or a killed thread.
+        """
         if self.active:
             key, line = next(iter(self.active.items()))
             self.active.move_to_end(key)
