@@ -1,4 +1,4 @@
-"""Runs many recipes that only read, so that they share their round trips. Pure."""
+"""Runs many read-only recipes (generators of requests) concurrently, so that they share round trips. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _READS_MAX: Final = 500
 
 
 def together(recipes: Mapping[Name, Steps[Outcome]], reads_max: int = _READS_MAX) -> Steps[dict[Name, Outcome]]:
-    """Return the outcomes of the recipes, in their order. Those that the user may not read are left out."""
+    """Run read-only recipes concurrently, and return their results by name, in the given order.
+
+    Recipes that fail with `PermissionDenied` are left out.
+    """
     outcomes: dict[Name, Outcome] = {}
     unbegun = deque(recipes)
     reads: deque[tuple[Name, Request[Any]]] = deque()
@@ -38,7 +41,8 @@ def together(recipes: Mapping[Name, Steps[Outcome]], reads_max: int = _READS_MAX
         results = yield CallAll([request for _, request in sent])
         are_late = [isinstance(result, CoordError) and is_outage(result) for result in results]
         answered = are_late.count(False)
-        # A user's limit lets only so many reads through within a timeout. That must slow a list, and not fail it.
+        # A user's rate limit may let only some of the reads through before the timeout. Shrink the next batch to the
+        # number that succeeded and retry the others, so that the limit slows the listing down instead of failing it.
         width = answered if 0 < answered < len(sent) else min(width + width // 4 + 1, reads_max)
         for (name, request), result, is_late in zip(sent, results, are_late, strict=True):
             if is_late and answered:

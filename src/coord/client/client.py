@@ -123,7 +123,7 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     async def __aenter__(self) -> Client:
         loop = current_loop()
         if self._forks != forks.count():
-            self._core.rotation.random.seed()  # S21: siblings would choose the same leases
+            self._core.rotation.random.seed()  # S21: or forked siblings would pick the same lease ids
         self._driver = Driver(self._core, self._timeout)
         self._serving = loop.scope(shield=True)
         self._nursery_manager = loop.nursery()
@@ -160,11 +160,11 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
             raise self._core.refusal
 
     async def _serve(self, started: Event, connected: Event) -> None:
-        """Run the tasks that serve all calls, until `_stop`.
+        """Run the background tasks that serve all calls, shielded from cancellation until `_stop` is called.
 
-        Shielded cleanup in the body still makes calls after a scope around the client is cancelled. If these tasks
-        ended first, closing a session or taking from a queue would wait forever. And work that finishes during
-        a shutdown would lose its session, so that another host repeats it.
+        The shield is needed because cleanup code in the `async with` body still makes calls after a surrounding scope
+        was cancelled. If these tasks ended first, closing a session or taking from a queue would wait forever. Work
+        that finishes during a shutdown would also lose its session, and another host would repeat it.
         """
         with self._serving:
             async with self._driver.loop.nursery() as nursery:
@@ -215,7 +215,7 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
         self._dial = dial
         self._profile = profile
         self.clock = clock
-        """The clock of sessions; it goes on while the machine is suspended (S24)."""
+        """The clock for the lease deadlines of sessions. It keeps running while the machine is suspended (S24)."""
 
     @checked
     def range(
@@ -268,13 +268,13 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
 
     @checked
     async def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
-        """Check one endpoint: make a linearizable read there, look for alarms, and ask whether it keeps up."""
+        """Check one endpoint: make a linearizable read, look for alarms, and ask whether the member keeps up."""
         started = self._driver.now()
         error = ""
         opening = self._probe(endpoint, timeout)
         try:
             async with opening as probe:
-                with suppress(PermissionDenied):  # the node checks permissions after the read
+                with suppress(PermissionDenied):  # fine: permissions are only checked after the read
                     await probe.get("health")
                 error = r.describe_alarms((await probe.alarms()).alarms) or r.why_unhealthy(await probe.status())
         except CoordError as failure:
@@ -363,7 +363,7 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
     def supervisor(self, *, ttl: int = SESSION_TTL_S_DEFAULT, grace: float = GRACE_S) -> Supervisor:
         """Return a supervisor, which [runs workers](../workers.md) through lost sessions, outages and deploys.
 
-        `ttl` is that of its sessions. When it is stopped, work may finish for `grace` seconds.
+        `ttl` is the TTL of its sessions. When the supervisor is stopped, running work has `grace` seconds to finish.
         """
         return Supervisor(self.session(ttl), grace)
 

@@ -1,4 +1,4 @@
-"""The clock for sessions and locks, and the one for waiting."""
+"""Clocks: one for lease deadlines, which keeps running while the machine is suspended, and one for timeouts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 from coord.protocol.client_protocol import bad_timeout
 
 Clock = Callable[[], float]
-"""Returns seconds since some moment; only differences count."""
+"""A function that returns the seconds since an arbitrary moment, so only differences are meaningful."""
 
 BOOT_TIME: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 

@@ -1,4 +1,4 @@
-"""The lock or leadership that a write depends on. Pure."""
+"""Fences, which make a write conditional on its writer still holding a lock or a leadership. Pure."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 FENCES_MAX: Final = 64
-"""For one write. The answer that says which of them is lost must stay so small that the cluster records it (S18)."""
+"""The most fences that one write may have.
+
+The answer that says which fence was lost must stay small enough for the cluster to store it for retries (S18)."""
 _TEXT_START: Final = "coord-fence:"
 _TEXT_PART: Final = r"((?:[0-9a-f]{2})+)\.([1-9][0-9]{0,17})"
 
 Guard = list[bytes | int]
-"""coord.cddl's `guard`: a key, and the create revision that it must have."""
+"""A fence as it is sent (coord.cddl's `guard`): a key, and the create revision that the key must still have."""
 
 
 class Fence(Protocol):
@@ -20,34 +22,37 @@ class Fence(Protocol):
 
     @property
     def key(self) -> bytes:
-        """The key of its owner."""
+        """The key that represents the holder of the lock or leadership."""
 
     @property
     def fence(self) -> int:
-        """The create revision of that key: the fencing token (S27)."""
+        """The fencing token, which is the create revision of the holder's key (S27)."""
 
     def check(self) -> None:
-        """Raise if it is lost, or may be lost."""
+        """Raise an error if the client knows that the lock or leadership is lost, or may be."""
 
 
 class KeyFence(NamedTuple):
-    """A fence that only the cluster checks."""
+    """A fence that consists only of a key and its create revision.
+
+    Only the cluster can check whether it still holds.
+    """
 
     key: bytes
     fence: int
 
     def check(self) -> None:
-        """Do nothing."""
+        """Do nothing, because the client has no local knowledge of whether this fence still holds."""
 
 
 class WriteCounter(Protocol):
-    """Wants to know whether all writes with a fence were acknowledged."""
+    """Counts the writes made under a fence and their acknowledgements, to tell whether all of them succeeded."""
 
     def note_write(self) -> None:
-        """Count a write."""
+        """Count a write that is about to be sent under the fence."""
 
     def note_acknowledged(self) -> None:
-        """Count the success of one."""
+        """Count a write under the fence that the cluster has acknowledged."""
 
 
 Fences = Fence | str | Sequence[Fence | str]
@@ -55,7 +60,11 @@ Fences = Fence | str | Sequence[Fence | str]
 
 
 class AllFences(NamedTuple):
-    """The fences of one write. The first is its guard, and a transaction has to check the `others`."""
+    """All fences of one write.
+
+    The first (`key` and `fence`) is sent in the write's `guard` field. The `others` are checked by a transaction around
+    the write.
+    """
 
     key: bytes
     fence: int
@@ -64,7 +73,7 @@ class AllFences(NamedTuple):
     counters: Sequence[WriteCounter] = ()
 
     def check(self) -> None:
-        """Raise if any is lost, or may be lost."""
+        """Raise an error if any of the locks or leaderships is lost, or may be."""
         for check in self.checks:
             check()
 
@@ -75,7 +84,7 @@ class AllFences(NamedTuple):
 
 
 def all_fences(given: Fences) -> AllFences:
-    """Return the fences in a `fence=`. Raises `TypeError` or `ValueError` if it has anything else, or nothing."""
+    """Normalize a `fence=` argument. Raises `TypeError` or `ValueError` if it is empty or contains a non-fence."""
     found: list[KeyFence] = []
     checks = []
     counters: tuple[WriteCounter, ...] = ()
@@ -83,7 +92,8 @@ def all_fences(given: Fences) -> AllFences:
     for one in cast("Sequence[Any]", given if is_list else [given]):
         if isinstance(one, str) and one.startswith(_TEXT_START):
             found += _parse(one)
-        # A lock object that was not entered says itself what is wrong.
+        # Accept a lock object that was never entered, which has only `_of_holder`. Accessing its `check` then raises an
+        # error that explains the mistake.
         elif hasattr(one, "check") or hasattr(one, "_of_holder"):
             checks.append(one.check)
             found += getattr(one, "_key_fences", None) or [KeyFence(one.key, one.fence)]
@@ -100,7 +110,7 @@ def all_fences(given: Fences) -> AllFences:
 
 
 def fence_text(fences: Sequence[KeyFence]) -> str:
-    """Return fences as text that needs no quoting. It ends with their number, so that a part of it is not valid."""
+    """Serialize fences as text that needs no quoting. It ends with their count, so that truncation is detected."""
     return _TEXT_START + "".join(f"{one.key.hex()}.{one.fence}:" for one in fences) + f"n{len(fences)}"
 
 
@@ -112,7 +122,7 @@ def _parse(text: str) -> list[KeyFence]:
 
 
 def guard_of(fence: Fence | None) -> Guard | None:
-    """Return the guard of a write with `fence`. Raises what `fence.check` raises."""
+    """Check a fence locally, and return the `guard` field for its write. Raises what `fence.check` raises."""
     if fence is None:
         return None
     # S24: there is no await between this check and the sending. If the lock is lost after that, the cluster refuses the

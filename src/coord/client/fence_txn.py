@@ -1,12 +1,12 @@
-"""The transaction that checks further fences of a write, since its guard has room for one (S27). Pure.
+"""Wraps a write that has several fences in a transaction, because a write's `guard` holds only one (S27). Pure.
 
-Members of every release apply it:
+Members of every release can apply this transaction:
 
     if all fences and the write's own compares hold: the write's operations
     else: ask for each fence but the last whether it holds; if all hold, run the write's own else branch
 
-The write is not simply nested. Of a large answer, the cluster records only whether the outer transaction has succeeded
-(S18), and that must be the write's own outcome.
+The write is not simply nested in an outer transaction. If an answer is large, the cluster stores for retries only
+whether the outermost transaction succeeded (S18), so that flag must be the write's own outcome.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _WAS_CREATED_AT: Final = int(CompareTarget.CREATE), int(CompareResult.EQUAL)
 
 
 def arguments(fences: Sequence[KeyFence], code: int, write: Sequence[Any]) -> list[Any]:
-    """Return coord.cddl's `txn` for the arguments of a put, a delete or a transaction."""
+    """Wrap a put, a delete or a transaction in a transaction that checks `fences`, and return its wire arguments."""
     when, then, orelse = write if code == _TXN else ([], [[int(code), write]], [])
     are_held = [[*_WAS_CREATED_AT, *fence] for fence in fences]
     failure = [[_TXN, [[is_held], [], []]] for is_held in are_held[:-1]]
@@ -35,7 +35,7 @@ def arguments(fences: Sequence[KeyFence], code: int, write: Sequence[Any]) -> li
 
 
 def result(fences: Sequence[KeyFence], code: int, wire: Any) -> Any:
-    """Return the result that the write would have had alone. Raises `FenceLost`."""
+    """Extract the write's own result from that of the wrapping transaction. Raises `FenceLost` if a fence failed."""
     results = [item[2] for item in wire[1]]
     if wire[0]:
         return wire if code == _TXN else results[0]
@@ -47,7 +47,7 @@ def result(fences: Sequence[KeyFence], code: int, wire: Any) -> Any:
 
 
 def error_of_put(fences: Sequence[KeyFence], wire: Any) -> FenceLost | None:
-    """Return what `result` raises for a put."""
+    """Return the `FenceLost` error in the result of a put's wrapping transaction, or None if all fences held."""
     try:
         result(fences, Op.PUT, wire)
     except FenceLost as error:

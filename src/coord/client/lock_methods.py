@@ -1,4 +1,7 @@
-"""The locks of a client itself, for both clients. A command loads the recipe only if it takes a lock."""
+"""The lock methods that the async and the blocking client share.
+
+The lock recipe is imported lazily, so that a command which takes no lock does not load it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ Context = TypeVar("Context")
 
 
 class ClientLocks(Generic[Context]):
-    """The four kinds of locks. `Context` is what the program enters."""
+    """Mixin with a client's lock, read lock, write lock and semaphore. `Context` is the context manager they return."""
 
     def lock(
         self,
@@ -37,15 +40,15 @@ class ClientLocks(Generic[Context]):
         """Hold a [lock](../locks.md) while the block runs: `with client.lock("report", wait=30) as lock: ...`.
 
         - `names`: further locks to hold with it. All are taken in byte order, so such calls cannot deadlock.
-        - `wait`: how many seconds to wait in all before `LockTimeout` is raised. None waits forever, 0 tries once.
-        - `ttl`: the lock is free so many seconds after this process has died.
+        - `wait`: how many seconds to wait in total before `LockTimeout` is raised. None waits forever, 0 tries once.
+        - `ttl`: the lock becomes free this many seconds after this process has died.
         - `value`: text for people and programs that list the contenders, which are the keys below `name/`.
         - `release_in_background`: the end of the block does not wait for the cluster. That is faster, but others may
           find the lock taken for a moment longer.
         - `reentrant`: inside a block that holds the lock, the same task or thread enters again, with the same token.
 
-        The client keeps a session for its locks. Tasks and threads take turns, as processes do. Without `reentrant`,
-        one that asks for a name that it holds gets `ValueError`.
+        The client keeps a session for its locks. Its tasks and threads exclude each other, just as processes do.
+        Without `reentrant`, a task or thread that asks for a lock that it already holds gets `ValueError`.
 
         After `wait`, it raises `LockTaken` if somebody has the lock, and `LockUnreachable` in an outage.
 
@@ -75,7 +78,10 @@ class ClientLocks(Generic[Context]):
         release_in_background: bool = False,
         reentrant: bool = False,
     ) -> Context:
-        """Share the read-write lock `name` with other readers, also of this client; otherwise as `lock`."""
+        """Hold the read-write lock `name` for reading, shared with other readers, including those of this client.
+
+        In all other respects it works like `lock`.
+        """
         return self._lock(
             [lock_steps.read_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
         )
@@ -90,7 +96,7 @@ class ClientLocks(Generic[Context]):
         release_in_background: bool = False,
         reentrant: bool = False,
     ) -> Context:
-        """Hold the read-write lock `name` alone; otherwise as `lock`."""
+        """Hold the read-write lock `name` exclusively. In all other respects it works like `lock`."""
         return self._lock(
             [lock_steps.write_lock_of(pool_state.NO_LEASE, name, value)], wait, ttl, release_in_background, reentrant
         )
@@ -106,7 +112,10 @@ class ClientLocks(Generic[Context]):
         release_in_background: bool = False,
         reentrant: bool = False,
     ) -> Context:
-        """Hold one of the `permits` of the semaphore `name`; otherwise as `lock`. All must give the same number."""
+        """Hold one of the `permits` of the semaphore `name`. In all other respects it works like `lock`.
+
+        All users of the semaphore must pass the same number of `permits`.
+        """
         return self._lock(
             [lock_steps.semaphore_of(pool_state.NO_LEASE, name, permits, value)],
             wait,

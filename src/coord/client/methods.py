@@ -78,18 +78,18 @@ class Methods:
 
     @property
     def endpoints(self) -> list[str]:
-        """The endpoints that were given."""
+        """The endpoints that the client currently uses, which were given or learned from the cluster."""
         return [str(endpoint) for endpoint in self._driver.core.rotation.endpoints]
 
     @property
     def namespace(self) -> str:
-        """What goes before every key and name of this client; empty if it has no namespace."""
+        """The prefix that this client adds to every key and name; empty if it has no namespace."""
         namespace = self._driver.core.namespace
         return "" if namespace is None else namespace.name
 
     @property
     def counters(self) -> Counters:
-        """What has happened to this client, in numbers for the metrics of your program."""
+        """Counters of this client's calls, retries, connections and locks, for the metrics of your program."""
         return self._driver.core.counters
 
     # -- keys
@@ -111,7 +111,7 @@ class Methods:
         `lease` attaches the key to a lease; 0 detaches it. `ignore_value` and `ignore_lease` keep the present value or
         lease.
 
-        `ttl` makes the key expire after so many seconds, by a lease of its own.
+        `ttl` makes the key expire after this many seconds, by giving it a lease of its own.
 
         `fence` is a lock or a leadership, the text of its `export`, or a list of these. The write is applied only while
         all are held; otherwise `LockLost`, `LeadershipLost` or `FenceLost` is raised.
@@ -190,7 +190,8 @@ class Methods:
         try:
             return await self._driver.send(request, deadline - self._driver.now())
         except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost) as error:
-            # Only after a clear refusal. If the put was applied, this would delete the key before its time.
+            # Revoke the new lease only if the put was definitely refused. If the put was applied, revoking would delete
+            # the key before its TTL is over.
             if not isinstance(error, OutcomeUnknown):
                 await self._revoke_unused(lease)
             raise
@@ -225,7 +226,8 @@ class Methods:
             left_s = self._time_left(deadline, seconds)
             response = await self._driver.send(requests.if_absent(key, op.put(key, value, lease=lease), fence), left_s)
         except (ApiError, OwnershipLost, SessionLost) as error:
-            # Only after a clear refusal. If the put was applied, this would delete the key before its time.
+            # Revoke the new lease only if the put was definitely refused. If the put was applied, revoking would delete
+            # the key before its TTL is over.
             if not isinstance(error, OutcomeUnknown | AnswerGone):
                 await self._revoke_unused(lease)
             raise
@@ -239,7 +241,10 @@ class Methods:
             await self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
 
     def _time_left(self, deadline: float, timeout: float) -> float:
-        """Return the timeout for the next request of a call that has changed no key yet. Raises `DeadlineExceeded`."""
+        """Return the time left for the next request of a multi-step call, or raise `DeadlineExceeded` if none is.
+
+        The error says that the key was not changed, so use this only while that is true.
+        """
         left_s = deadline - self._driver.now()
         if not left_s > 0:
             raise DeadlineExceeded(f"not done within {timeout:g} s: the key was not changed")
@@ -248,7 +253,7 @@ class Methods:
     async def get(
         self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
     ) -> KeyValue | None:
-        """Return the pair of a key, at present or at `revision`; None if the key is absent."""
+        """Return a key with its value and metadata, now or at `revision`; None if the key is absent."""
         arguments = requests.get(key, revision, serializable, self._driver.core.revision)
         kvs = (await self._driver.call(False, _RANGE, arguments, timeout)).reply[2][0]
         return r.key_value(kvs[0]) if kvs else None
@@ -343,7 +348,8 @@ class Methods:
                     request = requests.compare_and_set(key, seen.mod_revision, value, fence)
                     response = await self._driver.send(request, left_s)
                 except AnswerGone:
-                    # S18: the write was sent twice and has lost the race. The value that it read was too large to keep.
+                    # S18: the compare failed and the request was retried, but the current value was too large for the
+                    # cluster to store with the answer. Read the key again.
                     seen = turns.Seen.of(await self.get(key, timeout=self._time_left(update.deadline, turn.timeout)))
                     continue
                 if response.succeeded:
@@ -379,7 +385,8 @@ class Methods:
         try:
             return await self._driver.run_call(increment.run, increment.timeout)
         except ClientClosed as error:
-            # The thread of a blocking client may end before it has told each caller what became of the shared write.
+            # The blocking client's thread may end before it has reported the outcome of the shared write to each
+            # caller. If that write was sent, report the outcome as unknown.
             if increment.may_be_applied and not isinstance(error, OutcomeUnknown):
                 raise closed_before_answer() from None
             raise
@@ -399,7 +406,9 @@ class Methods:
     ) -> past.HistoryResponse:
         """Return a page of the puts and deletes of a key that are not compacted, from `revision` backwards.
 
-        A page has at most `limit` versions, 1000, or about 1 MiB. For the next one, give its `next_revision`.
+        A page has at most `limit` versions, and never more than 1000 or about 1 MiB. For the next page, pass the
+        response's `next_revision` as `revision`.
+
         With `authors`, each version has its `author` if a member knows it. That takes a second request, which waits
         about a second for a member that does not answer.
         """
@@ -415,7 +424,7 @@ class Methods:
 
     @checked
     async def revision_at(self, time_ms: int, *, timeout: float | None = None) -> past.RevisionAtResponse:
-        """Return the revision that the store had at a Unix time, good to a second."""
+        """Return the revision that the store had at a Unix time, accurate to a second."""
         return await self._driver.send(past.revision_at(time_ms), timeout)
 
     @checked
@@ -432,7 +441,7 @@ class Methods:
     async def revert(
         self, prefix: Key, values: Mapping[bytes, bytes | None], *, unchanged_since: int, timeout: float | None = None
     ) -> Revision:
-        """Give up to 10 000 keys below a prefix these values in one revision, and return it. None deletes a key.
+        """Set up to 10 000 keys below a prefix to `values` atomically, and return the revision. None deletes a key.
 
         Raises `FailedPrecondition` if any key below the prefix was put or deleted after the revision `unchanged_since`.
         """
@@ -487,9 +496,9 @@ class Methods:
         return await self._send_to(endpoint, requests.status(), timeout)
 
     async def overview(self, *, series: bool = False, timeout: float | None = None) -> overviews.OverviewResponse:
-        """Return how all members are, and how many more may fail. This needs no quorum.
+        """Return the health of all members, and how many more may fail. This needs no quorum.
 
-        `series` adds the last 15 minutes. Series, requests a second and sync times need the role `root`.
+        `series` adds time series of the last 15 minutes. The series, request rates and sync times need the role `root`.
         """
         return await self._driver.send(overviews.request(series), timeout)
 
@@ -499,7 +508,8 @@ class Methods:
     ) -> r.ClientListResponse:
         """Return who is connected to the member at `endpoint`, or was within the last hour.
 
-        With `user`, only the clients of that user. Users may ask for their own, and those with the role `root` for all.
+        With `user`, return only the clients of that user. Users may list their own clients; the role `root` may list
+        all.
         """
         return await self._send_to(endpoint, requests.client_list(user), timeout)
 
@@ -519,7 +529,8 @@ class Methods:
         read the keys below `name/` gets `PermissionDenied`.
         """
         deadline = self._driver.now() + self._driver.seconds(timeout)
-        # A list silently leaves out what the user may not read, so a held lock would look free. A range is refused.
+        # First check the permission with a range read, which is refused if the user may not read the keys. The lock
+        # listing silently omits such locks, so a held lock would look free.
         below = await self.range_response(key_bytes(name) + b"/", prefix=True, count_only=True, timeout=timeout)
         if not below.count:
             return None
@@ -556,11 +567,11 @@ class Methods:
         key: Key = "",
         timeout: float | None = None,
     ) -> explained.IncidentsResponse:
-        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum.
+        """Return the cluster's recent incidents, as `coord explain` reports them. This needs no quorum.
 
-        `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`,
-        `service` or `key`, only the losses of that lock, of that service's instances, or of that key or prefix count.
-        A user without the role `root` gets only its own incidents.
+        `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`, `service`
+        or `key`, only the losses of that lock, of that service's instances, or of that key or prefix count. A user
+        without the role `root` gets only its own incidents.
         """
         return await self._driver.send(explained.request(limit, evidence, lock, service, key), timeout)
 
@@ -614,9 +625,10 @@ class Methods:
     async def quota_set(
         self, prefix: Key, *, bytes_max: int | None = None, keys_max: int | None = None, timeout: float | None = None
     ) -> None:
-        """Limit the current keys below a prefix, and their bytes with those of their values. This replaces both limits.
+        """Limit the number of keys below a prefix, and the total bytes of those keys and their values.
 
-        A write that would exceed one raises `QuotaExceeded`. Many keys that exist are counted after this has returned.
+        This replaces both limits. Only current keys count, not their history. A write that would exceed a limit raises
+        `QuotaExceeded`. If the prefix has many keys already, they are still being counted when this returns.
         """
         await self._driver.send(quotas.quota_set(prefix, bytes_max, keys_max), timeout)
 
@@ -626,7 +638,10 @@ class Methods:
         await self._driver.send(quotas.quota_remove(prefix), timeout)
 
     async def quota_list(self, *, serializable: bool = False, timeout: float | None = None) -> quotas.QuotaListResponse:
-        """Return the quotas with their use. A user gets those that can refuse its writes, or whose keys it may read."""
+        """Return the quotas and their current usage.
+
+        A user sees the quotas that can refuse its writes, or whose keys it may read.
+        """
         return await self._driver.send(quotas.quota_list(serializable), timeout)
 
     async def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
@@ -748,7 +763,7 @@ class Methods:
 
     @checked
     async def user_end_old_password(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
-        """End the password that `keep_old` has kept, and the logins with it."""
+        """Invalidate the old password that `keep_old` has kept valid, and end the logins that used it."""
         return await self._driver.send(requests.user_end_old_password(name), timeout)
 
     @checked
@@ -780,7 +795,10 @@ class Methods:
 
     @checked
     async def limit_use(self, name: str = "", *, timeout: float | None = None) -> user_limits.LimitUseResponse:
-        """Return the limits of a user, or of all, beside their use. Only the role `root` sees those of others."""
+        """Return the limits of one user or of all users, each with its current usage.
+
+        Only the role `root` sees the limits of other users.
+        """
         return await self._driver.send(user_limits.limit_use(name), timeout)
 
     @checked
@@ -849,7 +867,8 @@ class Methods:
     async def _page(self, first: bytes, options: RangeOptions, timeout: float | None) -> r.RangeResponse:
         seen = self._driver.core.revision
         if self._driver.core.has_pages and not options.get("count_only"):
-            # The call can still reach an older node. There, only the limit bounds the answer.
+            # The request may still reach a node too old for `range-page`. Then fall back to a plain range, whose size
+            # is bounded only by its key limit.
             with suppress(Unimplemented):
                 return await self._driver.send(requests.range_page(first, options, seen), timeout)
         return await self._driver.send(requests.range_(first, options, seen), timeout)
@@ -861,5 +880,5 @@ class Methods:
             return await probe._driver.send(request, timeout)
 
     def _probe(self, endpoint: str, timeout: float | None) -> AbstractAsyncContextManager[Methods]:
-        """Return a client like this one, for `endpoint` alone."""
+        """Return a temporary client with this client's settings that connects only to `endpoint`."""
         raise NotImplementedError

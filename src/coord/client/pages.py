@@ -1,10 +1,10 @@
-"""Reads an interval of any size in pages, all at one revision. For both clients.
+"""Reads a key range of any size in pages, all at the same revision. Both clients use this.
 
-A page is to coord's protocol what a chunk of `RangeStream` is to etcd's. The client asks for each. So it sets the pace,
-the node keeps nothing in between, and another node can send the next page.
+A page is to coord's protocol what a chunk of `RangeStream` is to etcd's, but the client requests each page separately.
+So the client sets the pace, the node keeps no state between pages, and another node can serve the next page.
 
-Generators decide what to ask. They yield requests, receive the responses or errors, and return the result. `read` and
-`read_async` run them.
+The paging logic is written as generators ("readers"), which yield requests, receive the responses or errors, and return
+the result. `read` and `read_async` run them.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ Fetch = Callable[[bytes, RangeOptions], RangeResponse]
 FetchAsync = Callable[[bytes, RangeOptions], Awaitable[RangeResponse]]
 
 PAGE_BYTES: Final = RANGE_PAGE_BYTES
-"""The approximate size of a page. A node ends the page there. For older nodes, the limit of keys aims at it too."""
+"""The approximate size of a page, at which a node cuts it off.
+
+Older nodes do not, so the client also chooses each page's key limit to come close to this size."""
 PAGE_KEYS_FIRST: Final = 250
 """The most keys in the first page, when their sizes are still unknown."""
 PAGE_KEYS_MAX: Final = 20_000
@@ -59,10 +61,12 @@ class Cursor:
     """How many more keys are wanted; 0 means all."""
     is_last: bool = False
     shrinks_on_timeout: bool = False
-    """For commands: a page that times out is asked for again, smaller. A program's timeout is not prolonged."""
+    """If True, a page that times out is requested again with fewer keys.
+
+    Only CLI commands set this, because the retries would exceed the timeout that a program has chosen."""
     _keys: int = field(init=False)
     _count: int | None = field(init=False, default=None)
-    """How many keys the interval has from `start` on, if earlier pages show that."""
+    """How many keys remain in the range from `start` on, or None if earlier pages do not show that."""
 
     def __attrs_post_init__(self) -> None:
         self.page = self.page if self.page > 0 else PAGE_KEYS_MAX
@@ -70,7 +74,7 @@ class Cursor:
 
     @classmethod
     def of(cls, key: Key, options: RangeOptions, page: int = PAGE_KEYS_MAX) -> Self:
-        """Return the start of a range. `limit` is for all pages together; the sort order is ignored."""
+        """Return a cursor at the start of a range. `limit` applies to all pages together; sorting is ignored."""
         kept: Any = {
             name: value
             for name, value in options.items()
@@ -95,10 +99,11 @@ class Cursor:
             except DeadlineExceeded:
                 if limit == 1 or not self.shrinks_on_timeout:
                     raise
-                # One key next, so that a cluster that is down costs only one more timeout.
+                # Retry with a single key, so that a cluster that is down costs only one more timeout.
                 self._keys = 1
                 self.page = max(limit // _SHRINK_FACTOR, 1)
-        # The first page sets the revision. Otherwise a later page could miss or repeat a key.
+        # Pin all later pages to the first page's revision. Otherwise concurrent writes could make a later page miss or
+        # repeat a key.
         pinned: RangeOptions = {
             **self.options,
             "revision": max(self.options.get("revision", 0), 0) or response.header.revision,
@@ -143,7 +148,8 @@ def _read_all_once(key: Key, options: RangeOptions) -> Reader[RangeResponse]:
     target = options.get("sort_target", SortTarget.KEY)
     is_by_hidden_value = target == SortTarget.VALUE and cursor.options.pop("keys_only", False)
     if is_sorted:
-        # Do as the nodes do: without a sort order, they sort only the first keys, as many as the limit plus one.
+        # Match the nodes' behaviour: with a sort target but no sort order, they take the first `limit + 1` keys and
+        # sort only those.
         is_cut_first = limit and order == SortOrder.NONE and not _has_filter(options)
         cursor.left = limit + 1 if is_cut_first else 0
     first = response = yield from cursor.next_page()
@@ -175,7 +181,7 @@ def _has_filter(options: RangeOptions) -> bool:
 
 
 async def read_async(reader: Reader[Outcome], fetch: FetchAsync) -> Outcome:
-    """Run a reader with calls that are awaited."""
+    """Run a paging generator to its end, awaiting `fetch` for each request that it yields, and return its result."""
     advance: Callable[[], PageRequest] = partial(next, reader)
     while True:
         try:
@@ -190,13 +196,14 @@ async def read_async(reader: Reader[Outcome], fetch: FetchAsync) -> Outcome:
 
 
 def read(reader: Reader[Outcome], fetch: Fetch) -> Outcome:
-    """Run a reader with calls that block."""
+    """Run a paging generator to its end, calling the blocking `fetch` for each request, and return its result."""
 
     async def fetch_now(start: bytes, options: RangeOptions) -> RangeResponse:
         return fetch(start, options)
 
     try:
-        # A coroutine that never waits ends at its first step.
+        # Reuse the async version without an event loop. `fetch_now` never suspends, so the coroutine runs to completion
+        # in a single `send`.
         read_async(reader, fetch_now).send(None)
     except StopIteration as end:
         outcome: Outcome = end.value

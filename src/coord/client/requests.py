@@ -1,4 +1,7 @@
-"""The requests to a node: their arguments on the wire, and how to parse the answers. Pure, but for password salts."""
+"""Builds the requests to a node, each with its wire arguments and a parser for its answer.
+
+Pure, except that it draws random salts for passwords.
+"""
 
 from __future__ import annotations
 
@@ -45,17 +48,19 @@ from coord.types import (
 Answer = TypeVar("Answer")
 Pairs = Mapping[str, bytes] | Mapping[bytes, bytes] | Iterable[tuple[Key, bytes]]
 KEEP_ALIVE_ATTEMPTS_PER_TTL: Final = 6
-"""S30: another node is asked after this share of a TTL. So a silent node ends no lease of 5 s or more."""
+"""A lease renewal is also sent to another node if it gets no answer within the TTL divided by this number.
+
+That way a lease of 5 s or more survives a node that goes silent (S30)."""
 
 
 _IS_ABSENT: Final = b"\x85" + uint(CompareTarget.CREATE) + uint(CompareResult.EQUAL)
-"""For `contend`: the start of a compare, up to its key."""
+"""Pre-encoded CBOR for `contend`: the start of a "create revision equals" compare, up to its key."""
 _NEWEST: Final = b"\x82" + uint(Op.RANGE) + b"\x88"
-"""For `contend`: the start of a range, up to its key."""
+"""Pre-encoded CBOR for `contend`: the start of a range operation, up to its key."""
 _KEYS_ONLY: Final = b"\0" + uint(SortOrder.DESCEND) + uint(SortTarget.CREATE) + b"\xf4\xf5"
-"""For `contend`: the options of that range after its limit."""
+"""Pre-encoded CBOR for `contend`: the range options that follow the limit (newest first, keys only)."""
 _PUT_WITH_LEASE: Final = b"\x82" + uint(Op.PUT) + b"\x84"
-"""For `contend`: the start of a put, up to its key."""
+"""Pre-encoded CBOR for `contend`: the start of a put operation, up to its key."""
 
 
 @define
@@ -65,18 +70,18 @@ class Request(Generic[Answer]):
     is_write: bool
     code: int
     arguments: list[Any] | bytes
-    """Bytes are encoded already; only for writes."""
+    """The request's arguments as a list, or, for writes only, as bytes that are already CBOR-encoded."""
     parse: Callable[[r.Header, Any], Answer]
     attempt_timeout_s: float = inf
     """After this time without an answer, another node is asked; only for calls that may be repeated."""
     fence: Fence | None = None
-    """For a write: it is applied only while this is held; otherwise the answer is `FenceLost` (S27)."""
+    """For a write: the lock or leadership that must still be held, or else the write fails with `FenceLost` (S27)."""
     lock_wait: LockWait | None = None
-    """See `Call.lock_wait`."""
+    """Set if the request waits on the node until a lock is free. See `Call.lock_wait`."""
 
 
 def fenced(request: Request[Answer], fence: Fences | None) -> Request[Answer]:
-    """Return a write that is applied only while all of `fence` is held."""
+    """Make a write conditional on all locks and leaderships in `fence` still being held."""
     if fence is None:
         return request
     request.fence = fences = all_fences(fence)
@@ -125,7 +130,7 @@ class RangeOptions(TypedDict, total=False):
 def put_arguments(
     key: Key, value: bytes, lease: int, prev_kv: bool, ignore_value: bool, ignore_lease: bool
 ) -> list[Any]:
-    """Return coord.cddl's `put`."""
+    """Return the wire arguments of a put (`put` in coord.cddl)."""
     arguments = [key_bytes(key), value_bytes(value)]
     # Trailing items with default values are left out, because each node has to check and decode every item.
     if ignore_value or ignore_lease:
@@ -136,10 +141,10 @@ def put_arguments(
 
 
 def put_many_arguments(pairs: Pairs, lease: int) -> list[list[Any]]:
-    """Return coord.cddl's `put` for each of `pairs`.
+    """Return the wire arguments of a put (`put` in coord.cddl) for each of `pairs`.
 
-    Raises `TypeError` for a wrong key or value. Raises `ValueError` for a key that is given twice: a put that is sent
-    again comes after the others, so it would be unknown which value stays.
+    Raises `TypeError` for a wrong key or value. Raises `ValueError` for a key that is given twice: a retry can reorder
+    the puts, so it would be unknown which value wins.
     """
     items: Iterable[tuple[Key, bytes]] = pairs.items() if isinstance(pairs, Mapping) else pairs
     arguments: list[list[Any]] = []
@@ -174,7 +179,7 @@ def put_many_revisions(arguments: Sequence[Sequence[Any]], outcomes: Sequence[Re
 
 
 def delete_arguments(key: Key, prefix: bool, range_end: Key | None, prev_kv: bool) -> list[Any]:
-    """Return coord.cddl's `delete-range`."""
+    """Return the wire arguments of a delete (`delete-range` in coord.cddl)."""
     start, end = interval(key, prefix, range_end)
     return [start, end, bool(prev_kv)] if end or prev_kv else [start]
 
@@ -194,11 +199,13 @@ _RANGE_DEFAULTS: tuple[tuple[str, Any], ...] = (
 )
 
 RANGE_ITEMS = 2 + len(_RANGE_DEFAULTS) + 1
-"""A serializable range has all items. The last one is the revision that the client has seen."""
+"""The length of a range request's argument list when nothing is omitted, which is only so for a serializable read.
+
+The last argument is the highest revision that the client has seen."""
 
 
 def range_arguments(key: Key, options: RangeOptions, seen: int) -> list[Any]:
-    """Return coord.cddl's `range`; `seen` is the highest revision that this client has seen.
+    """Return the wire arguments of a range read. `seen` is the highest revision that this client has seen.
 
     Raises `TypeError` for an option that does not exist.
     """
@@ -215,7 +222,8 @@ def range_arguments(key: Key, options: RangeOptions, seen: int) -> list[Any]:
         arguments.append(integer(item, name) if type(default) is int else bool(item))  # type: ignore[arg-type]
     if given:
         raise TypeError(f"unknown range option: {', '.join(given)}")
-    # S29: a node that is behind what this client has seen must not answer.
+    # S29: a serializable read carries `seen`, so that a node which lags behind that revision does not answer with older
+    # data.
     return [*arguments, seen] if is_serializable else arguments
 
 
@@ -248,7 +256,7 @@ def delete(
 
 
 def delete_key(key: bytes, fence: Fence | None) -> Request[None]:
-    """Delete the key of a recipe, which needs no answer."""
+    """Delete a single key on behalf of a recipe, such as a lock. The response is discarded."""
     return Request(True, Op.DELETE_RANGE, [key], lambda header, wire: None, inf, fence)
 
 
@@ -274,10 +282,10 @@ def txn(
     seen: int = 0,
     fence: Fences | None = None,
 ) -> Request[r.TxnResponse]:
-    """Run a transaction.
+    """Build the request for a transaction.
 
-    One that only reads is a request, which can be repeated, unless a fence needs the log's order. `seen` is the highest
-    revision that this client has seen.
+    A read-only transaction is sent as a read, which is safe to repeat. With a fence it is always sent as a write,
+    because fences are checked in the order of the Raft log. `seen` is the highest revision that this client has seen.
     """
     try:
         is_write = fence is not None or any(operation.code is not Op.RANGE for operation in (*then, *orelse))
@@ -291,7 +299,8 @@ def txn(
 
 
 def _not_before(seen: int, operation: Operation) -> Operation:
-    # S29: the operation was made without a client. The revision that the client has seen is added here.
+    # S29: a serializable read must carry the highest revision that the client has seen. `coord.op.get` built the
+    # operation without access to a client, so fill in that revision here.
     if len(operation.arguments) != RANGE_ITEMS:
         return operation
     return Operation(operation.code, [*operation.arguments[:-1], max(seen, operation.arguments[-1])])
@@ -302,7 +311,7 @@ def compare_and_set(key: Key, seen: int, value: bytes | None, fence: Fences | No
     start = key_bytes(key)
     change: list[Operation] = []
     if value is not None:
-        # A plain put would detach the key from its lease.
+        # Keep the lease of an existing key. A plain put would detach the key from it.
         keeps_lease = seen != 0
         change = [Operation(Op.PUT, put_arguments(start, value, 0, False, False, keeps_lease))]
     elif seen:
@@ -325,7 +334,10 @@ def check_ttl(ttl: int, has_lease: bool) -> None:
 
 
 class LockStatus(NamedTuple):
-    """Where a contender stood at `revision`. `state` is a `LockState`, or None from a node that knows no locks."""
+    """A contender's status in a lock's queue, as of `revision`.
+
+    `state` is a `LockState`, or None if the node is too old to wait for locks.
+    """
 
     state: int | None
     create_revision: int
@@ -335,12 +347,12 @@ class LockStatus(NamedTuple):
 def queue_and_wait(
     key: bytes, value: bytes, lease: int, kind: int, permits: int, tries_once: bool
 ) -> Request[LockStatus]:
-    """Put the key of a lock's contender, and wait on the node until it owns the name."""
+    """Put a contender's key to join a lock's queue, and have the node answer when the contender holds the lock."""
     return Request(True, Op.PUT, [key, value, lease], _lock_status, inf, None, LockWait((kind, permits, tries_once)))
 
 
 def lock_wait(key: bytes, create_revision: int, kind: int, permits: int, tries_once: bool) -> Request[LockStatus]:
-    """Wait on the node for a contender that is queued already."""
+    """Have the node answer when a contender whose key is already in a lock's queue gets the lock."""
     return Request(
         False, Method.LOCK_WAIT, [key, create_revision, kind, permits, tries_once], _lock_status, lock_wait=LockWait()
     )
@@ -354,10 +366,10 @@ def _lock_status(header: r.Header, wire: Any) -> LockStatus:
 def contend(
     key: bytes, value: bytes, lease: int, rivals: Iterable[tuple[bytes, bytes]], limit: int
 ) -> Request[r.TxnResponse]:
-    """Put the key of a lock's contender behind the keys in the rivals' intervals, at a node that cannot wait.
+    """Put a contender's key to join a lock's queue, for a node that is too old to wait for locks itself.
 
-    If there are any, the newest `limit` of each interval are read too. The message is written directly as bytes. Built
-    from operations, it would cost a free lock a tenth more time.
+    If the key ranges in `rivals` contain any keys, the transaction also reads the newest `limit` of each range. It is
+    encoded by hand, because building it from operations would make taking a free lock a tenth slower.
     """
     alone: list[bytes] = []
     newest: list[bytes] = []
@@ -421,7 +433,7 @@ def lease_keep_alives(leases: Sequence[int], ttl_s: float) -> Request[list[tuple
 
 
 def lease_time_to_live(lease: int, keys: bool) -> Request[r.LeaseTimeToLiveResponse]:
-    """Return what is left of a lease."""
+    """Ask for the remaining TTL of a lease, and with `keys` for its attached keys."""
     arguments: list[Any] = [integer(lease), True] if keys else [integer(lease)]
     return Request(
         False,
@@ -522,7 +534,7 @@ def snapshot(backup: int, offset: int, serializable: bool) -> Request[r.Snapshot
 
 
 def backup_report(interval_s: int) -> Request[None]:
-    """Report that a backup was saved, and when to expect the next. With 0, none is expected."""
+    """Report that a backup was saved, and that the next is due in `interval_s` seconds, or never if that is 0."""
     return Request(False, Method.BACKUP_REPORT, [interval_s], lambda _header, _wire: None)
 
 
@@ -543,7 +555,7 @@ def auth_change(op: Op, *arguments: Any) -> Request[r.AuthResponse]:
 
 def password_hash(password: str) -> str:
     """Return the hash of a password, so that no node gets the password itself; empty for no password."""
-    from coord.protocol.passwords import SALT_BYTES, hash_password  # it loads bcrypt, which few clients need
+    from coord.protocol.passwords import SALT_BYTES, hash_password  # late: bcrypt is rarely needed
 
     return hash_password(password, os.urandom(SALT_BYTES)) if password else ""
 
@@ -554,7 +566,7 @@ def user_password(name: str, new: str, keep_old: bool) -> Request[r.AuthResponse
 
 
 def user_end_old_password(name: str) -> Request[r.AuthResponse]:
-    """End the password before the present one."""
+    """Invalidate a user's previous password, which `keep_old` had kept valid."""
     return auth_change(Op.USER_PASSWORD, name, "", int(OldPassword.ENDS_ALONE))
 
 
@@ -604,14 +616,14 @@ def role_revoke(name: str, key: Key, prefix: bool, range_end: Key | None) -> Req
 
 
 def _member(member_id: int) -> int:
-    # The ids of members use all 64 bits.
+    # Member ids are unsigned 64-bit numbers, so the signed range check of `integer` does not apply.
     if not 0 <= member_id < 2**64:
         raise ValueError(f"{member_id} is not a member id: it must fit into 64 bits, unsigned")
     return member_id
 
 
 def _urls(peer_urls: Sequence[str]) -> list[str]:
-    # A single string is a sequence too, but of letters.
+    # Accept a single URL too. `list()` would split a string into its characters.
     return [peer_urls] if isinstance(peer_urls, str) else list(peer_urls)
 
 

@@ -1,10 +1,10 @@
 """The responses to the calls of a client.
 
-Every response has a `header`, with the member that answered and the revision of the store. The short methods
-`put`, `get` and `delete` return only the value that is usually needed.
+Every response has a `header`, with the member that answered and the revision of the store. The short methods `put`,
+`get` and `delete` return only the value that is usually needed.
 
-This module also offers the names of `admin_responses.py`, and loads them at their first use. Each class adds
-about a millisecond to the start of a command.
+This module also re-exports the names of `admin/responses.py`, but loads them only at their first use, because each
+class adds about a millisecond to the start of a command.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class LeaseGrantResponse:
 
 @frozen
 class LeaseRevokeResponse:
-    """The lease and its keys are gone."""
+    """The answer to revoking a lease: the lease and its keys have been deleted."""
 
     header: Header
 
@@ -119,7 +119,7 @@ class Batch:
 
 _make_pair = KeyValue._make
 _PAIR_ITEMS: Final = len(KeyValue._fields)
-"""A newer node may send more items."""
+"""The number of fields of a key-value pair that this client knows. Extra fields from a newer node are ignored."""
 _PAIR_LENGTHS: Final = {_PAIR_ITEMS}
 _new_pair: Callable[[Sequence[Any]], KeyValue] = partial(tuple.__new__, KeyValue)
 
@@ -143,7 +143,8 @@ def batch(wire: Sequence[Any]) -> tuple[Batch, bool]:
 def key_values(wire: Sequence[Sequence[Any]]) -> list[KeyValue]:
     """Decode a list of pairs."""
     if set(map(len, wire)) == _PAIR_LENGTHS:
-        # The same as `_make`, without a Python call for each of ten thousand pairs.
+        # Fast path: equivalent to `KeyValue._make`, but without a Python-level call for each of possibly ten thousand
+        # pairs.
         return list(map(_new_pair, wire))
     return [_make_pair(item[:_PAIR_ITEMS]) for item in wire]
 

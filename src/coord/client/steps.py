@@ -17,24 +17,24 @@ from coord.client.requests import Request
 Answer = TypeVar("Answer")
 Outcome = TypeVar("Outcome")
 RETRY_S: Final = 0.25
-"""The pause before a background task repeats steps that failed. It only prevents a busy loop."""
+"""The pause before a background task retries a recipe that failed. Its only purpose is to prevent a busy loop."""
 
 
 class StepsTimeout(Exception):
-    """The steps did not end in time."""
+    """Raised when a recipe does not finish within its timeout."""
 
 
 @define
 class CallCluster:
-    """Call the cluster. The step results in a `Reply`, or raises what the call raises."""
+    """A step that sends one request. The recipe gets a `Reply` back, or the call's error is raised inside it."""
 
     request: Request[Any]
     timeout: float | None = None
-    """In seconds; None means the client's."""
+    """The timeout of this call in seconds; None means the client's default timeout."""
 
 
 class CallAll(NamedTuple):
-    """Send reads at once. The step results in a list with the `Reply` or the `CoordError` of each."""
+    """A step that sends several reads concurrently. The recipe gets a list with the `Reply` or `CoordError` of each."""
 
     requests: Sequence[Request[Any]]
 
@@ -66,7 +66,8 @@ class Reply(Generic[Answer]):
 
     answer: Answer
     was_sent_once: bool
-    """S20: if False, the answer may be a recorded one, which describes the past."""
+    """False if the request was retried. The answer may then be the stored result of an earlier attempt, and outdated
+    (S20)."""
 
 
 Steps = Generator[CallCluster | CallAll | AwaitChange | Pause, Any, Outcome]
@@ -79,5 +80,5 @@ def call(request: Request[Answer], timeout: float | None = None) -> Steps[Reply[
 
 
 def ask_once(request: Request[Answer]) -> Steps[Answer]:
-    """Call the cluster within the client's timeout."""
+    """Make one call from a recipe, with the client's default timeout, and return its parsed answer."""
     return (yield from call(request)).answer

@@ -36,7 +36,8 @@ def integer(value: int, name: str = "the number") -> int:
     """Return `value`. Raises `TypeError` or `ValueError` if it is not a signed 64-bit integer."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise wrong_type(name, "an integer", value)
-    # CBOR needs a tag for larger numbers, and a node would refuse everything in the same frame.
+    # Reject the number here. CBOR needs a special tag for larger ones, which would make the node refuse all requests in
+    # the same frame.
     if not -(2**63) <= value < 2**63:
         raise ValueError(f"{value} is out of range: it must fit into 64 bits, signed")
     return int(value)
@@ -50,7 +51,7 @@ def interval(key: Key, prefix: bool, range_end: Key | None) -> tuple[bytes, byte
     start = key_bytes(key)
     if prefix:
         if isinstance(cast("object", prefix), (str, bytes)):
-            # `delete("", prefix="jobs/")` would delete every key.
+            # Reject a string here. It would count as True, so `delete("", prefix="jobs/")` would delete every key.
             raise TypeError("prefix must be True or False: give the prefix itself as the key")
         if range_end is not None:
             raise ValueError("give prefix or range_end, not both")
@@ -142,7 +143,7 @@ class Operation:
     code: Op
     arguments: list[Any]
     depth: int = 0
-    """The number of nested transactions in it."""
+    """How many levels of transactions are nested in this operation; 0 for a plain put, get or delete."""
 
 
 def nested(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[Operation]) -> Operation:
@@ -161,7 +162,7 @@ def nested(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[
 
 
 def check_parts(when: object, then: object, orelse: object) -> None:
-    """Raise `TypeError` for the part of a transaction that could not be encoded."""
+    """Find the part of a transaction that has the wrong type, and raise a `TypeError` that names it."""
     for name, part, kind in (("when", when, Compare), ("then", then, Operation), ("orelse", orelse, Operation)):
         example = "coord.version(key) == 0" if kind is Compare else "coord.op.put(key, value)"
         if not isinstance(part, Iterable):
@@ -172,7 +173,7 @@ def check_parts(when: object, then: object, orelse: object) -> None:
 
 
 def txn_arguments(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[Operation]) -> list[Any]:
-    """Return coord.cddl's `txn`."""
+    """Return the wire arguments of a transaction (`txn` in coord.cddl)."""
     return [
         [compare.to_wire() for compare in when],
         [[int(operation.code), operation.arguments] for operation in then],

@@ -45,7 +45,7 @@ class Watch(EnteredAsync):
             raise ValueError("only one task at a time can use a watch: make another one with client.watch()")
         self._is_entered = True
         if self._subscription.error is not None:
-            # It was used before, and starts again.
+            # The watch object is being entered a second time, so restart it from its original start revision.
             self._subscription = Subscription(evolve(self._subscription.state, next_revision=self._since))
         try:
             await self._driver.subscribe(self._subscription, self._timeout)
@@ -75,8 +75,8 @@ class Watch(EnteredAsync):
     async def __anext__(self) -> Batch:
         """Return the next batch.
 
-        There is no checkpoint between batches that arrived together, so a frame wakes its watcher only once. The buffer
-        bounds their number.
+        If a batch is already buffered, this returns without yielding to the event loop, so one frame with many batches
+        wakes the task only once. The buffer's size limit bounds how many batches can follow each other that way.
         """
         subscription = self._subscription
         if not subscription.batches:
@@ -96,14 +96,14 @@ class Watch(EnteredAsync):
         return self.take()
 
     def take(self) -> list[Batch]:
-        """Return the batches that are here, without waiting."""
+        """Remove and return the buffered batches, without waiting."""
         batches = list(self._subscription.batches)
         self._subscription.batches.clear()
         return batches
 
     @property
     def arrived(self) -> deque[Batch]:
-        """The batches that are here, and were not taken yet."""
+        """The batches that have been received, but not yet consumed."""
         return self._subscription.batches
 
     def header(self) -> Header | None:
@@ -115,7 +115,7 @@ class Watch(EnteredAsync):
 
     @property
     def is_live(self) -> bool:
-        """True while a node feeds the watch. While it is False, the client looks for one, and events come later."""
+        """True while a node serves the watch. While it is False, the client is reconnecting, and events are delayed."""
         return self._subscription.connection is not None or self._subscription.is_paused
 
     @property
@@ -134,7 +134,10 @@ class Watch(EnteredAsync):
         return Revision(call.reply[2])
 
     def _prepare_wait(self) -> None:
-        """Resume a paused watch, because all batches were taken. Raises if this task must not wait for it."""
+        """Prepare to wait for more batches, and resume the watch if it was paused because its buffer was full.
+
+        Raises an error if the watch was not entered, or if another task is already waiting for it.
+        """
         subscription = self._subscription
         subscription.buffered_bytes = 0
         if not subscription.is_created and subscription.error is None:
