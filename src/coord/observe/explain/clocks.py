@@ -1,4 +1,8 @@
-"""Puts the events of all nodes on one clock, by events that two nodes log at the same moment."""
+"""Estimates the offsets between the nodes' clocks, so that all their log lines can be put on one timeline.
+
+The estimate uses *moments*: occurrences, such as an election or a new connection, that two nodes both log at
+practically the same time.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +19,27 @@ from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import LINK_UP, Event
 
 _SAME_S: Final = 0.05
-"""Two nodes see the same thing within this time. Clocks that agree so well are left alone."""
+"""Two nodes normally log the same occurrence within this time of each other. Clock offsets no larger than this are not
+corrected."""
 _NEAR_S: Final = 1.0
-"""On a loaded host they need this time."""
+"""On a heavily loaded host, two nodes can log the same occurrence up to this far apart."""
 _HELD_S_MAX: Final = 10.0
-"""A cut or a short pause holds a message up for so long at most."""
+"""The longest time for which a network partition or a short pause is assumed to delay a message."""
 _REPEATS_MAX: Final = 12
 _DELAY_S_MAX: Final = 0.5
-"""A message between distant members can take so long."""
+"""A message between distant members can take this long, so only a larger time difference is by itself proof of a clock
+offset."""
 _CAUSES: Final = ("raft.election.won", "raft.election.started", "peer.link.accepted")
-"""The other events of their moments come one message later."""
+"""Events that cause the matching event on another node, which therefore happens one network message later. If the
+timestamps show the opposite order, the two clocks differ."""
 
 
 def _moments(event: Event, other: str) -> Iterator[Hashable]:
-    """Yield names for the moment of an event. Another node's event with one of these names happened at that moment."""
+    """Yield keys that identify the occurrence which `event` records, such as the election of one term.
+
+    Events of two nodes that share a key happened at about the same time. `other` is the name of the member that the
+    event is about.
+    """
     match event.name:
         case "raft.election.won" | "raft.leader.found":
             yield "leader", event.term
@@ -47,10 +58,12 @@ def _moments(event: Event, other: str) -> Iterator[Hashable]:
 
 
 def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, float]:
-    """Return whether two clocks are seen to agree, how many moments support their difference, and that difference.
+    """Estimate the offset between two nodes' clocks from the time differences of events that both logged.
 
-    A node that was away sees a moment late, and links open again and again. So clocks are taken to agree, unless
-    several moments say otherwise, and more than say so.
+    Return whether the clocks were seen to agree, how much evidence supports the estimate, and the offset. Single
+    differences can mislead, because a node that was unreachable logs an occurrence late, and links are opened
+    repeatedly. So a large offset is accepted only if several occurrences support it, and more than support an offset
+    near zero.
     """
     found.sort(key=itemgetter(0))
     near = len({moment for one, moment, _ in found if abs(one) < _NEAR_S})
@@ -58,7 +71,8 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
     if agreeing > 1 and abs(difference) < _NEAR_S:
         return True, support, difference
     if agreeing < 2:
-        # A loaded host logs late. This difference is rough, so any that a third node gives must outweigh it.
+        # Retry with a wider tolerance, because a loaded host logs late. The result is rough, so it gets the lowest
+        # weight, and any estimate by way of a third node wins over it.
         (agreeing, _, difference) = _densest(found, _NEAR_S)
         support = 1
     if agreeing > max(near, 1) and abs(difference) >= _NEAR_S:
@@ -67,13 +81,16 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
 
 
 def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tuple[int, int, float]:
-    """Return how many moments, and pairs of events, lie around the most frequent difference, and that difference.
+    """Find the time difference that has the most other differences within `within_s` of it.
 
-    No moment counts unless one of them is sure: no gap can hide its true partner. `found` is sorted.
+    Return the number of distinct occurrences in that group, the number of event pairs in it, and its median difference.
+    The first number is 0 unless at least one pair is sure, which means that neither a gap in the logs nor a delay could
+    explain it. `found` must be sorted.
     """
     seconds = [difference for difference, _, _ in found]
     runs = [(bisect_left(seconds, one - within_s), bisect_right(seconds, one + within_s)) for one in seconds]
-    # A cut holds up a vote and the news of its winner together. Two sure moments outweigh these two.
+    # A partition can delay a vote and the news of the election's winner by the same amount, so that two pairs agree on
+    # a false offset. Among groups of equal size, prefer the one with more pairs that are sure.
     sure = [0, *accumulate(is_sure for _, _, is_sure in found)]
     first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(seconds[run[0]])))
     moments = {moment for _, moment, _ in found[first:end] if sure[first] < sure[end]}
@@ -81,12 +98,13 @@ def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tupl
 
 
 class _Partners:
-    """Knows which events of two nodes can be of one moment, and which must be."""
+    """Decides whether two events from different nodes may record the same occurrence, or certainly do."""
 
     def __init__(self, events: Sequence[Event], coverage: Coverage) -> None:
         self._names = {one.text("member"): one.text("name") for one in events if one.name == LINK_UP[1]}
-        self._process: dict[Event, tuple[str, float]] = {}  # the id and the boot of the one that logged it
-        self._first_links: set[Event] = set()  # of their two processes
+        # For each link event, the member id and boot number of the process that logged it.
+        self._process: dict[Event, tuple[str, float]] = {}
+        self._first_links: set[Event] = set()  # The events that record the first link between two particular processes.
         self._prompt_votes: set[tuple[str, int]] = set()
         self._follow_links(events, coverage)
         asked_s: dict[tuple[str, int], float] = {}
@@ -123,26 +141,40 @@ class _Partners:
                 links.add(link)
 
     def other(self, event: Event) -> str:
-        """Return whom an event is about. A new member has no name yet where it is dialed."""
+        """Return the name of the other member that an event is about.
+
+        A node that dials a new member does not know its name yet, so the name is then looked up by the member id.
+        """
         return event.text("name") or self._names.get(event.text("member"), "")
 
     def may_be(self, one: Event, other: Event) -> bool:
-        """Return False if one of them tells of another process than that which logged the other."""
+        """Return whether two events can be the two ends of one occurrence, judging by their boot numbers.
+
+        They cannot if one of them names a different process than the one that logged the other event.
+        """
         return all(
             not our.number("boot") or self._process.get(their) in (None, (our.text("member"), our.number("boot")))
             for our, their in ((one, other), (other, one))
         )
 
     def are_sure(self, one: Event, other: Event) -> bool:
-        """Return whether neither a gap nor a delay explains the difference of their times."""
-        if one.line.get("pre") is False:  # a term has one election
+        """Return whether the time difference between two matching events must be due to the nodes' clocks.
+
+        That is the case if neither a gap in the logs nor a delayed message could explain it.
+        """
+        # A term has only one real election, so these two events are about the same one. Only a delayed message could
+        # then explain their difference.
+        if one.line.get("pre") is False:
             earlier, later = sorted((one, other), key=attrgetter("logged_s"))
             return (later.node, later.term) in self._prompt_votes or later.logged_s > earlier.logged_s + _HELD_S_MAX
         return self._first_links >= {one, other} and (one in self._process or other in self._process)
 
 
 def first_links(events: Sequence[Event], coverage: Coverage) -> Iterator[tuple[Event, Event]]:
-    """Yield the two events of each link that is the first of two processes, however far their times are apart."""
+    """Yield the pair of "opened" and "accepted" events for the first link between each two processes.
+
+    The events are matched by process identity, so it does not matter how far apart their timestamps are.
+    """
     partners = _Partners(events, coverage)
     ends: dict[tuple[str, str, str], list[Event]] = defaultdict(list)
     for event in events:
@@ -156,7 +188,10 @@ def first_links(events: Sequence[Event], coverage: Coverage) -> Iterator[tuple[E
 
 
 def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float]:
-    """Return by how many seconds each node's clock is ahead of the clock in the middle. `coverage` has no offsets."""
+    """Return by how many seconds each node's clock is ahead of the median clock.
+
+    Nodes with a negligible offset are omitted. `coverage` must have been built without offsets.
+    """
     partners = _Partners(events, coverage)
     seen: dict[Hashable, dict[str, list[Event]]] = defaultdict(lambda: defaultdict(list))
     for event in events:
@@ -179,10 +214,10 @@ def find_offsets(events: Sequence[Event], coverage: Coverage) -> dict[str, float
 def _offsets(
     differences: dict[tuple[str, str], list[tuple[float, Hashable, bool]]], ahead: Set[tuple[str, str]] = frozenset()
 ) -> dict[str, float]:
-    """Join the clocks by the pairs that most moments support. Moments count twice if they say that clocks agree.
+    """Combine the pairwise clock differences into one offset per node, using the best supported pairs first.
 
-    A small difference may be the delay of a link. It counts only for a pair in `ahead`, whose first node has logged a
-    cause later than the second has logged its effect.
+    Evidence that two clocks agree counts twice. A small difference may merely be network delay, so it is used only for
+    a pair in `ahead`, whose first node logged a cause with a later timestamp than the second node logged its effect.
     """
     groups = {node: {node: 0.0} for pair in differences for node in pair}
     edges = [(*_likeliest(found), pair) for pair, found in differences.items()]

@@ -1,4 +1,7 @@
-"""Tells clusters apart. Their members may have the same names, and even the same ids."""
+"""Sorts log lines by the cluster that they belong to.
+
+Names are not enough for that, because the members of different clusters may have the same names, and even the same ids.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,18 @@ from coord.reasons import ReasonCode
 
 _LOGGED: Final = attrgetter("logged_s")
 _RESTORED_REVISION_MIN: Final = 10**9
-"""S27: a restore raises the revision by at least so much."""
+"""A restore raises the revision by at least this much (S27), so a revision this high indicates a restored cluster."""
 _FAMILY: Final = slice(-8, None)
-"""The digits of a cluster's id that a restore keeps."""
+"""The last eight hex digits of a cluster id. A restore keeps them, so they link a restored cluster to its original."""
 
 
 @define
 class Cluster:
-    """The lines of one cluster. `replaced_s` is when one of its nodes began to serve a restored one."""
+    """The log lines of one cluster.
+
+    `replaced_s` is when a restored cluster began to serve at this cluster's addresses, or infinity if that never
+    happened.
+    """
 
     runs: list[Run] = field(factory=list)
     events: list[Event] = field(factory=list)
@@ -33,10 +40,11 @@ class Cluster:
 
 
 def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
-    """Return the clusters by their ids. The empty id has the lines whose cluster cannot be told."""
+    """Group the runs and events by cluster id. Those whose cluster cannot be determined get the empty id."""
     early = {(run.node, one.first_s, one.first_seq): run for run in runs for one in run.stretches if not one.cluster}
     run_of = {event: run for event in events if (run := early.get((event.node, event.logged_s, event.seq)))}
-    # A process that ends early never logs its cluster. Another run on its data directory tells it, or its name does.
+    # A process that exits early never logs its cluster id. Infer the id from another process that used the same data
+    # directory, or else from the node's name.
     directories = {run: one.text("incarnation") for one, run in run_of.items() if one.name == "node.identity.loaded"}
     for event, run in run_of.items():
         if event.name == "node.arrival.joined" and not run.cluster and not run.is_mixed:
@@ -54,7 +62,8 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
     clusters: dict[str, Cluster] = defaultdict(Cluster)
     ids = {run: run.cluster or only_cluster(run.node, directories.get(run, "")) for run in runs}
     _forget_outlived(ids, {run for run in runs if directories.get(run) and known[run.node, directories[run]]})
-    # A founder on another directory than that of the cluster's member has begun another cluster.
+    # If a node founds a cluster on a different data directory than the known member of that name used, it has started a
+    # new cluster. Do not assign its lines to the known one.
     founders = {run for one, run in run_of.items() if founds(one) and run in directories and not run.cluster}
     ids |= {run: "" for run in founders if known[run.node, ""] and not known[run.node, directories[run]]}
     for before, run, after in zip(runs, runs[1:], runs[2:], strict=False):
@@ -76,12 +85,18 @@ def split_clusters(runs: list[Run], events: list[Event]) -> dict[str, Cluster]:
 
 
 def ends_second_process(event: Event) -> bool:
-    """Return whether a process says that its member runs already. An idle member logs nothing that would show it."""
+    """Return whether a process reports that it exits because its member is already running elsewhere.
+
+    This line may be the only evidence of the duplicate, because the running member logs nothing while it is idle.
+    """
     return event.reason_code == ReasonCode.SECOND_PROCESS
 
 
 def _drop_second_processes(cluster: Cluster) -> None:
-    """Keep only their warnings and errors. Their other lines would read as a restart of the member."""
+    """Remove the lines of duplicate processes that were started beside a running member.
+
+    Only their warnings and errors are kept. Their other lines would look like a restart of the member.
+    """
     ends = {(one.node, one.logged_s, one.seq) for one in cluster.events if ends_second_process(one)}
     second = {
         run
@@ -101,12 +116,16 @@ def _drop_second_processes(cluster: Cluster) -> None:
 
 
 def founds(event: Event) -> bool:
-    """Return whether an event names the first voters of a cluster."""
+    """Return whether an event is a founding member's first start, which lists the initial voters at term 0."""
     return event.name == "raft.state.restored" and not event.term and bool(event.texts("voters"))
 
 
 def _forget_outlived(ids: dict[Run, str], certain: set[Run]) -> None:
-    """A name does not tell the cluster of a run, if that cluster has fallen silent and another has begun since."""
+    """Undo cluster assignments that were only guessed from a node's name, and are probably out of date.
+
+    A guess is dropped if the guessed cluster's logs had ended before the process started, and a newer cluster began
+    after they ended.
+    """
     times: dict[str, list[float]] = defaultdict(list)
     for run in ids:
         if run.cluster:
@@ -130,7 +149,10 @@ def _addresses(cluster: Cluster) -> set[str]:
 
 
 def _find_restores(clusters: dict[str, Cluster]) -> None:
-    """Find the clusters at whose addresses a restored one began. A trial restore elsewhere replaces nothing."""
+    """Set `replaced_s` on each cluster that a restored cluster has replaced at the same peer addresses.
+
+    A trial restore at other addresses does not count as a replacement.
+    """
     known = [name for name, one in clusters.items() if name and one.events]
     known.sort(key=lambda name: clusters[name].events[0].logged_s)
     for place, name in enumerate(known):
@@ -139,20 +161,24 @@ def _find_restores(clusters: dict[str, Cluster]) -> None:
         ready = next((one for one in served if one.number("revision") >= _RESTORED_REVISION_MIN), None)
         if ready is None:
             continue
-        # A member that joins gets the revision with a snapshot. But its host may come from a cluster that goes on.
+        # A member that joins the restored cluster gets the high revision from a snapshot. Its host may previously have
+        # belonged to an unrelated cluster that still runs, so in that case the cluster ids must be related too.
         has_joined = ready.name == "snapshot.state.installed"
         olds = [clusters[old] for old in known[:place] if not has_joined or old[_FAMILY] == name[_FAMILY]]
         olds = [one for one in olds if one.replaced_s == inf and _was_down(one, ready.logged_s)]
         olds = [one for one in olds if _addresses(one) & _addresses(new)]
         if len(olds) == 1:
             olds[0].replaced_s = ready.logged_s
-            # The restored node runs before all others.
+            # The node on which the backup was restored is the first one to run in the new cluster.
             first = next(one for one in new.events if one.cluster or one is ready)
             _copy_starts(new, olds[0], ready.node if first.node == ready.node and not has_joined else "")
 
 
 def _was_down(cluster: Cluster, at_s: float) -> bool:
-    """Return whether no member ran at this time, and none has served since. Old hosts may boot, and then stop."""
+    """Return whether no member of `cluster` was running at `at_s`, and none has served since.
+
+    An old host that later boots, and stops again without serving, does not count as running.
+    """
     later = [event for event in cluster.events if event.logged_s >= at_s]
     firsts = {event.node: event.name for event in reversed(later)}
     has_served = any(event.name in ("node.service.ready", "node.cluster.resumed") for event in later)
@@ -160,14 +186,18 @@ def _was_down(cluster: Cluster, at_s: float) -> bool:
 
 
 def _copy_starts(new: Cluster, old: Cluster, restored: str) -> None:
-    """A node's first start in the new cluster proves the end of its last process in the old one."""
+    """Copy each node's first start in the `new` cluster into the logs of the `old` one.
+
+    That start proves that the node's last process in the old cluster had ended.
+    """
     for node in sorted({run.node for run in old.runs}):
         first = next((run.stretches[0] for run in new.runs if run.node == node), None)
         start = next((one for one in new.events if (one.node, one.name) == (node, "node.identity.loaded")), None)
         last = [run for run in old.runs if run.node == node][-1].stretches[-1]
         if start and node != restored and start.number("boot") > 1:
-            continue  # the lines of its first start are missing
-        # Only within one file is it known that nothing came between the two.
+            continue  # The log lacks the node's first start in the new cluster.
+        # Require the old process's last line and the new one's first line to be adjacent in the input. Only then is it
+        # certain that no other process ran between them.
         if first and start and first.first_seq == 1 and first.first_place == last.last_place + 1:
             old.runs.append(Run(node, [evolve(first, last_s=start.logged_s)]))
             line = {name: value for name, value in start.line.items() if name not in ("member", "incarnation")}

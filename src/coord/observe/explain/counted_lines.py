@@ -1,4 +1,7 @@
-"""Says which lines are missing because clients caused too many of them, so that nodes only counted them."""
+"""Tells the reader of a report about log lines that a node suppressed and only counted.
+
+A node does that when clients cause too many lines of one kind.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ _SAYS: Final = "clients caused too many lines of"
 def counted_lines(
     logs: Logs, matters: Callable[[Event], bool], since_s: float = -inf, until_s: float = inf
 ) -> Iterator[str]:
-    """Yield a sentence for each kind of line that `matters`. Teams read these too, so they name no user."""
+    """Yield a sentence for each kind of suppressed log line for which `matters` returns True.
+
+    The sentences name no user, because users other than root get to read them too.
+    """
     by_kind: dict[str, list[Event]] = defaultdict(list)
     for event in filter(matters, logs.named(COUNTED, until_s=until_s)):
         if logs.end_of([event]) >= since_s and not event.text("kind").endswith("without locks"):
@@ -30,5 +36,5 @@ def counted_lines(
 
 
 def is_about_counted_lines(sentence: str) -> bool:
-    """Return whether `counted_lines` has made a sentence."""
+    """Return whether `sentence` is one that `counted_lines` produced."""
     return _SAYS in sentence

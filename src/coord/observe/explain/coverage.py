@@ -1,7 +1,7 @@
-"""What the logs cover: the runs of each process, their clusters, and where lines are missing.
+"""Works out which time spans the logs cover for each process, and where lines are missing.
 
-A process numbers its lines from 1, also those that its level hides. So `seq` shows every gap but one: nothing shows
-whether a log goes on after its last line.
+A process numbers its lines from 1 in the field `seq`, including lines that its log level hides. So a jump in `seq`
+reveals every gap, except at the end: nothing shows whether more lines followed the last one that was read.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from attrs import define, evolve, field
 from coord.observe.explain.event import counted, listed, show_second
 
 STRETCHES_MAX: Final = 10_000
-"""Of one node."""
+"""At most this many stretches of consecutive log lines are kept for each node. Beyond that they are merged, and the
+oldest are dropped."""
 _CONCURRENT_MAX: Final = 8
 _STARTING_S: Final = 60.0
 _FIRST: Final = attrgetter("first_s", "first_seq")
@@ -27,9 +28,10 @@ _FIRST: Final = attrgetter("first_s", "first_seq")
 
 @define
 class Stretch:
-    """Lines of one process without a gap. `cluster` is empty in the first lines of each process.
+    """A sequence of consecutive log lines of one process, with no line missing.
 
-    The places count the node's lines in the order in which they were read.
+    `cluster` is empty for the first lines of a process, which does not know its cluster id yet. `first_place` and
+    `last_place` are positions among the node's lines, in the order in which they were read.
     """
 
     cluster: str
@@ -41,26 +43,33 @@ class Stretch:
     first_place: int
     last_place: int
     debug_lines: int
-    """How many debug lines the process wrote just before the first line."""
+    """How many debug lines the process wrote just before the first line of this stretch."""
 
     def follows(self, seq: int) -> bool:
-        """Return whether only debug lines, which no rule needs, lie between the line `seq` and this stretch."""
+        """Return whether this stretch directly follows line number `seq`, ignoring debug lines."""
         return self.first_seq - seq - 1 in (0, self.debug_lines)
 
 
 @define(eq=False)
 class Run:
-    """The lines of one process. A gap may hide a restart."""
+    """The log lines of one process of a node, as a list of gap-free stretches.
+
+    A gap between two stretches may hide a restart, in which case they really belong to different processes.
+    """
 
     node: str
     stretches: list[Stretch] = field(factory=list)
     cluster: str = ""
     is_mixed: bool = False
-    """True if its first lines may be those of another process: a gap follows them, or two started under one name."""
+    """True if the run's first lines may belong to a different process than the rest. That is so if a gap follows them,
+    or if two processes with the same node name started at the same time."""
 
 
 class Numbering:
-    """Collects the times and numbers of one node's lines, in any order."""
+    """Collects the timestamps and sequence numbers of one node's log lines, and groups them into processes.
+
+    The lines can be added in any order.
+    """
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -68,7 +77,7 @@ class Numbering:
         self._count = 0
 
     def add(self, cluster: str, at_s: float, seq: int, is_info: bool, debug_lines: int) -> None:
-        """Note a line."""
+        """Record the time and the sequence number of one log line."""
         self._count += 1
         self._stretches.append(Stretch(cluster, at_s, seq, at_s, seq, is_info, self._count, self._count, debug_lines))
         if len(self._stretches) > STRETCHES_MAX:
@@ -93,7 +102,7 @@ class Numbering:
         return joined
 
     def runs(self) -> list[Run]:
-        """Return the runs, the oldest first."""
+        """Return the node's lines grouped into one `Run` per process, oldest first."""
         runs: list[Run] = []
         for one in self._joined():
             run = _continued(runs[-_CONCURRENT_MAX:], one)
@@ -107,13 +116,14 @@ class Numbering:
 
 
 def _continued(runs: list[Run], one: Stretch) -> Run | None:
-    """Return the run that a stretch continues."""
+    """Return the process run that the stretch `one` continues, or None if it belongs to a new process."""
     fitting = [run for run in runs if run.cluster in ("", one.cluster)]
     exact = [run for run in fitting if one.follows(run.stretches[-1].last_seq)]
     if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
         return in_file[-1]
     exact = [run for run in exact if not run.cluster]
-    # A start that failed has left its last number behind. It is no rival of a later start.
+    # A process that failed to start may have ended on a sequence number that fits too. Ignore candidates that ended
+    # before the latest candidate began.
     exact = [run for run in exact if run.stretches[-1].last_s >= exact[-1].stretches[0].first_s]
     if exact and (exact[-1] is runs[-1] or one.first_s < exact[-1].stretches[-1].last_s + _STARTING_S):
         for run in exact:
@@ -127,9 +137,10 @@ Span = tuple[float, float]
 
 
 class Coverage:
-    """What the logs of one cluster cover. All times are those of the clock that the nodes share.
+    """Answers in which time spans each node's log is complete, and when each of its processes ran.
 
-    Before `kept_since_s`, events were dropped for lack of room.
+    All times are on the cluster's common clock, that is, corrected by `offsets`. No log counts as complete before
+    `kept_since_s`, because older events were dropped to limit memory.
     """
 
     def __init__(self, runs: Iterable[Run], offsets: Mapping[str, float], kept_since_s: float) -> None:
@@ -150,7 +161,7 @@ class Coverage:
         running = self._running[node]
         whole = self._whole[node]
         if running and run.stretches[-1].last_s - offset_s < running[-1][1]:
-            return  # a second process, which ended while the first went on
+            return  # Ignore a duplicate process that exited while the first one kept running.
         self._runs[node].append(run)
         self._starts[node].append(run.stretches[0].first_s - offset_s)
         for one in run.stretches:
@@ -163,7 +174,7 @@ class Coverage:
         self._has_info[node] = any(one.has_info for one in run.stretches)
 
     def add_gap(self, node: str, since_s: float, until_s: float) -> None:
-        """Note that lines are missing between two times, although their numbers may fit."""
+        """Mark a node's log as incomplete between two times, even though its sequence numbers show no gap."""
         if since_s < until_s and self.is_whole(node, since_s, until_s):
             self._hidden[node].append((since_s, until_s))
             for spans in (self._running[node], self._whole[node]):
@@ -173,29 +184,44 @@ class Coverage:
                     spans[place : place + 1] = (first_s, since_s), (until_s, last_s)
 
     def whole_until(self, node: str, at_s: float) -> float:
-        """Return up to when no line of a node is missing from this time on."""
+        """Return the time up to which the node's log has no missing line, starting from `at_s`.
+
+        Return minus infinity if the log does not cover `at_s`.
+        """
         return _end_of(self._whole[node], at_s) if at_s > self._kept_since_s else -inf
 
     def is_whole(self, node: str, since_s: float, until_s: float) -> bool:
-        """Return whether all lines of a node in this time are there. Infinity stands for the end of its log."""
+        """Return whether the node's log has no missing line between `since_s` and `until_s`.
+
+        An `until_s` of infinity means up to the end of the log.
+        """
         if until_s == inf and self._has_info.get(node):
             until_s = self.last_s(node)
         return self.whole_until(node, since_s) >= until_s
 
     def has_no_gap(self, node: str, since_s: float, until_s: float) -> bool:
-        """As `is_whole`, but the time may reach before a log that begins with line 1, and beyond its end."""
+        """Like `is_whole`, but allow the time span to extend past the ends of the node's log.
+
+        It may extend past the last line, and may start before the first line if that is line number 1.
+        """
         place = bisect_right(self._starts[node], until_s)
         if place == 1 and self._runs[node][0].stretches[0].first_seq == 1:
             since_s = max(since_s, self._starts[node][0])
         return self.is_whole(node, since_s, min(until_s, self.last_s(node)))
 
     def is_in_gap(self, node: str, at_s: float) -> bool:
-        """Return whether a log of the level info has lines before and after this time, and lacks some between."""
+        """Return whether `at_s` falls into a gap in the middle of the node's log.
+
+        This is always False for a log that has no lines of level info.
+        """
         is_within = self.has_info(node) and self._starts[node][0] < at_s < self.last_s(node)
         return is_within and not self.is_whole(node, at_s, at_s)
 
     def ran_since(self, node: str, at_s: float) -> float:
-        """Return since when no line is missing of the last process up to this time: ever, if its first is there."""
+        """Return the time from which the log is complete for the node's latest process at or before `at_s`.
+
+        Return minus infinity if it is complete from that process's very first line.
+        """
         place = bisect_right(self._running[node], at_s, key=itemgetter(0))
         first_s = self._running[node][place - 1][0] if place else inf
         run = bisect_right(self._starts[node], at_s) - 1
@@ -203,15 +229,21 @@ class Coverage:
         return -inf if is_all else first_s
 
     def has_info(self, node: str) -> bool:
-        """Return whether a log would show a start. If not, the numbers of two processes can fit by chance."""
+        """Return whether the node's log includes lines of level info, and so would show a process start.
+
+        If it does not, the sequence numbers of two different processes can line up by chance.
+        """
         return self._has_info.get(node, False)
 
     def ran_until(self, node: str, at_s: float) -> float:
-        """Return up to when the process that ran at this time is known to have gone on."""
+        """Return the time up to which the node's process that ran at `at_s` is known to have kept running.
+
+        Return minus infinity if the log does not show a process running at `at_s`.
+        """
         return _end_of(self._running[node], at_s)
 
     def run_at(self, node: str, at_s: float) -> Span:
-        """Return when the first line of the run at this time was logged, and the first of the next run."""
+        """Return the times of the first log line of the node's process at `at_s`, and of its next process."""
         starts = self._starts[node]
         place = bisect_right(starts, at_s)
         return starts[place - 1] if place else -inf, starts[place] if place < len(starts) else inf
@@ -221,7 +253,7 @@ class Coverage:
         return self._whole[node][-1][1] if self._whole[node] else -inf
 
     def gaps(self, nodes: Iterable[str]) -> Iterator[str]:
-        """Yield sentences about the lines that the logs of these nodes lack."""
+        """Yield sentences for the report that describe which lines are missing from the logs of these nodes."""
         quiet = []
         for node in sorted(nodes):
             runs = [run for run in self._runs[node] if any(one.has_info for one in run.stretches)]

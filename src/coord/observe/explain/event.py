@@ -15,27 +15,30 @@ from coord.types import host_of
 
 CONDITION_ENDED: Final = "log.condition.ended"
 HOST_ENDED: Final = "host.process.ended"
-"""Stands for a line of systemd or the kernel about the end of a node's process."""
+"""The name of a synthetic event, which represents a message from systemd or the kernel that a node's process has
+ended."""
 STARTED: Final = "node.identity.loaded"
 DOWNTIME: Final = "node.downtime.measured"
 LINK_UP: Final = ("peer.link.opened", "peer.link.accepted")
 ERRORS: Final = ("node.process.failed", "wal.sync.failed", "store.flush.failed")
-"""A process ends after each of these."""
+"""The fatal error events: a process exits after logging any of them."""
 _LAST_WORDS: Final = frozenset({*ERRORS, "node.shutdown.started", "node.shutdown.finished"})
 _LEVELS: Final = {"warn": "warning", "warning": "warning", "error": "error"}
 _KNOWN_LEVELS: Final = {name: _LEVELS.get(spec.level.name.lower(), "") for name, spec in CATALOGUE.items()}
 _LISTED_MAX: Final = 5
 _NUMBER_MAX: Final = 2**63
-"""After a restore, a revision can have 16 digits (S55)."""
+"""Numeric fields at or above this value are treated as invalid. The bound must be high, because a revision can have 16
+digits after a restore (S55)."""
 _DURATION_MS_MAX: Final = 10**12
 _YEAR_3000_S: Final = 32_503_680_000
 
 
 @define(eq=False)
 class Event:
-    """`logged_s` is the time by the clock of `node`. `at_s` is the same moment by the clock that all nodes share.
+    """One log line of a node, with accessors that tolerate missing or mistyped fields.
 
-    The end of a condition has the name of the condition, and `at_s` is the time of its last repeat.
+    `logged_s` is its time on the node's own clock, and `at_s` is the same moment on the cluster's common clock. For a
+    `log.condition.ended` line, `name` is the name of the repeated event, and `at_s` is the time of its last repeat.
     """
 
     name: str
@@ -47,12 +50,15 @@ class Event:
     seq: int
 
     def text(self, field: str) -> str:
-        """Return a field that is text, or an empty text."""
+        """Return a text field, or an empty string if it is missing or not text."""
         value = self.line.get(field)
         return printable(value) if isinstance(value, str) else ""
 
     def key(self, field: str, *, is_beginning: bool = False) -> str:
-        """Return a field that is a key as its owner wrote it. `text` would return it with its bytes escaped."""
+        """Return a field that holds a store key, decoded to the text that the application wrote.
+
+        `text` would return the key as the log has it, with its non-ASCII bytes escaped.
+        """
         return readable(self.text(field), is_beginning=is_beginning)
 
     def texts(self, field: str) -> list[str]:
@@ -66,7 +72,7 @@ class Event:
         return value if isinstance(value, int | float) and 0 <= value < _NUMBER_MAX else 0
 
     def seconds(self, field: str = "ms") -> float:
-        """Return a field with milliseconds in seconds, or 0."""
+        """Return a field that holds milliseconds, converted to seconds, or 0 if it is missing or invalid."""
         duration_ms = self.number(field)
         return duration_ms / 1000 if duration_ms < _DURATION_MS_MAX else 0
 
@@ -77,7 +83,7 @@ class Event:
 
     @property
     def reason_code(self) -> str:
-        """A `ReasonCode`, or an empty text."""
+        """The line's `ReasonCode` value, or an empty string if it has none."""
         return self.text("reason_code")
 
     @property
@@ -87,17 +93,25 @@ class Event:
 
     @property
     def order(self) -> tuple[float, bool, int]:
-        """With a coarse clock, the last lines of a process have the time of the first lines of the next."""
+        """The sort key of the event: by time, then a process's final lines first, then by `seq`.
+
+        The middle part is needed because, with a coarse clock, the last lines of one process can have the same
+        timestamp as the first lines of the next.
+        """
         return self.at_s, self.name not in _LAST_WORDS or not self.line.get("role"), self.seq
 
     @property
     def is_end(self) -> bool:
-        """True if this line ends a condition."""
+        """True for a `log.condition.ended` line, which summarizes the repeats of an event."""
         return self.line.get("event") == CONDITION_ENDED
 
 
 def level_of(name: str, line: Mapping[str, object]) -> str:
-    """Return `warning`, `error`, or an empty text for a lower level. A newer release may have logged the event."""
+    """Return the level of a line: `warning`, `error`, or an empty string for lower levels.
+
+    The level comes from the event catalogue, or from the line itself for an unknown event, which a newer release may
+    have logged.
+    """
     known = _KNOWN_LEVELS.get(str(line.get("condition")) if name == CONDITION_ENDED else name)
     return _LEVELS.get(str(line.get("level")).lower(), "") if known is None else known
 
@@ -108,7 +122,7 @@ def counted(count: int, noun: str) -> str:
 
 
 def span(seconds: float) -> str:
-    """Return a duration for a sentence."""
+    """Format a duration for use in a sentence, such as "250 ms" or "3 min"."""
     if round(seconds, 3) < 1:
         return f"{max(seconds, 0.001) * 1000:.0f} ms"
     if seconds < 120:
@@ -117,7 +131,7 @@ def span(seconds: float) -> str:
 
 
 def listed(names: Iterable[str]) -> str:
-    """Return names for a sentence, each once: "a, b and c"."""
+    """Format names as "a, b and c", without duplicates. A long list is cut short with "and 3 more"."""
     *most, last = list(dict.fromkeys(names)) or ["nobody"]
     if len(most) >= _LISTED_MAX:
         return f"{', '.join(most[:_LISTED_MAX])} and {len(most) + 1 - _LISTED_MAX} more"
@@ -125,7 +139,7 @@ def listed(names: Iterable[str]) -> str:
 
 
 def parse_time(text: object) -> float | None:
-    """Return the seconds since 1970 of an RFC 3339 time, or None if it is none."""
+    """Convert an RFC 3339 timestamp to Unix time, or return None if it is invalid."""
     if not isinstance(text, str):
         return None
     try:
@@ -142,5 +156,5 @@ def show_time(at_s: float) -> str:
 
 
 def show_second(at_s: float) -> str:
-    """Return a time for a sentence."""
+    """Format a time for use in a sentence, as RFC 3339 in whole seconds."""
     return f"{show_time(at_s)[:19]}Z"

@@ -1,4 +1,4 @@
-"""The evidence of an incident: its events in their true order, each with a few words."""
+"""Builds the evidence of an incident: its log events in causal order, each with a short description."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from coord.observe.explain.logs import Logs
 
 EVIDENCE_MAX: Final = 120
 _SKEW_S: Final = 0.06
-"""Clocks may still differ by so much, which is longer than an election."""
+"""After their offsets are corrected, the nodes' clocks may still differ by this much. A whole election can take less,
+so events this close together are ordered by their step in the election, and not by time."""
 
 _FRAME: Final = frozenset({
     "ts", "level", "event", "node", "cluster", "term", "role", "seq", "began", "suppressed", "reason_code",
@@ -113,17 +114,21 @@ SAYS: Final = {
     "alarm.state.cleared": "clears the alarm {alarm}",
     "alarm.space.applied": "applies a change of the alarm NOSPACE",
 }
-"""Phrases for the evidence. Of the level info, the rules get only these events, and the actions of clients."""
+"""For each event, the template of the phrase that describes it in an incident's evidence. This is also a filter: of the
+events at level info, the rules see only those listed here, and the actions of clients."""
 
 
 def _keys(event: Event) -> dict[str, str]:
-    """Return the fields that are keys, as their owners wrote them."""
+    """Return the event's fields that hold store keys, decoded to the text that the application wrote."""
     kinds = CATALOGUE[event.name].fields if event.name in CATALOGUE else {}
     return {name: event.key(name) for name, kind in kinds.items() if kind is Kind.KEY and event.text(name)}
 
 
 def own_fields(logs: Logs, event: Event, left_out: Container[str] = ()) -> str:
-    """Return the fields that only this kind of event has, with names for the ids of members."""
+    """Format the event's own fields as "name: value, ...", with member ids replaced by member names.
+
+    The fields that every line has, such as `ts` and `node`, are omitted, and so are those in `left_out`.
+    """
     keys = _keys(event)
     shown = {
         name: keys.get(name) or logs.name(event.text(name)) or " ".join(map(logs.name, event.texts(name))) or value
@@ -153,7 +158,10 @@ def _says(logs: Logs, event: Event) -> str:
 
 
 def _step(event: Event) -> tuple[int, int]:
-    """Return the place of an event in an election. A pre-vote has the term before."""
+    """Return a sort key, (term, step), that puts the events of an election into their logical order.
+
+    A pre-vote is logged with the previous term, so it sorts after all other steps of that term.
+    """
     steps = ("raft.election.started", "raft.vote.granted", "raft.vote.received", "raft.election.won")
     name = event.name.replace("vote.refused", "vote.granted")
     if name == "raft.leader.found":
@@ -164,7 +172,11 @@ def _step(event: Event) -> tuple[int, int]:
 
 
 def evidence(logs: Logs, events: list[Event]) -> tuple[dict[str, Any], ...]:
-    """Return the events as lines. Each node's are in the order of `seq`, and an election's in that of its steps."""
+    """Return the events as the evidence lines of an incident, each with the added fields `at` and `says`.
+
+    Each node's events keep their own order. Events of different nodes that are almost simultaneous are ordered by their
+    step in the election.
+    """
     ordered = sorted(dict.fromkeys(events), key=lambda event: (event.at_s, event.seq))
     if len(ordered) > EVIDENCE_MAX:
         ordered = ordered[: EVIDENCE_MAX * 3 // 4] + ordered[-EVIDENCE_MAX // 4 :]

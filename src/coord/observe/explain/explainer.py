@@ -1,4 +1,4 @@
-"""The entry to the rules: feed log lines in any order, then ask for the incidents."""
+"""The entry point of the analysis: feed log lines to an `Explainer` in any order, then ask for incidents."""
 
 from __future__ import annotations
 
@@ -83,25 +83,30 @@ RULES: Final[Sequence[Rule]] = (
     quotas.exceeded_quotas,
     actions.other_actions,
 )
-"""Causes come before what they can cause, because a rule skips the symptoms that earlier findings explain."""
+"""The rules, in the order in which they run. Rules for causes come before rules for their effects, because a rule skips
+the symptoms that an earlier finding already explains."""
 EVENTS_MAX: Final = 10_000
-"""Of the events that tell the state of members, links and leaders together, and of each other event."""
+"""The most events that are kept in one pool. The events about the state of members, links and leaders share one pool,
+and every other event type has its own."""
 _STATE: Final = ("node.id", "node.s", "node.p", "peer.link.", "peer.process.", "raft.leader.", "raft.election.won")
 _NODES_MAX: Final = 64
 _POOLS_MAX: Final = 256
 _FAULTS_MAX: Final = 5
 _RECENT_S: Final = 600.0
-"""Without --since, a question that no line answers gets only the faults of this last stretch of time."""
+"""If no log line answers a question such as `--lock`, the cluster's faults are shown instead. Without `--since`, only
+the faults within this last period are shown."""
 _MARGIN_S: Final = 3_600.0
-"""Events beyond `until_s` are kept for so long, because clocks differ and incidents end later."""
+"""Events up to this long after `until_s` are still kept, because clocks differ, and because an incident that began in
+the requested period may end after it."""
 
 
 class Explainer:
-    """Collects log lines in bounded memory, and finds the incidents in them. It needs all lines, to see the gaps.
+    """Collects log lines in bounded memory, and finds the incidents in them.
 
-    Only incidents that overlap the time from `since_s` to `until_s` are returned. With `lock` or a `question`, only
-    those that tell of that name, and their causes. `steps` also fills `unseen`, `changes`, `warnings`, `notes` and
-    `read`.
+    Feed it all lines, unfiltered, because it detects gaps by their sequence numbers. Only incidents that overlap the
+    time from `since_s` to `until_s` are returned. With `lock` or a `question`, only the incidents about that lock,
+    service or key are returned, together with their causes. Running `steps` also fills the attributes `unseen`,
+    `changes`, `warnings`, `notes` and `read`.
     """
 
     def __init__(
@@ -120,25 +125,30 @@ class Explainer:
         self._nodes: dict[str, Numbering] = {}
         self._clocks: dict[str, SteadyClock] = {}
         self._pools: dict[str, dict[tuple[str, str, float, int, str], Event]] = defaultdict(dict)
-        """A flood of one event must not push out the others."""
+        """The collected events, in size-limited pools by event type, so that a flood of one type cannot evict the
+        others."""
         self._dropped_until_s: dict[str, float] = {}
         self.present: dict[str, Present] = {}
-        """By the id of the cluster. Whoever asks the nodes fills it."""
+        """The live status of each cluster, by cluster id. A caller that has queried the running nodes fills this in."""
         self.unseen: list[str] = []
-        """What the logs do not cover."""
+        """Sentences for the report about what the logs do not cover, such as missing lines."""
         self.changes: list[Incident] = []
-        """What was done on purpose."""
+        """The deliberate changes that were found, such as an added member, as opposed to faults."""
         self.warnings: list[Incident] = []
-        """The warnings that belong to no incident, and that healthy clusters log too."""
+        """Minor warnings that belong to no incident, and that healthy clusters log too."""
         self.notes: list[str] = []
-        """What else the reader should know, such as clocks that differ."""
+        """Other remarks for the reader of the report, such as that a node's clock is off."""
         self.faults: list[Incident] = []
-        """For a question that the history has answered: the faults of the cluster, which may lie near its ends."""
+        """The cluster's faults. This is filled only for a question that the store's history has answered, so that the
+        caller can show the faults that happened close to the losses found there."""
         self.read: list[Logs] = []
-        """For each cluster, with what the rules have found."""
+        """The analysed `Logs` of each cluster, including the findings of the rules."""
 
     def feed(self, line: Mapping[str, object]) -> bool:
-        """Take one decoded line. Return False if it is no event of coord. Never raises."""
+        """Add one decoded log line. Return False if it is ignored, as when it is not a coord event.
+
+        This never raises.
+        """
         name = line.get("event")
         node = line.get("node")
         at_s = parse_time(line.get("ts"))
@@ -168,7 +178,11 @@ class Explainer:
             self._keep(Event(printable(name[:TEXT_MAX]), node, at_s, at_s, read_fields(name, line), cluster, seq))
 
     def _is_read(self, name: str, line: Mapping[str, object]) -> bool:
-        """Return whether the rules need a line of the level info. With `--audit`, most lines are those of writes."""
+        """Return whether the rules need this info-level line.
+
+        Audited writes are kept only for a question, or if they broke a lock, because with `--audit` they are most of
+        the log.
+        """
         if name == actions.AUDITED and "lock" not in line:
             return self._question is not None and line.get("outcome") == "done" and not line.get("no_key_changed")
         is_action = actions.is_action(name) and str(line.get("level")).lower() != "debug"
@@ -177,7 +191,8 @@ class Explainer:
     def _keep(self, event: Event) -> None:
         if event.name == CONDITION_ENDED:
             event.name = event.text("condition") or event.name
-        # A report can belong to the expiry of a lock that it may not name itself.
+        # Do not filter clients' reports of lost sessions by the question. Such a report can explain the expiry of the
+        # lock in question without naming that lock.
         is_narrowed = event.name in ABOUT_NAMES and event.name != actions.REPORTED
         if self._question is not None and is_narrowed and not self._question.matches(event):
             self._may_miss_lock |= holders.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
@@ -200,7 +215,10 @@ class Explainer:
                 del pool[key]
 
     def steps(self) -> Generator[None, None, list[Incident]]:
-        """Return the incidents, oldest first. Yields after each short piece of work."""
+        """Run the analysis as a generator, which yields after each short piece of work.
+
+        The generator's return value is the list of incidents, oldest first.
+        """
         for node, clock in self._clocks.items():
             for timed in clock.flush():
                 self._add(node, *timed)
@@ -226,7 +244,8 @@ class Explainer:
         incidents: list[Incident] = []
         read: dict[str, Logs] = {}
         for name, cluster in sorted(clusters.items()):
-            # Lines that may be of several clusters prove nothing together.
+            # Lines without a known cluster may come from several clusters, so no conclusion can be drawn from combining
+            # them. Only look for failed starts in them.
             rules = RULES if name or not named else [starts.failed_starts]
             read[name] = yield from self._apply(rules, name, cluster)
         self.read = list(read.values())
@@ -287,7 +306,11 @@ class Explainer:
                     yield jump._replace(at_s=at_s)
 
     def _as_asked(self, rule: Rule) -> Rule:
-        """A question for a session's id also wants the expiry of a lease that held no lock."""
+        """Return the rule, adapted to the user's question if there is one.
+
+        A question may name a session by its lease id, so expiries must then be reported even for leases that held no
+        lock.
+        """
         if rule is holders.expired_leases and self._question is not None:
             return partial(holders.expired_leases, is_any_wanted=True)
         return rule
@@ -296,7 +319,10 @@ class Explainer:
         return self._question is None or self._question.may_be_answered_by(counted.text("kind"))
 
     def _answer(self, question: Question, logs: Logs, findings: list[Finding], label: str) -> list[Finding]:
-        """Return what tells of a name. If that is no loss of it, add the faults that may have caused one."""
+        """Select the findings that answer a question about a lock, service or key, along with their causes.
+
+        If no finding explains a loss, return the cluster's recent faults instead, since they may have caused one.
+        """
         faults = [one for one in findings if (one.away or one.alarm) and not (one.is_change or one.is_minor)]
         answers = list(filter(question.is_answered_by, findings))
         causes = {one.caused_by for one in answers}
@@ -343,7 +369,7 @@ class Explainer:
         return wanted if self._question is None else self._answer(self._question, logs, wanted, label)
 
     def is_in_time(self, one: Finding | Incident) -> bool:
-        """Return whether it overlaps the time from `since_s` to `until_s`."""
+        """Return whether a finding or incident overlaps the requested period, from `since_s` to `until_s`."""
         return one.began_s <= self._until_s and (one.ended_s is None or one.ended_s >= self._since_s)
 
     def _left_out(self, clusters: list[str]) -> Iterator[str]:

@@ -1,4 +1,7 @@
-"""Gives the fields of a line the sizes and types that a node writes. Some collectors turn every value into text."""
+"""Restores the types of a log line's fields, and limits their sizes to what a node could have written.
+
+This is needed because some log collectors turn every value into a string.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from coord.observe.events import CATALOGUE
 
 TEXT_MAX: Final = 1_100
 COMMON: Final = {"term": Kind.INT, "seq": Kind.INT, "debug_lines": Kind.INT, "suppressed": Kind.INT, "began": Kind.BOOL}
-"""The fields of any event that are no text."""
+"""The types of the non-text fields that any event can have."""
 _FIELDS_MAX: Final = 40
 _INT_MAX: Final = 2**63
 _NUMBER: Final = re.compile(r"-?[0-9]{1,18}(\.[0-9]{1,20})?")
@@ -25,7 +28,7 @@ _KINDS: Final = {
 
 
 def read_fields(name: str, line: Mapping[str, object]) -> dict[str, object]:
-    """Return the fields of a line with the event `name`."""
+    """Return the fields of a log line of the event `name`, converted to their types and limited in size."""
     kinds = _KINDS.get(name, COMMON)
     if isinstance(condition := line.get("condition"), str):
         kinds = _KINDS.get(condition, COMMON) | kinds
@@ -37,7 +40,7 @@ def read_fields(name: str, line: Mapping[str, object]) -> dict[str, object]:
 
 
 def read_seq(value: object) -> int:
-    """Return the number of a line, or 0."""
+    """Parse a line's sequence number, or return 0 if it is missing or invalid."""
     if isinstance(value, str):
         value = _typed(value, Kind.INT)
     return int(value) if isinstance(value, int | float) and 0 < value < _INT_MAX else 0

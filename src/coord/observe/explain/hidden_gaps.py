@@ -1,7 +1,7 @@
-"""Finds the gaps that the numbers of the lines do not show.
+"""Finds gaps in a node's log that its sequence numbers do not reveal.
 
-Such a gap takes the last lines of a process, or the numbers of two processes fit by chance. It shows if something has
-happened that the node would have logged.
+That happens if the last lines of a process are missing, or if the numbers of two processes line up by chance. Such a
+gap is detected when other lines prove that something happened which the node would have logged, but its log lacks it.
 """
 
 from __future__ import annotations
@@ -18,18 +18,19 @@ from coord.observe.explain.event import STARTED, Event
 from coord.observe.explain.logs import AT, Logs
 
 Gap = tuple[Event, float]
-"""The last event of one node before it, and the time by which it has ended."""
+"""A gap in one node's log: the last event before the gap, and the time by which the gap has ended."""
 _ANSWER_S: Final = 0.05
 
 
 def hidden_gaps(logs: Logs) -> Iterator[Gap]:
-    """Yield the gaps. The numbers may show some of them too."""
+    """Yield the gaps that are inferred from the content of the logs. Some may also show in the line numbers."""
     opened: dict[str, list[Event]] = defaultdict(list)
     for event in logs.named("peer.link.opened"):
         opened[logs.other(event)].append(event)
     logs_terms = bool(logs.named("raft.term.advanced"))
     for node in sorted(logs.nodes):
-        # The end of a condition has an earlier time than its line.
+        # Skip `log.condition.ended` lines, because their `at_s` is the time of the last repeat, and not when they were
+        # written.
         own = [one for one in logs.events_of(node) if one.seq and not one.is_end]
         yield from _skipped_boots(own)
         yield from _unlogged_starts(logs, own, opened[node])
@@ -54,9 +55,10 @@ def _skipped_boots(own: list[Event]) -> Iterator[Gap]:
 
 
 def _gap_across(logs: Logs, own: list[Event], before: Event, at_s: float) -> Iterator[Gap]:
-    """Yield the gap from `before` to the node's first event after `at_s`, unless its log has ended by then."""
+    """Yield the gap from `before` to the node's first event after `at_s`, unless its log ends before `at_s`."""
     place = bisect_left(own, at_s, key=AT)
-    # A log may go on with lines that no rule reads. They make it look whole too.
+    # If no later event was kept, the log may still continue with lines that the rules ignore. Those would make it look
+    # complete too, so the gap then extends to the log's last line.
     until_s = own[place].at_s if place < len(own) else logs.coverage.last_s(before.node)
     if until_s >= at_s:
         yield before, until_s
@@ -88,7 +90,8 @@ def _unlogged_links(logs: Logs, own: list[Event], opened: list[Event]) -> Iterat
         before_s[link.node] = link.at_s
         first = bisect_left(accepted, link.at_s - PEER_DIAL_TIMEOUT_S, key=AT)
         end = bisect_right(accepted, link.at_s + 1, key=AT)
-        # The answer to a hello may come late. But the acceptance of another link must not hide a gap for so long.
+        # The dialer may log the link well after this node accepted it, if the reply to its hello was slow. So look
+        # further back, but only for an acceptance of the same dialer: a link from another member must not hide a gap.
         is_late = any(logs.other(one) == link.node for one in accepted[bisect_left(accepted, since_s, key=AT) : first])
         place = bisect_left(own, link.at_s, key=AT)
         if place and first == end and not is_late:

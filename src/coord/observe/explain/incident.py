@@ -1,4 +1,4 @@
-"""What `coord explain` finds."""
+"""`Incident`, the type of the results that `coord explain` reports."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from coord.observe.explain.event import show_time
 
 @frozen
 class Incident:
-    """One fault with its cause, its cost and the next step.
+    """One fault, with its cause, its impact, and advice on what to do next.
 
-    `node` is the name of the member that caused it, if one did. The times are seconds since 1970, and `ended_s` is None
-    while the incident lasts. `evidence` has log lines in their true order. Each has two more fields: `at` is its time
-    by the clock of `began_s`, and `says` is a sentence that names members instead of their ids. `cluster` is empty if
-    no line tells its id. `intervals` are the times in which the fault is known to have held, as pairs like `began_s`
-    and `ended_s`. A fault that repeats has several, and more repeats may lie between them.
+    `node` is the name of the member that caused it, if one did. Times are Unix times, and `ended_s` is None while the
+    incident lasts. `evidence` has the relevant log lines in causal order. Each has two extra fields: `at` is its time
+    on the same clock as `began_s`, and `says` describes it, with member names instead of ids. `cluster` is the cluster
+    id, or empty if no line gives it. `intervals` are the (start, end) periods in which the fault is known to have been
+    present. A recurring fault has several, and may also have recurred between them.
     """
 
     kind: str

@@ -1,7 +1,8 @@
-"""Takes the jumps of a node's clock out of its log, so that one offset fits all its lines.
+"""Corrects a node's log timestamps for jumps of its wall clock, so that one offset fits all its lines.
 
-`SteadyClock` finds those that the log itself shows, while it is read. `remove_jumps` finds the others, by the links
-between the nodes. Both keep the newest times, because these are comparable with the present.
+`SteadyClock` finds the jumps that are visible in the node's own log, while the log is read. `remove_jumps` finds the
+remaining ones, by comparing when two nodes logged the same connection. In both cases the older timestamps are shifted
+and the newest are kept, because those can be compared with the current time.
 """
 
 from __future__ import annotations
@@ -23,33 +24,39 @@ from coord.observe.explain.fields import read_fields
 
 JUMPED: Final = "node.clock.jumped"
 _START_LINES: Final = 32
-"""Within so many lines, a process has logged its `boot` and its downtime."""
+"""A process logs its boot number and its downtime within its first this many lines."""
 _IN_ORDER_MIN: Final = 3
-"""Among shuffled lines, the numbers of two processes can fit by chance."""
+"""A backward step in time is taken for a clock jump only after at least this many lines were read in sequence. In
+shuffled input, the line numbers of two processes can line up by chance."""
 _JUMPS_MAX: Final = 16
-"""Of one node's own log, and of those that the links show."""
+"""At most this many clock jumps are recorded from each node's own log, and at most this many more are inferred from the
+links between nodes."""
 _STEP_S: Final = 0.001
-"""Keeps two lines in their order, if the time between them is unknown."""
+"""When a clock jump is removed, the lines on either side of it are left this far apart if the real interval is unknown.
+That preserves their order."""
 _ROUND_TRIP_S_MAX: Final = 0.5
 _DRIFT: Final = 1e-4
-"""Two clocks that nobody sets move apart by up to this share of the time."""
+"""The largest assumed drift between two clocks that nobody adjusts, as a fraction of the elapsed time."""
 
 
 class Jump(NamedTuple):
-    """`at_s` is the time of the first line after it. `by_s` is negative for a jump back."""
+    """A jump of a node's wall clock by `by_s` seconds, which is negative for a jump backwards.
+
+    `at_s` is the time of the first log line after the jump.
+    """
 
     node: str
     at_s: float
     by_s: float
 
     def note(self, offset_s: float) -> str:
-        """Return a sentence for the report."""
+        """Return the sentence that describes this clock jump in the report."""
         how = f"{'ahead' if self.by_s > 0 else 'back'} by about {span(abs(self.by_s))}"
         return f"The clock of {self.node} jumped {how}, before {show_second(self.at_s - offset_s)}."
 
 
 class Line(NamedTuple):
-    """A line before its fields are read."""
+    """A log line of which only the name, time, cluster and number are parsed. `fields` is still raw."""
 
     name: str
     at_s: float
@@ -60,26 +67,30 @@ class Line(NamedTuple):
 
 @define
 class SteadyClock:
-    """Gives the lines of one node the times that its clock would have shown without a jump.
+    """Computes the timestamps that one node's log lines would have had if its clock had never jumped.
 
-    Time also goes back where an older file follows, or the log of a copy. So it takes a proof that a line is the next.
+    Timestamps also go backwards when an older log file is read after a newer one, or the log of a cloned member. So a
+    backward step counts as a jump only if the line provably is the next one that the node wrote.
     """
 
     node: str
     jumps: list[Jump] = field(factory=list)
     ahead_s: float = 0.0
-    """By how much the clock of the newest line is ahead of these times."""
+    """How far the raw timestamp of the newest line is ahead of its corrected one, which is the net effect of the jumps
+    before it."""
     _shift_s: float = 0.0
     _newest_s: float = -inf
     _last: Line | None = None
     _in_order: int = 0
-    """How many of the last lines have followed their predecessors."""
+    """How many consecutive lines, up to the latest, had the expected sequence number (the previous one plus 1, or 1
+    after a restart)."""
     _start: Line | None = None
     _held: list[Line] = field(factory=list)
-    """The first lines of a process that seems to begin before the last one has ended."""
+    """The first lines of a process that appears to start before the previous one ended. They are held back until their
+    boot number shows whether the clock jumped back."""
 
     def take(self, line: Line) -> Iterator[tuple[Line, float]]:
-        """Yield the lines whose times are known now, each with that time."""
+        """Take the next log line, and yield each line whose corrected time is now known, with that time."""
         if self._held and (line.seq <= self._held[-1].seq or len(self._held) >= _START_LINES):
             yield from self.flush()
         if self._held or (line.seq == 1 and self._goes_back(line)):
@@ -88,7 +99,7 @@ class SteadyClock:
             yield line, self._time_of(line, is_next=False)
 
     def flush(self) -> Iterator[tuple[Line, float]]:
-        """Yield the lines that are held back."""
+        """Yield the lines that were held back, each with its corrected time."""
         is_next = self._holds_next_boot()
         held = self._held
         self._held = []
@@ -104,7 +115,8 @@ class SteadyClock:
             return False
         old = _event(self._start)
         new = _event(start)
-        # A copy of a running member's directory has the next `boot` too.
+        # A process started on a copy of a running member's data directory also has the next boot number. It is
+        # recognized by its report that the previous process was still serving.
         is_copy = any(one.name == DOWNTIME and one.fields.get("state") == "serving" for one in self._held)
         is_copy &= start.at_s > self._start.at_s
         is_same = old.text("incarnation") == new.text("incarnation")
@@ -144,7 +156,10 @@ def _event(line: Line) -> Event:
 
 
 def moved(events: Iterable[Event], runs: Iterable[Run], node: str, by_s: float, until_s: float = inf) -> list[Event]:
-    """Move the lines of a node before a time. Runs are changed, and events copied: a later search reads them again."""
+    """Shift the timestamps of a node's lines before `until_s` by `by_s`, and return all events, sorted.
+
+    `runs` are changed in place. Events are copied instead, because a later analysis reads the originals again.
+    """
     for one in (stretch for run in runs if run.node == node for stretch in run.stretches):
         one.first_s += by_s * (one.first_s < until_s)
         one.last_s += by_s * (one.last_s < until_s)
@@ -156,7 +171,10 @@ def moved(events: Iterable[Event], runs: Iterable[Run], node: str, by_s: float, 
 
 
 class _Reading(NamedTuple):
-    """A node's clock was so far ahead of that of `other`, at two times of its own."""
+    """One measurement of a clock offset: a node's clock was `ahead_s` ahead of the clock of node `other`.
+
+    It is based on two link events, which the node logged at `first_s` and `last_s` on its own clock.
+    """
 
     first_s: float
     last_s: float
@@ -165,7 +183,10 @@ class _Reading(NamedTuple):
 
 
 def _readings(cluster: Cluster, kept_since_s: float) -> dict[str, list[list[_Reading]]]:
-    """Return the readings of each node against each other one. Only links in both directions exclude a delay."""
+    """Return, for each node, one series of clock offset measurements against each other node.
+
+    A measurement needs a link in each direction, because only then can an offset be told from a delayed message.
+    """
     links: dict[tuple[str, str], list[tuple[Event, float]]] = defaultdict(list)
     for one, other in first_links(cluster.events, Coverage(cluster.runs, {}, kept_since_s)):
         links[one.node, other.node].append((one, one.logged_s - other.logged_s))
@@ -184,7 +205,10 @@ def _readings(cluster: Cluster, kept_since_s: float) -> dict[str, list[list[_Rea
 
 
 def _seen_stops_s(cluster: Cluster, node: str, reading: _Reading) -> Iterator[float]:
-    """Yield the times of a node's stops that the other one saw with the offset of this reading."""
+    """Yield the times of those shutdowns of `node` at which the clock offset of `reading` still applied.
+
+    That is the case if the other node logged the process as gone at the matching time.
+    """
     gone = [one for one in cluster.events if one.name == "peer.process.gone" and one.node == reading.other]
     gone_s = [one.logged_s + reading.ahead_s for one in gone if one.text("name") == node]
     for stop in (one for one in cluster.events if (one.node, one.name) == (node, "node.shutdown.finished")):
@@ -193,7 +217,11 @@ def _seen_stops_s(cluster: Cluster, node: str, reading: _Reading) -> Iterator[fl
 
 
 def _jump_between(cluster: Cluster, node: str, old: _Reading, new: _Reading, known: Sequence[Jump]) -> Jump | None:
-    """Return the jump that would explain two readings. It is where one is known, or else in the longest silence."""
+    """Return the clock jump that would explain the change between two offset measurements, if any.
+
+    The jump is placed at an already `known` jump if there is one between them, or else in the longest interval in which
+    the node logged nothing.
+    """
     by_s = new.ahead_s - old.ahead_s
     places = [one.at_s for one in known if one.node == node and old.last_s < one.at_s <= new.first_s]
     if abs(by_s) < (_ROUND_TRIP_S_MAX / 2 if places else CLOCK_JUMP_S) + _DRIFT * (new.first_s - old.last_s):
@@ -215,7 +243,11 @@ def _jump_between(cluster: Cluster, node: str, old: _Reading, new: _Reading, kno
 
 
 def _likeliest(cluster: Cluster, known: Sequence[Jump], kept_since_s: float) -> Jump | None:
-    """Two clocks do not show which of them has jumped. It is the one that has moved against most others."""
+    """Return the best supported clock jump that the links between the nodes reveal, or None.
+
+    A changed offset between two clocks does not show which of them jumped, so the jump is attributed to the clock that
+    has moved relative to most others.
+    """
     found: list[tuple[int, bool, float, Jump]] = []
     for node, others in _readings(cluster, kept_since_s).items():
         steps = [step for readings in others for step in pairwise(readings)]
@@ -227,7 +259,10 @@ def _likeliest(cluster: Cluster, known: Sequence[Jump], kept_since_s: float) -> 
 
 
 def remove_jumps(cluster: Cluster, known: Sequence[Jump], kept_since_s: float) -> list[Jump]:
-    """Correct the cluster's lines, and return all jumps. The links also tell the true size of the `known` ones."""
+    """Correct the cluster's timestamps for the clock jumps that its links reveal, and return all jumps.
+
+    The result includes the `known` jumps from the nodes' own logs, with their sizes refined by the links.
+    """
     jumps = list(known)
     for _ in range(_JUMPS_MAX):
         if (new := _likeliest(cluster, jumps, kept_since_s)) is None:

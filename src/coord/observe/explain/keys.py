@@ -1,4 +1,4 @@
-"""Turns the keys of log lines back into what their owners wrote, for sentences and for the commands in advice."""
+"""Decodes the escaped keys in log lines back to readable text, for reports and for suggested commands."""
 
 from __future__ import annotations
 
@@ -11,22 +11,26 @@ from coord.helpers.printable import printable
 _CUT: Final = re.compile(r"… \(\d+ bytes\)\Z")
 _ESCAPE: Final = re.compile(rb"\\(?:x[0-9a-f]{2}|[\\'nrt])")
 _PLAIN_WORD: Final = re.compile(r"[A-Za-z0-9_./:@\x80-\U0010ffff-]+")
-"""No shell gives a meaning to these characters, or to any beyond ASCII."""
+"""Matches a word that needs no shell quoting. No shell treats these characters, or any non-ASCII ones, as special."""
 _UNQUOTABLE: Final = re.compile(r"""["'$`\\!]|\A-""")
-"""Double quotes do not protect these characters, and a command takes a word that begins with a dash for a flag."""
+"""Matches names that double quotes cannot make safe: those with a quote, `$`, a backtick, a backslash or `!`, and those
+that start with a dash, which a command would take for a flag."""
 
 
 def key_of(logged: str) -> bytes:
-    """Undo `show_key`. Of a key that the line has cut, this returns the beginning."""
+    """Convert a key from its escaped form in the log back to bytes, which is the inverse of `show_key`.
+
+    If the log line truncated the key, only its beginning is returned.
+    """
     escaped = _CUT.sub("", logged).encode(errors="replace")
     return _ESCAPE.sub(lambda found: found[0].decode("unicode_escape").encode("latin-1"), escaped)
 
 
 def readable(logged: str, *, is_beginning: bool = False) -> str:
-    """Return a key of a line as text. Control characters, and bytes that are no UTF-8, stay escaped.
+    """Decode a logged key to readable text. Control characters and invalid UTF-8 stay escaped.
 
-    Nodes compare and cut keys by bytes, so the common beginning of some keys can end inside a character. With
-    `is_beginning`, and for a key that was cut, the part of that last character is left out.
+    Nodes compare and truncate keys bytewise, so a common prefix of several keys can end in the middle of a character.
+    Such an incomplete last character is dropped if `is_beginning` is set, or if the key was truncated.
     """
     cut = _CUT.search(logged)
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
@@ -35,11 +39,12 @@ def readable(logged: str, *, is_beginning: bool = False) -> str:
 
 
 def shell_word(name: str, placeholder: str) -> str:
-    """Return a readable name as one word of a command, or else the `placeholder`, which the reader has to fill in.
+    """Quote `name` as one shell word for a suggested command, or return `placeholder` if that is unsafe.
 
-    Advice puts a whole command between single quotes. Single quotes around the name would end those, so a reader who
-    copied all of it would give the name to the shell unquoted. That is why only double quotes are used. A name with
-    an escape, or one that was cut, is not the real name, and a command with it would change other keys.
+    The user then has to replace the placeholder. Only double quotes are used, because advice wraps the whole command in
+    single quotes. Inner single quotes would close those, and a user who copied all of it would pass the name to the
+    shell unquoted. A name that contains an escape or was truncated is not the real name, so a command with it would
+    change the wrong keys.
     """
     if not name or not name.isprintable() or "…" in name or _UNQUOTABLE.search(name):
         return placeholder

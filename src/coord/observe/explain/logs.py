@@ -1,4 +1,4 @@
-"""The events of a cluster on one clock, and what the rules have found in them so far."""
+"""`Logs`, which holds a cluster's events on a common clock, and `Finding`, which rules derive from them."""
 
 from __future__ import annotations
 
@@ -24,9 +24,11 @@ AT: Final = attrgetter("at_s")
 _ORDER: Final = attrgetter("order")
 _BEGAN: Final = attrgetter("began_s")
 _NOTICED_S: Final = 1.5
-"""A symptom can seem to begin so much earlier than its cause, because an idle link is silent between its pings."""
+"""A symptom can appear to begin this much earlier than its cause. It is dated from the last message on a link, and an
+idle link is silent between its pings."""
 _RECOVERY_S: Final = 2.5
-"""After a fault, members need up to this time to dial each other again."""
+"""After a fault has ended, members need up to this long to reconnect. Symptoms within this time are still attributed to
+the fault."""
 _OVERLAPPING_MAX: Final = 32
 _NEWS_MAX: Final = 100
 _DISMISSED: Final = ("local", ReasonCode.MEMBER_REMOVED)
@@ -34,14 +36,14 @@ ENDS: Final = ("member_died", "member_restarted", "member_upgraded", "disk_rollb
 
 
 class Interval(NamedTuple):
-    """A time without a break."""
+    """An uninterrupted period of time."""
 
     began_s: float
     ended_s: float
 
 
 def joined(intervals: Iterable[Interval]) -> tuple[Interval, ...]:
-    """Return the intervals in order, with one for those that overlap."""
+    """Return the intervals sorted, with overlapping ones merged."""
     found: list[Interval] = []
     for one in sorted(intervals):
         if found and one.began_s <= found[-1].ended_s:
@@ -52,19 +54,23 @@ def joined(intervals: Iterable[Interval]) -> tuple[Interval, ...]:
 
 
 class RiskyAdvice(str):
-    """Advice that can lose data. It is given only with a check, unless the present confirms its finding."""
+    """A string of advice that can lose data if it is followed by mistake.
+
+    The report tells the user to verify the problem first, unless the cluster's live status has confirmed it.
+    """
 
     __slots__ = ()
 
 
 @define(eq=False, kw_only=True)
 class Finding:
-    """What a rule has found. `ended_s` is infinite if the logs show no end.
+    """A fault or change that a rule has found. `ended_s` is infinite if the logs show no end.
 
-    It may hold at any time from `began_s` to `ended_s`, and is known to hold in its `intervals`. So it explains the
-    symptoms of that whole time, but only an interval measures an outage.
+    The fault may have been present at any time from `began_s` to `ended_s`, but is only known to have been present
+    during its `intervals`. So it can explain symptoms throughout that whole period, but the length of an outage is
+    taken only from an interval.
 
-    It explains the symptoms that involve one of `members`. Those in `away` could not help to form a quorum.
+    It explains the symptoms that involve one of `members`. The members in `away` were unable to take part in a quorum.
     """
 
     kind: str
@@ -78,40 +84,46 @@ class Finding:
     away: frozenset[str] = frozenset()
     costs: list[str] = field(factory=list)
     elections: list[Event] = field(factory=list)
-    """The evidence for `costs`. Who logged it need not be a witness of the fault."""
+    """The election events that support the leader changes described in `costs`. They are kept apart from `events`,
+    because the nodes that logged them did not necessarily observe the fault itself."""
     caused_by: Finding | None = None
     is_unwitnessed: bool = False
-    """True for a death that only the next start shows. `began_s` is its time of last life, or that start."""
+    """True if no node observed the process's death, which is known only from its next start. `began_s` is then the last
+    time at which the process was known to be alive, or else the time of that start."""
     lasting: str = ""
     remedy: str = ""
-    """These two are said only if the finding is known to last. `remedy` then replaces `advice`."""
+    """`lasting` (above) and `remedy` are used only if the fault is known to be still ongoing. `lasting` is then added
+    to the summary, and `remedy` replaces `advice`."""
     alarm: str = ""
     is_down: bool = False
     """True if the process of `node` did not run."""
     is_beyond_repair: bool = False
-    """True for a quorum that is lost for good, unless dead members return."""
+    """True for a lost quorum that cannot be regained unless dead members come back."""
     is_change: bool = False
     is_minor: bool = False
     links: frozenset[frozenset[str]] = frozenset()
-    """The pairs of members that did not hear each other."""
+    """The pairs of members that could not communicate with each other."""
     length: str = ""
-    """A sentence that follows `cause`."""
+    """A sentence on how long the fault lasted or how often it recurred. The summary shows it after `cause`."""
     times: tuple[Interval, ...] = ()
-    """Only a fault that can repeat has these."""
+    """The separate periods in which a recurring fault was present. Empty for kinds of faults that do not recur."""
 
     @property
     def intervals(self) -> tuple[Interval, ...]:
-        """The times in which it is known to hold. Repeats that a node has only counted are not among them."""
+        """The periods in which the fault is known to have been present.
+
+        They do not include repeats that a node only counted, because the times of those are unknown.
+        """
         return self.times or (Interval(self.began_s, self.ended_s),)
 
     @property
     def is_repeated(self) -> bool:
-        """True if it had breaks."""
+        """True if the fault occurred in several separate periods."""
         return len(self.times) > 1
 
 
 class Logs:
-    """`events` are in the order of their times."""
+    """One cluster's log events, sorted by time and indexed for the rules, and the findings made so far."""
 
     def __init__(self, name: str, cluster: Cluster, coverage: Coverage, offsets: Mapping[str, float]) -> None:
         self.cluster = name
@@ -120,9 +132,10 @@ class Logs:
         self.offsets = offsets
         self.events = sorted(cluster.events, key=_ORDER)
         self.nodes = frozenset({run.node for run in cluster.runs} | {event.node for event in self.events})
-        """The members whose log is there."""
+        """The names of the members for which a log was provided."""
         self.has_quorum_now: bool | None = None
-        """What the nodes say, if they were asked."""
+        """Whether the cluster has a quorum right now according to the running nodes, or None if they were not
+        queried."""
         self.findings: list[Finding] = []
         self._about: dict[str, list[Finding]] = defaultdict(list)
         self._named: dict[str, list[Event]] = defaultdict(list)
@@ -155,7 +168,11 @@ class Logs:
             self._named[dial] = [one for one in self._named[dial] if not self._is_about_predecessor(one)]
 
     def _is_newer(self, news: Event, known: Event) -> bool:
-        """A member that was away has old news of the voters. But a gap may hide that they have changed."""
+        """Return whether the list of voters in the event `news` supersedes the one in `known`.
+
+        A later timestamp is not enough, because a member that was unreachable logs an outdated list. Within one term,
+        the list of an election counts only if a gap in the log could hide a change of the voters.
+        """
         if news.term != known.term:
             return news.term > known.term
         if news.name == "raft.election.started":
@@ -163,14 +180,19 @@ class Logs:
         return news.name == "raft.configuration.applied"
 
     def _is_about_predecessor(self, event: Event) -> bool:
-        """A member that replays the log dials removed members. That says nothing of one that has their name now."""
+        """Return whether a failed dial was aimed at a removed member whose name has since been reused.
+
+        A member that replays its log dials members that were removed long ago. Such failures say nothing about the
+        current member with that name.
+        """
         name = self.other(event)
         removed_s = self._removals[name].get(event.text("member"), inf)
         return name == event.node or (removed_s <= event.at_s + _NOTICED_S and not self.is_removed(name, event.at_s))
 
     def _learn_member(self, event: Event) -> None:
         member = event.text("member")
-        # A node that joins has no id at first, and one that is refused may be a stranger.
+        # Learn nothing from these events: a joining node has no member id at first, and a refused peer may not be a
+        # member of this cluster.
         if member in ("", "0") or event.name == "peer.hello.refused":
             return
         if name := event.node if event.name in ("node.identity.loaded", "node.arrival.joined") else event.text("name"):
@@ -192,11 +214,14 @@ class Logs:
                 yield f"The log of {node} ends at {show_second(last_s)}, but {node} ran later."
 
     def named(self, *names: str, since_s: float = -inf, until_s: float = inf) -> list[Event]:
-        """Return the events with these names, in order."""
+        """Return the events that have one of these names and lie in the given period, in time order."""
         return list(merge(*(_between(self._named[name], since_s, until_s) for name in names), key=_ORDER))
 
     def narrowed(self, names: Iterable[str], events: Iterable[Event]) -> Logs:
-        """Return these logs with all their findings. But for `names`, `named` gives only `events`."""
+        """Return a copy in which `named` finds only the given `events` for the event types in `names`.
+
+        The copy shares all other events, and all findings, with the original.
+        """
         narrowed = copy(self)
         narrowed._named = defaultdict(list, self._named | {name: [] for name in names})
         for event in events:
@@ -221,17 +246,24 @@ class Logs:
         return event.text("name") or self.name(event.text("member"))
 
     def voters(self, at_s: float) -> set[str]:
-        """Return the names of the voters at a time. Without news of them, all members that the logs know."""
+        """Return the names of the voting members at `at_s`.
+
+        If no event lists the voters, return all members that appear in the logs and had not been removed.
+        """
         if not self._voters:
             return {name for name in (*self._names.values(), *self.nodes) if not self.is_removed(name, at_s)}
         event = self._voters[max(bisect_right(self._voters, at_s, key=AT) - 1, 0)]
         return {self.name(member) for member in event.texts("voters")}
 
     def knows_voters(self, at_s: float, *, among: str = "") -> bool:
-        """Return whether no change of the voters up to this time can be missing, and the id `among` is one of them."""
+        """Return whether the voters at `at_s` are known for certain, because no gap could hide a change.
+
+        If `among` is given, that member id must also be one of the voters.
+        """
         news = self._voters[: bisect_right(self._voters, at_s, key=AT)][-1:]
         news = [event for event in news if among in ("", *event.texts("voters"))]
-        # The news may be that of a member that replays old changes. Only a log that does not differ vouches for it.
+        # The list of voters may come from a member that was replaying old membership changes. So require a node whose
+        # log is complete since then, and whose own latest list, if it has one, is the same.
         own = {one.node: set(one.texts("voters")) for one in _between(self._own_voters, -inf, at_s)[-_NEWS_MAX:]}
         return any(
             self.coverage.is_whole(node, event.at_s, at_s) and own.get(node) in (None, set(event.texts("voters")))
@@ -244,7 +276,7 @@ class Logs:
         return self._joined_s.get(member, inf)
 
     def is_removed(self, name: str, at_s: float, *, slack_s: float = _NOTICED_S) -> bool:
-        """Return whether a member had left the cluster at about this time, and no other had taken its name."""
+        """Return whether the member `name` had been removed by `at_s + slack_s`, and its name not reused."""
         gone = {member for member, removed_s in self._removals[name].items() if removed_s <= at_s + slack_s}
         return bool(gone) and not any(
             self.name(member) == name and member not in gone and joined_s <= at_s
@@ -256,8 +288,9 @@ class Logs:
         return bool(self._removals[name])
 
     def is_starting(self, event: Event) -> bool:
-        """Return whether the process is known not to have served yet when it logged an event."""
-        # With a coarse clock, the next process can start at the same time.
+        """Return whether the process that logged `event` is known to have been still starting, and not serving."""
+        # With a coarse clock, the next process can start with the same timestamp as this event, so search from just
+        # before it.
         before_s = event.at_s - 1e-6 * bool(event.text("role"))
         since_s = self.coverage.run_at(event.node, before_s)[0]
         steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=before_s)
@@ -268,17 +301,27 @@ class Logs:
         return last.name == "node.process.started" and self.coverage.ran_until(event.node, last.at_s) >= until_s
 
     def is_unbroken(self, events: list[Event]) -> bool:
-        """Return whether the log with the last of these events is whole since the first. Only then is it one state."""
+        """Return whether the log that has the last of `events` is complete since the first of them.
+
+        Only then can the events be taken for one continuous state, because a gap could hide a recovery in between.
+        """
         last = events[-1]
         return self.coverage.is_whole(last.node, events[0].at_s, last.at_s)
 
     def would_show_end(self, finding: Finding, until_s: float = inf) -> bool:
-        """Return whether the log of a witness is whole from its last word on a finding to this time, or to its end."""
+        """Return whether the end of a finding would be visible in the logs, had it ended before `until_s`.
+
+        That requires a node that observed the fault, and whose log is complete from its last event about it up to
+        `until_s` (by default, up to the end of that log).
+        """
         latest = {event.node: event.at_s for event in sorted(finding.events, key=AT) if event.seq}
         return not latest or any(self.coverage.is_whole(node, at_s, until_s) for node, at_s in latest.items())
 
     def add(self, finding: Finding) -> None:
-        """Keep a finding, so that later rules leave its symptoms alone. The removal of its member ends it."""
+        """Record a finding, so that later rules do not report its symptoms again.
+
+        A finding without an end is ended by a later removal of its member from the cluster.
+        """
         if finding.node and finding.members and finding.kind != "disk_lost":
             removals = self._removals[finding.node].values()
             if finding.ended_s == inf and (later := [at_s for at_s in removals if at_s > finding.began_s]):
@@ -289,23 +332,32 @@ class Logs:
             insort(self._about[member], finding, key=_BEGAN)
 
     def process_end(self, member: str, at_s: float) -> float:
-        """Return when the process ended that logged at this time, or infinity. One that dies ends no condition."""
+        """Return when the member's process that was running at `at_s` ended, or infinity if it did not.
+
+        Callers use this as the end of an open condition, because a process that dies cannot log `log.condition.ended`.
+        """
         ends = (one for one in self._about[member] if one.kind in ENDS and one.began_s > at_s - _NOTICED_S)
         return next(
             (max(one.began_s, at_s) for one in ends if one.ended_s > at_s), self.coverage.run_at(member, at_s)[1]
         )
 
     def start_of(self, end: Event) -> Event | None:
-        """Return the line that began the condition which this one ends."""
+        """Given a `log.condition.ended` event, return the event that began that condition, if the logs have it."""
         return self._starts.get(end)
 
     def end_of(self, run: list[Event]) -> float:
-        """Return the time of the last event. If that begins a condition, return its end, or that of its process."""
+        """Return when a series of events ended, which is normally the time of its last event.
+
+        If that event begins a condition, return when the condition ended, or failing that, when its process ended.
+        """
         last = self._ends.get(run[-1], run[-1])
         return self.process_end(last.node, last.at_s) if last.line.get("began") is True else last.at_s
 
     def intervals_of(self, run: list[Event]) -> tuple[Interval, ...]:
-        """Return the times that events tell: each stall or sync, and all of any other condition."""
+        """Return the merged periods of time that these events cover.
+
+        A stall or a slow sync covers its own duration. Any other condition covers the time from its start to its end.
+        """
         return joined(map(self._interval_of, run))
 
     def _interval_of(self, event: Event) -> Interval:
@@ -315,23 +367,32 @@ class Logs:
         took_s = event.seconds()
         others = event.number("count") - 2
         if event.is_end and others >= 0:
-            # It has the time of the last repeat, and the length of the longest. The sum limits how short the last was.
+            # A summary line has the time of the last repeat, but the duration of the longest one. Derive a lower bound
+            # for the last repeat's duration from the total of all repeats.
             least_s = LONG_STALL_S if condition.is_stall and took_s >= LONG_STALL_S else 0
             first_s = (self.start_of(event) or event).seconds()
             took_s = min(took_s, max(least_s, event.seconds("total_ms") - first_s - others * took_s))
         return Interval(event.at_s - took_s, event.at_s)
 
     def may_last_until_s(self, finding: Finding) -> float:
-        """Return the end of a finding. Further stalls are only counted, until their condition ends."""
+        """Return the latest time up to which a finding may have lasted.
+
+        For a paused member this can be after `ended_s`, because further stalls are counted without being logged until
+        their condition ends.
+        """
         stalls = finding.events if finding.kind == "member_paused" else ()
         return max([finding.ended_s, *(self.end_of([one]) for one in stalls)])
 
     def causes(self, members: Iterable[str], at_s: float) -> list[Finding]:
-        """Return the findings that explain a symptom of one of these members at this time, the latest first."""
+        """Return the findings that could explain a symptom of one of `members` at `at_s`.
+
+        Those that were ongoing at `at_s` come first, and then the most recent. Deliberate changes are included only if
+        they made a member unavailable.
+        """
         return [one for one in self.about(members, at_s) if one.away or not one.is_change]
 
     def about(self, members: Iterable[str], at_s: float) -> list[Finding]:
-        """Return `causes`, and the changes too."""
+        """Return all findings about `members` around `at_s`: like `causes`, but with all deliberate changes too."""
         found = []
         for member in sorted(members):
             end = bisect_right(about := self._about[member], at_s + _NOTICED_S, key=_BEGAN)
@@ -344,7 +405,10 @@ def _between(events: list[Event], since_s: float, until_s: float) -> list[Event]
 
 
 def runs(events: Iterable[Event], gap_s: float, *, by_node: bool = True) -> Iterator[list[Event]]:
-    """Yield the events in groups, between which nothing was logged for `gap_s`. A condition stays in one group."""
+    """Split events into bursts, starting a new burst after more than `gap_s` without an event.
+
+    With `by_node`, each node's events are grouped separately. The first and last line of a condition stay in one burst.
+    """
     current: dict[str, list[Event]] = {}
     for event in events:
         run = current.setdefault(key := event.node if by_node else "", [])
@@ -356,11 +420,14 @@ def runs(events: Iterable[Event], gap_s: float, *, by_node: bool = True) -> Iter
 
 
 def count_of(run: list[Event]) -> int:
-    """Return how often an event happened, with the repeats that were only counted."""
+    """Return how many occurrences these events stand for, including repeats that were counted but not logged."""
     return int(sum(max(one.number("count") - 1, 0) if one.is_end else 1 + one.number("suppressed") for one in run))
 
 
 def count_text(run: list[Event]) -> str:
-    """Return `count_of` for a sentence. A condition tells its repeats only at its end, which may be missing."""
+    """Format `count_of(run)` for a sentence, prefixed with "at least" if the count may be incomplete.
+
+    The number of repeats is logged only when a condition ends, and that line may be missing.
+    """
     is_open = sum(one.line.get("began") is True and not one.is_end for one in run) > sum(one.is_end for one in run)
     return "at least " * is_open + str(count_of(run))

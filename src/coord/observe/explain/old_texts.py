@@ -1,6 +1,6 @@
-"""Gives codes to the reasons that are only text. No rule reads the wording of a line.
+"""Derives a `reason_code` from the text of a log line that has none, so that no rule has to parse text.
 
-Releases up to 0.4 logged no codes. How a link ended, and why a member refused one, is text in all releases.
+Releases up to 0.4 logged no codes at all. In all releases, the reasons why a link ended or was refused are only text.
 """
 
 from __future__ import annotations
@@ -54,7 +54,8 @@ _TEXTS: Final[Mapping[str, tuple[tuple[str, ReasonCode | None], ...]]] = {
     ),
     "alarm.state.raised": (("no room", ReasonCode.DISK_FULL),),
 }
-"""By event. The first pattern that matches counts, and its named groups become fields. Texts tell times in seconds."""
+"""For each event, the patterns to search for in its reason text, each with the code that it implies. The first match
+wins. For a pattern without a code, its named groups become fields, with seconds converted to milliseconds."""
 _PATTERNS: Final = {name: [(re.compile(text), code) for text, code in rows] for name, rows in _TEXTS.items()}
 
 
@@ -63,7 +64,7 @@ def _fields(found: re.Match[str]) -> dict[str, object]:
 
 
 def translated(name: str, line: Mapping[str, object]) -> Mapping[str, object]:
-    """Return a line of the event `name` with the fields that its text stands for."""
+    """Return the log line with a `reason_code`, or other fields, derived from its reason text if needed."""
     patterns = _PATTERNS.get(str(line.get("condition", name)))
     if patterns is None or "reason_code" in line:
         return line

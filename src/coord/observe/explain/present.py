@@ -1,4 +1,4 @@
-"""What the nodes say of themselves now. It overrules what their logs suggest."""
+"""The live status that the running nodes report. It overrides what their logs suggest about the present."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ _OF_MEMBER: Final = (*ENDS, "member_paused", "start_failed", "unknown")
 
 @frozen
 class Present:
-    """The overview that the page and `coord top` show.
+    """The cluster's current status, taken from the overview that the web page and `coord top` show.
 
-    `problems` has every member: with the rest of a sentence if it does not do its part, else with an empty text.
-    `alarms` has pairs of a member and an alarm. Those in `answering` have just been heard.
+    `problems` maps every member's name to a phrase that describes its problem, or to an empty string if it is healthy.
+    `alarms` has (member, alarm) pairs. `answering` has the members that have just responded.
     """
 
     at_s: float = field(eq=False)
@@ -31,7 +31,7 @@ class Present:
     answering: frozenset[str]
 
     def shows(self, finding: Finding) -> bool | None:
-        """Return whether a finding holds now, or None if the overview cannot tell."""
+        """Return whether the fault in `finding` is still present, or None if the live status cannot tell."""
         if finding.kind == "quorum_lost":
             return not self.has_quorum
         if finding.alarm:
@@ -44,12 +44,12 @@ class Present:
 
 
 def problem_of(problem: str, detail: str) -> str:
-    """Return a member's problem for `Present`, from the two texts of the overview."""
+    """Combine the overview's `problem` and `detail` texts for a member into an entry of `Present.problems`."""
     return f"{problem}: {detail.rstrip('.')}" if problem and detail else problem
 
 
 def present_faults(logs: Logs, now: Present) -> Iterator[Finding]:
-    """`not_ready` and `alarm`, for what is wrong now and has left no trace in the logs."""
+    """Yield `not_ready` and `alarm` findings for current problems that no finding from the logs covers."""
     lasting = [one for one in logs.findings if one.ended_s == inf and now.shows(one) is not False]
     for name, problem in sorted(now.problems.items()):
         if problem and not any(name == one.node or name in one.away for one in lasting):

@@ -1,4 +1,4 @@
-"""What `--lock`, `--service` and `--key` ask, and which lines tell of that name."""
+"""The questions behind `coord explain --lock`, `--service` and `--key`, and which log lines match them."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ from coord.observe.explain.rules.holders import EXPIRIES, KINDS, LOCK_DELETED, L
 from coord.observe.lock_names import is_named
 
 ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
-"""The events that a question narrows."""
+"""The events that name locks, services or keys. When there is a question, only those that match it are kept."""
 ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
 """The events that tell why a lease has ended."""
 LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."
 _SHORT_STALL_S: Final = 2.0
 _LEASE_DIGITS_MIN: Final = 12
-"""A name that ends with so many digits of a lease's id is that id behind a namespace."""
+"""If the name in a question ends with a lease id of at least this many hex digits, it is taken to be that lease id with
+the client's namespace in front."""
 _UNKNOWN: Final = {
     "lock": "The logs have nothing about a lock that its holder has released, or a session that it has closed. "
     "A client before 0.8, or one of etcd, does not report why it gave up a session, and clients of etcd with the same "
@@ -39,7 +40,10 @@ SUBJECTS: Final = tuple(_UNKNOWN)
 
 @frozen
 class InHistory:
-    """The writes that the store's history has found for a name. It has all those above `searched_after`."""
+    """What the store's history has found for the name in a question: the writes' revisions, and their leases.
+
+    The result is complete for revisions above `searched_after`.
+    """
 
     revisions: frozenset[int]
     leases: frozenset[str]
@@ -48,9 +52,10 @@ class InHistory:
 
 @frozen
 class Question:
-    """`about` is `lock`, `service` or `key`. The name of a key also stands for all keys that begin with it.
+    """A user's question about what happened to one lock, service or key.
 
-    If the store's history has answered too, `in_history` says which lines can add a reason.
+    `about` is `lock`, `service` or `key`. For a key, `name` is treated as a prefix. If the store's history was searched
+    too, `in_history` has the writes found there, and log lines about those writes are selected to explain them.
     """
 
     about: str
@@ -59,20 +64,27 @@ class Question:
 
     @property
     def prefix(self) -> str:
-        """The beginning of the keys that it asks for."""
+        """The key prefix under which the lock, service or keys in question are stored."""
         return self.name if self.about == "key" else self.name.removesuffix("/") + "/"
 
     @property
     def unanswered(self) -> str:
-        """What to say if no line tells of it."""
+        """The text to show if no log line answers the question."""
         return f"No line tells how that {self.about} was lost. {NAMESPACE_HINT} {_UNKNOWN[self.about]}"
 
     def outlasts_history(self, sentence: str) -> bool:
-        """Return False for what a node says of an answer from the logs alone, which the history has made up for."""
+        """Return whether a node's caveat about its logs still applies once the store's history was consulted.
+
+        The history makes two caveats obsolete: that a later change may be missing, and that no log line has the answer.
+        """
         return sentence != LATER_CHANGE and not sentence.startswith(self.unanswered.partition(".")[0])
 
     def with_doubt(self, incident: Incident) -> Incident:
-        """Add to the delete of a range that merely covers the name that it may not have deleted that name's keys."""
+        """Return the incident, with a caveat if its range delete may not have affected the name in question.
+
+        That is the case if the deleted range merely includes the name, and the log does not prove that such keys
+        existed.
+        """
         deletes = [line for line in incident.evidence if line.get("event") == KEYS_DELETED]
         prefix = self.prefix.encode(errors="replace")
         is_certain = any(one.get("keys") and key_of(one.get("prefix") or "").startswith(prefix) for one in deletes)
@@ -82,31 +94,39 @@ class Question:
         return evolve(incident, summary=f"{incident.summary} {doubt}")
 
     def is_told_by(self, finding: Finding) -> bool:
-        """Return whether a line of a finding tells of the name."""
+        """Return whether one of the finding's events matches the lock, service or key in question."""
         return any(event.name in ABOUT_NAMES and self.matches(event) for event in finding.events)
 
     def is_answered_by(self, finding: Finding) -> bool:
-        """Return whether a finding says how it was lost. A delete of a range may have found no lock there."""
+        """Return whether a finding explains how the lock, service or key in question was lost.
+
+        For a lock or service, a range delete alone is not an answer, because the range may not have contained its keys.
+        """
         return (self.about == "key" or finding.kind in KINDS) and self.is_told_by(finding)
 
     def is_only_about_lease(self, incident: Incident) -> bool:
-        """Return whether an incident does not tell of the name, and was kept only for a lease of `in_history`."""
+        """Return whether an incident matches only by a lease from `in_history`, and not by the name in question."""
         by_name = evolve(self, in_history=None)
         events = (Event(str(line["event"]), "", 0, 0, line, "", 0) for line in incident.evidence)
         return incident.kind in KINDS and not any(one.name in LOSSES and by_name.matches(one) for one in events)
 
     def may_be_answered_by(self, kind: str) -> bool:
-        """Return whether a line of a `kind` that nodes have only counted could have added to the answer."""
+        """Return whether suppressed log lines of this `kind` could have been relevant to the question."""
         if self.in_history is not None and not self.in_history.searched_after:
             return kind in EXPIRIES and bool(self.in_history.leases)
         return kind in LOSSES or (kind == KEYS_DELETED and self.about == "key")
 
     def matches(self, event: Event) -> bool:
-        """Return whether a line tells of the name, or of a write that the history has or may lack."""
+        """Return whether a log line is relevant to the question.
+
+        It is if it concerns the name in question, a write or lease that the history has found, or a matching write that
+        is too old for the history.
+        """
         if (history := self.in_history) is not None:
             if event.name in ABOUT_LEASES and event.text("lease") in history.leases:
                 return True
-            # The other locks of the same transaction show whether it was a release, or swept over several leases.
+            # Also keep the lines about other locks that the same transaction deleted. They show whether it was a normal
+            # release, or deleted the keys of several leases.
             is_in_txn = event.name == LOCK_DELETED and event.text("operation") == "txn"
             if is_in_txn and self.about != "key" and event.number("revision") in history.revisions:
                 return True
@@ -124,14 +144,14 @@ class Question:
             return any(f"{one}/".startswith(self.name) or self._is_key_of(event, one) for one in stored)
         if self.about == "service":
             return _shown(self.name.rstrip("/")) in event.texts("services")
-        # An error about a session shows the id of its lease.
+        # The user may ask by lease id, because that is what an error about a session shows.
         lease = event.text("lease")
         is_session = lease == self.name != "" or (len(lease) >= _LEASE_DIGITS_MIN and self.name.endswith(lease))
         stored = locks_of(event) + event.texts("services")
         return is_session or any(is_named(one, _shown(self.name)) for one in stored)
 
     def with_name_first(self, event: Event) -> Event:
-        """Put the lock that is asked for first in a line, because a sentence names only a few."""
+        """Return the event with the lock in question first in its `locks`, since a report names only the first few."""
         locks = sorted(event.texts("locks"), key=lambda one: not is_named(one, _shown(self.name)))
         return evolve(event, line={**event.line, "locks": locks}) if locks else event
 
@@ -145,7 +165,10 @@ class Question:
         return self._overlaps(start.encode(), end.encode() or None)
 
     def _overlaps(self, start: bytes, end: bytes | None) -> bool:
-        """Return whether a range has a key with the prefix. If `end` is `start`, it is all keys that begin so."""
+        """Return whether the key range from `start` to `end` can contain a key with the question's prefix.
+
+        If `end` equals `start`, the range is all keys that begin with `start`. If `end` is None, it has no upper bound.
+        """
         prefix = self.prefix.encode(errors="replace")[:KEY_BYTES_SHOWN]
         if end == start:
             return prefix.startswith(start) or start.startswith(prefix)
@@ -153,12 +176,12 @@ class Question:
 
 
 def _shown(name: str) -> str:
-    """Return a name as a line has it."""
+    """Return `name` truncated in the same way as names in log lines are, so that the two can be compared."""
     return name.encode(errors="replace")[:KEY_BYTES_SHOWN].decode(errors="backslashreplace")
 
 
 def is_short_stall(kind: str, intervals: Iterable[tuple[float, float | None]]) -> bool:
-    """Return whether a fault is a stall of the sort that busy hosts often have, and that holders outlast."""
+    """Return whether a fault is a brief stall, as is common on busy hosts and too short to cost a lock."""
     return kind in ("member_paused", "slow_disk", "overload") and all(
         ended_s is not None and ended_s - began_s < _SHORT_STALL_S for began_s, ended_s in intervals
     )

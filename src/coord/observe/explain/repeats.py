@@ -1,4 +1,7 @@
-"""Joins the faults of a link or process that fails again and again. The rules have seen each alone, and add none up."""
+"""Merges the findings about a flapping link or a crash-looping process into one finding.
+
+This runs after all rules, so the rules see each failure separately, and never mistake a series for one long outage.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ _APART_S_MAX: Final = 300.0
 
 
 def with_repeats_joined(logs: Logs, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Yield the findings, with one for each series of the same fault. They must come in the order of their times."""
+    """Yield the findings, with each series of the same recurring fault merged into one finding.
+
+    `findings` must be sorted by time.
+    """
     repeated = [
         series for series in _series(one for one in findings if one.links) if _count(logs, series) >= _TIMES_MIN
     ]
@@ -31,14 +37,21 @@ def with_repeats_joined(logs: Logs, findings: Sequence[Finding]) -> Iterator[Fin
 
 
 def _count(logs: Logs, series: list[Finding]) -> int:
-    """One finding has many losses of a link, if its member found no leader between them."""
+    """Return how many times the links failed in a series of findings.
+
+    This can exceed the number of findings: one finding covers several failures if its member had no leader in between.
+    """
     losses = {event for one in series for event in one.events if event.name == "peer.link.lost"}
     by_witness = Counter((event.node, logs.other(event), event.text("direction")) for event in losses)
     return max([len(series), *by_witness.values()])
 
 
 def _series(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
-    """A host that loses packets loses now one of its links, and now all. Cuts of two hosts only share a link."""
+    """Group findings about broken links into series that are close in time and probably have the same cause.
+
+    Findings are grouped if one's set of links contains the other's, because a host with packet loss sometimes loses one
+    link and sometimes all. Merely sharing a link is not enough, since the separate partitions of two hosts do that too.
+    """
     current: dict[frozenset[frozenset[str]], list[Finding]] = {}
     for finding in findings:
         for links, series in list(current.items()):
@@ -51,7 +64,11 @@ def _series(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
 
 
 def _crash_loops(findings: Iterable[Finding]) -> Iterator[list[Finding]]:
-    """A cause names its member. A death without a known end stays apart, with what to do about it."""
+    """Group process deaths into series that are close in time and have the same `cause` text.
+
+    That text includes the member's name, so each series is about one member. A death with no known end is left out, so
+    that it keeps its own incident and its advice.
+    """
     current: dict[str, list[Finding]] = {}
     for death in (one for one in findings if one.kind == "member_died" and one.length and one.ended_s < inf):
         if death.cause in current and death.began_s > current[death.cause][-1].ended_s + _APART_S_MAX:
@@ -81,7 +98,8 @@ def _last_sign_s(finding: Finding) -> float:
 
 
 def _join(logs: Logs, series: list[Finding]) -> Finding:
-    # The log of an idle member ends too soon to prove the last times, so `unknown` ones may be among them.
+    # Describe the series by the findings whose cause is known. The last ones may be of kind `unknown` merely because an
+    # idle member's log ends too early to prove their cause.
     proven = [one for one in series if one.kind != "unknown"] or series
     first = proven[0]
     links = [link for one in proven for link in one.links]
@@ -96,7 +114,8 @@ def _join(logs: Logs, series: list[Finding]) -> Finding:
         node = hub
         cause = f"The {'link' if len(names) == 2 else 'links'} {where} failed."
         kind, cause = (kind, f"{cause} Cause unknown.") if kind == "unknown" else ("partition", cause)
-    # A time whose end is among the missing lines must not swallow the later ones.
+    # If the end of one occurrence may be hidden in a gap in the logs, end it at its last event. Otherwise its open
+    # interval would absorb all later occurrences.
     ends_s = {
         one: one.ended_s if one is series[-1] or logs.would_show_end(one) else _last_sign_s(one) for one in series
     }

@@ -1,4 +1,7 @@
-"""Joins the slow disks of all members. No one member is to blame then, and a change of the leader does not help."""
+"""Merges the `slow_disk` findings into one if the disks of all members were slow at the same time.
+
+In that case no single member is to blame, and moving the leadership would not help.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +12,16 @@ from coord.observe.explain.event import listed
 from coord.observe.explain.logs import Finding, Logs, joined
 
 _SHARE_MIN: Final = 0.25
-"""Of the time of each. A disk that hangs for a day keeps its own incident, though all were slow for a moment."""
+"""Slow-disk findings are merged only if their common period is at least this fraction of each one's duration. So a disk
+that hangs for a day keeps its own incident, even if all disks were briefly slow during that day."""
 _ADVICE: Final = "Check what these disks share: a host, a storage system, a limit of IOPS, or a job such as a backup."
 
 
 def with_disks_joined(logs: Logs, findings: Sequence[Finding]) -> list[Finding]:
-    """Return the findings, with one for disks that were slow together. They must come in the order of their times."""
+    """Return the findings, with the `slow_disk` findings merged where all voters' disks were slow together.
+
+    `findings` must be sorted by time.
+    """
     latest: dict[str, Finding] = {}
     instead: dict[Finding, Finding] = {}
     for finding in findings:

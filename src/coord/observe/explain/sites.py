@@ -1,4 +1,4 @@
-"""Tells how far apart the members are, and joins the incidents of a site that was lost as a whole."""
+"""Reports long round trips between members, and merges the incidents caused by the loss of a whole site."""
 
 from __future__ import annotations
 
@@ -14,14 +14,18 @@ from coord.observe.explain.logs import Logs
 
 _FAR_S: Final = 0.02
 _TOGETHER_S: Final = 1.5
-"""An idle link is silent for up to a second before a fault."""
+"""Members whose incidents begin within this time count as lost together. The start times are inexact, because an idle
+link may have been silent for up to a second before the fault."""
 _NOTICED_S: Final = 5.0
 _LOSSES: Final = ("member_died", "member_paused", "unknown")
 _ADVICE: Final = "Check what these members share: their site's power, and its network."
 
 
 def _far_pairs(logs: Logs, at_s: float) -> dict[frozenset[str], float]:
-    """Return the long round trips at a time. Members log none that is short, unless it was long before."""
+    """Return the round trip time of each pair of members that were far apart at `at_s`.
+
+    A pair with no logged round trip is close: members log a short one only if it was long before.
+    """
     events = logs.named("peer.distance.measured", until_s=at_s)
     latest = {frozenset((one.node, logs.other(one))): one.seconds() for one in events}
     return {pair: seconds for pair, seconds in latest.items() if seconds >= _FAR_S}
@@ -39,7 +43,10 @@ def round_trip_notes(logs: Logs, at_s: float) -> Iterator[str]:
 
 
 def with_sites_joined(logs: Logs, incidents: list[Incident]) -> list[Incident]:
-    """Return the incidents, with one for all members of a site that were lost together, and the quorum with them."""
+    """Return the incidents, merged into one where all members of a site were lost at the same time.
+
+    If that cost the cluster its quorum, the `quorum_lost` incident is merged in too.
+    """
     groups: list[list[Incident]] = []
     for one in sorted(incidents, key=lambda one: one.began_s):
         if one.kind in _LOSSES and one.node and len(one.intervals) == 1:
@@ -58,7 +65,11 @@ def with_sites_joined(logs: Logs, incidents: list[Incident]) -> list[Incident]:
 
 
 def _distance_of_site(logs: Logs, names: set[str], at_s: float) -> float:
-    """Return the round trip from these members to the nearest other voter, or 0 if they are not one whole site."""
+    """Return the round trip time from the members `names` to the nearest other voter.
+
+    Return 0 unless they form one whole site: at least two members that are close together, and far from all other
+    voters.
+    """
     if len(names) < 2:
         return 0.0
     far = _far_pairs(logs, at_s)

@@ -1,7 +1,7 @@
-"""What a user without the role root learns: what it has lost, and what its quotas and limits have refused.
+"""Builds the report for a user without the root role: its own losses, and refusals by its quotas and limits.
 
-The rules read the events again, without the names of others. They still know the faults of the whole cluster, so they
-tell whether the client or the cluster was away.
+The relevant rules run again on events from which other users' names have been removed. They can still see the faults of
+the whole cluster, so they can say whether the client or the cluster was at fault.
 """
 
 from __future__ import annotations
@@ -33,9 +33,11 @@ _HIDDEN: Final = "(of others)"
 
 @frozen
 class Viewer:
-    """`may_read` takes a prefix. With a `question`, only what tells of its name counts.
+    """A non-root user who asks for an explanation, with the permission checks that decide what it may see.
 
-    `may_write` takes another user and a prefix. Only a user who may write there can have changed those keys.
+    `may_read(prefix)` says whether this user may read a prefix. With a `question`, only events about that name are
+    shown. `may_write(user, prefix)` says whether another user may write to a prefix, and so could have changed its
+    keys.
     """
 
     user: str
@@ -44,7 +46,7 @@ class Viewer:
     may_write: Callable[[str, str], bool] = lambda user, prefix: True
 
     def may_miss(self, counted: Event) -> bool:
-        """Return whether this user's answer may lack one of the lines that a node has only counted."""
+        """Return whether the lines that a `log.rate.reached` event suppressed could matter to this user's report."""
         kind = counted.text("kind")
         if not (self.question.may_be_answered_by(kind) if self.question else kind in EVENTS):
             return False
@@ -52,7 +54,7 @@ class Viewer:
         return user in ("", self.user) or self.may_write(user, self.question.prefix if self.question else "")
 
     def view_of(self, event: Event) -> Event | None:
-        """Return what this user may know of an event, if it concerns the user."""
+        """Return the event without what this user may not see, or None if it does not concern the user."""
         if event.name not in ABOUT_NAMES:
             return event if event.text("user") == self.user and self.question is None else None
         view = self._view_of_range(event) if event.name == actions.KEYS_DELETED else self._view_of_loss(event)
@@ -67,7 +69,8 @@ class Viewer:
         return evolve(event, line={**event.line, "prefix": self.question.prefix, "start": "", "end": "", "keys": 0})
 
     def _view_of_loss(self, event: Event) -> Event | None:
-        # A user that has just lost its role still learns what became of its own session.
+        # An event about the user's own session is shown in full, even if the user has just lost the permission to read
+        # its keys.
         is_own = event.text("holder_user" if event.name in holders.TAKEN else "user") == self.user != ""
         if is_own and event.text("lease"):
             return event
@@ -82,7 +85,7 @@ class Viewer:
             "services": services,
             "emptied": [name for name in event.texts("emptied") if name in services],
             "names": [name for name in event.texts("names") if name in titles] + [f"service {one}" for one in services],
-            "clients": [],  # of a mass expiry, these are the clients of all users
+            "clients": [],  # Hide `clients`, because for a mass expiry it lists the clients of all users.
             "unexamined": 0,
         }
         if event.name == actions.AUDITED:
@@ -98,7 +101,11 @@ class Viewer:
 def own_incidents(
     read: Iterable[Logs], viewer: Viewer, should_yield: Callable[[int], bool]
 ) -> Generator[None, None, tuple[list[Incident], list[str]]]:
-    """Return the user's incidents, oldest first, and what they leave out. `should_yield` counts the work."""
+    """Return the user's incidents, oldest first, and sentences about what the report may be missing.
+
+    This is a generator, so that other work can run in between. It reports the work for each event to `should_yield`,
+    and yields if that returns True.
+    """
     question = viewer.question
     incidents = []
     unseen: list[str] = []
@@ -113,7 +120,7 @@ def own_incidents(
                 yield
         narrowed = logs.narrowed(EVENTS, seen)
         unseen += counted_lines(logs, viewer.may_miss)
-        # A question for the id of a lease also wants its expiry if it held no lock.
+        # A question may name a lease by its id, so with a question, also report expired leases that held no lock.
         findings = list(holders.expired_leases(narrowed, is_any_wanted=question is not None))
         findings += [finding for rule in _RULES for finding in rule(narrowed)]
         if question is not None and question.about == "key":

@@ -1,4 +1,8 @@
-"""Turns a finding into an incident. Only here is it said that something still lasts, or that data may be given up."""
+"""Turns a rule's finding into the incident that the user reads.
+
+This is the only place that decides whether to say that a fault is still ongoing, and how to present advice that can
+lose data.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +21,15 @@ _LOSES_DATA: Final = re.compile(
     r"|\b(remove|replace) (the|this|that) member|\b(delete|empty|remove|wipe) [\w '-]{0,20}dir",
     re.IGNORECASE,
 )
-"""Only for the texts that an incident quotes. The advice of a rule says itself that it is a `RiskyAdvice`."""
+"""Matches advice that can lose data. It is needed only for text that an incident quotes from log events, because rules
+mark their own risky advice with the type `RiskyAdvice`."""
 _CHECK: Final = "First check with 'coord top' or 'coord endpoint status --cluster' that this still holds."
 _UNKNOWN_END: Final = "Lines are missing, so the logs do not show whether this is over."
 _RECOVER: Final = "Only if they are lost for good, run 'coord recover'."
 
 
 def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
-    """Return the incident. `now` is None if the lines come from files."""
+    """Convert a finding to an incident. `now` is the live status, or None if the logs were read from files."""
     ended_s = finding.ended_s
     state = ""
     advice = finding.advice
@@ -57,7 +62,10 @@ def _interval(began_s: float, ended_s: float) -> tuple[float, float | None]:
 
 
 def _quotes_risky_advice(finding: Finding, said: str) -> bool:
-    """An incident quotes the fields of its events, and their meanings."""
+    """Return whether the text `said` has data-losing advice that is quoted from one of the finding's events.
+
+    Such a quote can come from a field of the event, or from its description in the catalogue.
+    """
     return any(
         found[0] in str(quoted)
         for found in _LOSES_DATA.finditer(said)
@@ -76,9 +84,11 @@ def _costs(logs: Logs, finding: Finding) -> list[str]:
 
 
 def _without_new_leader(logs: Logs, finding: Finding, began_s: float, ended_s: float) -> str:
-    since_s = began_s - (finding.kind == "member_restarted")  # a leader hands over in the second before it stops
+    # For a restart, look one second further back, because a leader transfers its leadership just before it stops.
+    since_s = began_s - (finding.kind == "member_restarted")
     witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, since_s, ended_s)]
-    # The log of a member that died is whole too, but shows nothing of the time until its next start.
+    # The log of a member that died counts as complete too, but shows nothing until its next start. So keep only the
+    # witnesses that were actually running.
     witnesses = [
         one
         for one in witnesses

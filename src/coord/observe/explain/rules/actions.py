@@ -1,4 +1,7 @@
-"""Lists what clients have done to others, as far as no incident tells it. A new kind of action needs no rule."""
+"""Reports client actions, such as deletes and administrative commands, that no other finding covers.
+
+An event is recognized as an action by its name, so a new kind of action needs no rule of its own.
+"""
 
 from __future__ import annotations
 
@@ -19,17 +22,20 @@ KEYS_DELETED: Final = "client.keys.deleted"
 REPORTED: Final = "client.session.lost"
 WHICH_ONE: Final = "'coord history KEY' shows at which revision a certain key has changed."
 _NO_ACTIONS: Final = (AUDITED, REPORTED, "client.call.failed", "client.listener.opened", "client.order.given")
-"""The other events of clients at the level info are actions. An order is told when it has ended."""
+"""The info-level `client.*` events that are not reported as generic actions. All others are. An administrative request
+is reported by its `client.order.ended` line, and not by `client.order.given`."""
 _REPEATS_S: Final = 3_600.0
 _REPEATS_JOINED_MIN: Final = 5
 _PARTS_MAX: Final = 10
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
 _LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ts", "seq", "term", "role"})
 _MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
-"""The line of an order has the id in decimal, and all commands show it in hexadecimal."""
+"""Matches a member id in decimal, which is how `client.order.*` lines log it. The report converts it to hexadecimal, as
+all commands show it."""
 _URL: Final = re.compile(r"'([^']*)'")
 _EXPIRY_S_MAX: Final = 60.0
-"""The line about a holder can follow the delete of its keys by so much."""
+"""The `lease.holder.expired` line can be logged up to this long after the line about the deletion of that lease's
+keys."""
 _ASK: Final = "coord explain"
 _OLD_REVERT: Final = re.compile(r"If that was a mistake, try 'coord revert --to \d+ (.*)'")
 _ASK_HOW_TO_UNDO: Final = re.compile(r" ?If that was a mistake, ask the cluster with .* before the next compaction\.")
@@ -37,15 +43,18 @@ _DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "imp
 
 
 def is_action(event: str) -> bool:
-    """Return whether an event of the level info says what a client has done. A newer release may have logged it."""
+    """Return whether an info-level event records a client's action.
+
+    This goes by the prefix of the name, so that it also works for events that only a newer release knows.
+    """
     return event.startswith("client.") and event not in _NO_ACTIONS
 
 
 def without_replays(events: list[Event]) -> list[Event]:
-    """Drop the second line of an action.
+    """Return the events without the duplicate action lines that a member logs when it replays its log.
 
-    A member that has crashed may not know that it had applied its last entries. It logs their actions again, but no
-    longer knows the names and addresses of their clients.
+    A member that has crashed may not know that it had already applied its last entries. It logs their actions again,
+    but without the names and addresses of the clients, which it no longer knows.
     """
     seen = set()
     kept = []
@@ -60,7 +69,7 @@ def without_replays(events: list[Event]) -> list[Event]:
 
 
 def who_of(event: Event) -> str:
-    """Return the user, the client and the address of an event, as far as it has them."""
+    """Describe the client of an event by its user, client name and address, as far as the event has them."""
     who = f"the user {event.text('user')}" if event.text("user") else "a client"
     if client := event.text("client"):
         who += f" ({client})"
@@ -70,18 +79,21 @@ def who_of(event: Event) -> str:
 
 
 def sentence_about(event: Event, did: str) -> str:
-    """Return the beginning of a sentence about what the client of an event has done."""
+    """Return "<Client> <did>", capitalized, as the start of a sentence about the client of an event."""
     who = who_of(event)
     return f"{who[0].upper()}{who[1:]} {did}"
 
 
 def _prefix_of(event: Event) -> str:
-    """Return the key that a write has deleted, or else the common beginning of its keys."""
+    """Return the key that a write deleted, or the common prefix of the keys if it deleted several."""
     return event.key("prefix", is_beginning=event.number("keys") > 1)
 
 
 def deleted_keys(event: Event) -> str:
-    """Return how many keys a write has deleted, and which. A team is not told the number of other teams' keys."""
+    """Return a phrase that says how many keys a write deleted, and which.
+
+    The count is 0 if it was hidden from a user who may not read the whole range. The phrase then gives no number.
+    """
     count = int(event.number("keys"))
     prefix = _prefix_of(event)
     if not count:
@@ -92,19 +104,19 @@ def deleted_keys(event: Event) -> str:
 
 
 def deletion(event: Event) -> str:
-    """Return what the client of `client.keys.deleted` has done."""
+    """Return a phrase, such as "deleted the key a", for what the client did in a `client.keys.deleted` event."""
     lease = event.text("lease")
     did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
     return f"{did} {deleted_keys(event)}{_DELETED_BY.get(event.text('operation'), '')}"
 
 
 def is_expiry(event: Event) -> bool:
-    """Return whether `client.keys.deleted` tells of a lease that has expired. No client has made that write."""
+    """Return whether a `client.keys.deleted` event was caused by a lease expiry, and not by a client."""
     return event.text("operation") == "lease_expire"
 
 
 def holder_lines(logs: Logs, expiry: Event) -> list[Event]:
-    """Return the lines about the holder of the lease whose expiry has deleted many keys."""
+    """Return the `lease.holder.expired` events for the lease whose expiry deleted the keys in `expiry`."""
     near = logs.named("lease.holder.expired", since_s=expiry.at_s - LOADED_S, until_s=expiry.at_s + _EXPIRY_S_MAX)
     return [one for one in near if one.text("lease") == expiry.text("lease")]
 
@@ -116,9 +128,10 @@ def sentence_about_expiry(expiry: Event, holders: list[Event]) -> str:
 
 
 def revert_advice(event: Event) -> str:
-    """Return how to find out whether a write can be undone.
+    """Return advice on how to find out whether the write in `event` can be undone.
 
-    The logs have only some of the writes, so a revert that they advise could undo later ones. Only the history tells.
+    The advice never suggests a revert directly. The logs have only some of the writes, so a revert based on them could
+    undo later writes too. Only the store's history can show whether it is safe.
     """
     if event.text("lease") or event.text("operation").startswith("lease"):
         return "Check whether that client meant to end all keys of the lease."
@@ -129,22 +142,34 @@ def revert_advice(event: Event) -> str:
 
 
 def without_revert(advice: str) -> str:
-    """Return the advice of a node before 0.9 without its revert, which could undo writes that the logs lack."""
+    """Replace the `coord revert` suggestion in the advice of a node before 0.9 with a `coord explain` command.
+
+    That revert was based on the logs alone, so it could undo later writes that the logs lack.
+    """
     return _OLD_REVERT.sub(f"If that was a mistake, ask the cluster with '{_ASK} --prefix \\1' how to undo it,", advice)
 
 
 def without_asking(advice: str) -> str:
-    """Return advice for an answer from the history, which has already offered every revert that is safe."""
+    """Remove the suggestion to ask `coord explain` how to undo a write from `advice`.
+
+    This is for reports that have consulted the store's history, and so already offer every revert that is safe.
+    """
     return _ASK_HOW_TO_UNDO.sub("", advice).strip()
 
 
 def outside_namespace(advice: str) -> str:
-    """Return advice for a reader who has a namespace. The logs name whole keys, so its command must have none."""
+    """Add `--namespace=` to the command in `advice`, for a user who has a namespace configured.
+
+    The logs have full keys, so the user's namespace must not be prepended to them again.
+    """
     return advice.replace(f"'{_ASK} --prefix", f"'{_ASK} --namespace= --prefix")
 
 
 def other_actions(logs: Logs) -> Iterator[Finding]:
-    """`keys_deleted`, `keys_changed` and `action`. A line of the audit is there only if it was asked for."""
+    """Yield `keys_deleted`, `keys_changed` and `action` findings for actions that no other finding covers.
+
+    Ordinary audited writes reach this rule only if they match the user's question.
+    """
     told = {event for finding in logs.findings for event in finding.events}
     left = [event for event in logs.events if event not in told and not level_of(event.name, event.line)]
     deletes = {event.number("revision") for event in logs.named(KEYS_DELETED)}
@@ -153,12 +178,13 @@ def other_actions(logs: Logs) -> Iterator[Finding]:
 
 
 def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
-    """Tell actions. What one program does again and again in one place is one change."""
+    """Yield findings for client actions, merging those that one program repeats under the same prefix."""
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
     for event in actions:
         place = event.text("prefix").partition("/")[0]
         if event.name == AUDITED and event.text("operation") != "put":
-            place = str(event.texts("keys"))  # the delete of one key must not hide that of another
+            # Group these writes by their exact keys, so that the delete of one key does not hide the delete of another.
+            place = str(event.texts("keys"))
         actor = event.text("user"), program_of(event.text("client")), event.host
         alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)
     for events in alike.values():
@@ -168,9 +194,11 @@ def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
 
 
 def told_together(run: list[Event]) -> list[list[Event]]:
-    """Split a run of one client's actions. Only frequent ones stay together, because a sentence tells just one of them.
+    """Split a burst of one client's actions into the groups that are each reported as one finding.
 
-    The delete of `prod/cache/` must not hide that of `prod/config/`, and two deletes of a prefix need two reverts.
+    A finding describes only one action of its group, so only frequent repeats on the same range stay together. The
+    delete of `prod/cache/` must not hide that of `prod/config/`, and two deletes of one prefix need two reverts. If the
+    split would give too many groups, the burst is kept whole.
     """
     by_range: dict[str, list[Event]] = defaultdict(list)
     for event in run:
@@ -223,7 +251,10 @@ def _change(logs: Logs, run: list[Event]) -> Finding:
 
 
 def _did(logs: Logs, event: Event) -> str:
-    """An event's name is its area, its subject and a verb, as in `client.history.compacted`."""
+    """Return a phrase for what the client did, built from the event's name and fields.
+
+    Names have the form `area.subject.verb`, so `client.history.compacted` becomes "compacted the history".
+    """
     *subject, verb = event.name.split(".")[1:]
     did = f"{verb} the {' '.join(subject)}"
     if event.name == "client.order.ended":
@@ -236,10 +267,10 @@ def _did(logs: Logs, event: Event) -> str:
 
 
 def _order(operation: str, asked: list[str]) -> str:
-    """Return what an order asked for.
+    """Return a phrase for what an administrative request, such as `member_add`, asked for.
 
-    A line has the arguments as they were on the wire. There, 0 leaves the choice to the cluster, and flags and
-    fingerprints have no names, so printing them as they are would mislead the reader.
+    The log line has the arguments as they were on the wire. There, 0 leaves the choice to the cluster, and flags and
+    fingerprints have no names, so printing them unchanged would mislead the reader.
     """
     match operation, asked:
         case "cluster_version", ["0"]:

@@ -1,4 +1,4 @@
-"""Rules for the alarms, by which the cluster refuses writes."""
+"""Rules for the NOSPACE and CORRUPT alarms, which make the cluster refuse writes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ CORRUPT_ADVICE: Final = RiskyAdvice(
 )
 _RAISED: Final = "alarm.state.raised"
 _SAME_ALARM_S: Final = 2.0
-"""The members log the end of one alarm within this time."""
+"""All members log the clearing of an alarm within this time, so alarm events this close together belong to one
+episode."""
 _REPLAY_S: Final = 0.2
 
 
@@ -27,7 +28,7 @@ def _is_on(event: Event) -> bool:
 
 
 def _times(logs: Logs, alarm: str, *names: str) -> Iterator[tuple[list[Event], float, list[str]]]:
-    """Yield the events of each time that an alarm was on, its end, and its members."""
+    """For each period in which `alarm` was active, yield its events, its end time and the affected members."""
     times: list[list[Event]] = []
     for event in logs.named(_RAISED, "alarm.state.cleared", *names):
         if event.text("alarm") not in (alarm, ""):
@@ -38,7 +39,8 @@ def _times(logs: Logs, alarm: str, *names: str) -> Iterator[tuple[list[Event], f
             times.append([event])
     for run in times:
         ended_s = inf if _is_on(run[-1]) else run[-1].at_s
-        # A member that replays its log applies old alarms within a moment.
+        # A member that replays its log raises and clears old alarms again within a moment. So ignore a very short
+        # alarm, unless a leader logged it.
         if ended_s - run[0].at_s >= _REPLAY_S or any(
             one.name == _RAISED or one.text("role") == "leader" for one in run
         ):
@@ -47,13 +49,16 @@ def _times(logs: Logs, alarm: str, *names: str) -> Iterator[tuple[list[Event], f
 
 
 def full_quotas(logs: Logs) -> Iterator[Finding]:
-    """`quota_full`. The data is the same on all members, so none of them caused it."""
+    """Yield a `quota_full` finding for each NOSPACE alarm, or a plain `alarm` if its reason is not logged.
+
+    The finding blames no particular member, because all members hold the same data.
+    """
     for run, ended_s, members in _times(logs, "NOSPACE", "alarm.space.applied"):
         began_s = run[0].at_s
         reasons = [event.text("reason") for event in run if event.name == _RAISED]
         if any(one.kind == "disk_full" for one in logs.causes(members, began_s)):
             continue
-        # A client can raise the alarm too, and so does a full disk.
+        # A client or a full disk can raise NOSPACE too, so blame the quota only if the leader logged a reason.
         kind = "alarm"
         cause = f"The alarm NOSPACE was raised for {listed(members)}."
         if reasons:
@@ -76,7 +81,7 @@ def full_quotas(logs: Logs) -> Iterator[Finding]:
 
 
 def corruptions(logs: Logs) -> Iterator[Finding]:
-    """`alarm`, for CORRUPT."""
+    """Yield an `alarm` finding for each period in which the CORRUPT alarm was active."""
     for run, ended_s, members in _times(logs, "CORRUPT", "alarm.corruption.applied", "state.check.failed"):
         began_s = run[0].at_s
         cause = f"The alarm CORRUPT was raised for {listed(members)}."

@@ -1,4 +1,4 @@
-"""Rules for a quorum that was lost at a stroke, as in a power cut. No member was left to log it."""
+"""Rules for a quorum that was lost all at once, as in a power cut, so that no member could log the loss."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ _ADVICE: Final = "Keep members on hosts and power supplies that do not fail toge
 
 
 def blackouts(logs: Logs) -> Iterator[Finding]:
-    """`quorum_lost`, from the times of last life, or from a member that is back and alone."""
+    """Yield `quorum_lost` findings for outages that no running member observed.
+
+    They are inferred from when each process was last known to be alive, or from a restarted member that cannot reach
+    enough others.
+    """
     downs = [one for one in logs.findings if one.is_down and one.kind != "member_paused"]
     latest = list({one.node: one for one in downs}.values())
     told_s = -inf
@@ -40,9 +44,13 @@ def _is_quorum(some: set[str], voters: set[str]) -> bool:
 
 
 def _down_together(logs: Logs, began_s: float) -> Finding | None:
-    """Return the time without a quorum that began with the end of a process, if nobody saw one of the ends."""
+    """Return a `quorum_lost` finding if a process's end at `began_s` left too few voters running.
+
+    This applies only if at least one of the processes ended without any other node observing it.
+    """
     voters = logs.voters(began_s)
-    # Each may have lived a little longer than is known. So those that end just after this one count too.
+    # Each process may have lived a little longer than its last "still alive" timestamp. So also count the processes
+    # that appear to end shortly after `began_s`.
     near = dict.fromkeys([*logs.about(voters, began_s), *logs.about(voters, began_s + ALIVE_LAG_S)])
     causes = [one for one in near if one.is_down and _down_until_s(one) > max(began_s, one.began_s) + _lag_s(one)]
     early = {name for one in causes for name in one.away if one.began_s <= began_s}
@@ -75,19 +83,26 @@ def _down_together(logs: Logs, began_s: float) -> Finding | None:
 
 
 def _lag_s(down: Finding) -> float:
-    """Return by how much a process can have outlived its time of last life."""
+    """Return by how much a process can have outlived its last saved "still alive" timestamp.
+
+    The lag is larger if the host rebooted, because unsynced timestamps are then lost.
+    """
     return ALIVE_LAG_S if has_booted(down.events, -inf) else _CRASH_LAG_S
 
 
 def _down_until_s(down: Finding) -> float:
-    """Without a witness and without a time of last life, nothing is known of the time before a start."""
+    """Return the time of the restart up to which a member is known to have been down, or minus infinity.
+
+    If no node observed the death and no "still alive" timestamp was saved, nothing is known about the time before the
+    restart.
+    """
     if down.is_unwitnessed and not any(one.name == DOWNTIME for one in down.events):
         return -inf
     return start.at_s if (start := _start(down)) else -inf
 
 
 def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | None:
-    """Return the quorum that is still lost, if a member is back and finds too few others."""
+    """Return an ongoing `quorum_lost` finding if a member has restarted but cannot reach enough other voters."""
     name = down.node or ""
     start = _start(down)
     if start is None or logs.named(*LEADER_KNOWN, since_s=start.at_s):
@@ -122,7 +137,7 @@ def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | N
 
 
 def _is_gone(logs: Logs, other: str, down: Finding, start: Event) -> bool:
-    """Return whether a member is down too, and not only cut off from the one that is back."""
+    """Return whether the member `other` is down as well, and not merely unreachable from the restarted member."""
     if logs.coverage.last_s(other) >= start.at_s:
         return False
     if logs.has_quorum_now is False:
@@ -130,5 +145,6 @@ def _is_gone(logs: Logs, other: str, down: Finding, start: Event) -> bool:
     dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) == other]
     if not dials or not logs.coverage.has_info(other):
         return False
-    # A member that ran on would have logged that it lost its links. One log may end early by chance, but hardly all.
+    # If `other` had kept running, it would have logged the loss of its links. One log may end early by chance, but
+    # hardly all of them, so an unobserved death suggests that all went down. A refused connection is evidence too.
     return down.is_unwitnessed or dials[-1].line.get("is_refused") is True

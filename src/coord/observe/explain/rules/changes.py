@@ -1,4 +1,4 @@
-"""Rules for what was done on purpose."""
+"""Rules for deliberate changes: membership changes, restores, and changes of the cluster version."""
 
 from __future__ import annotations
 
@@ -21,11 +21,15 @@ _CHANGES: Final = {
 }
 _REPLAY_S: Final = 5.0
 _AT_ONCE_S: Final = 0.001
-"""A member that joins so soon after it was added ran already."""
+"""If a member is seen running before this much time has passed since its "added" event, it was already running. The
+event is then a replay of an old change."""
 
 
 def _is_news(logs: Logs, event: Event) -> bool:
-    """Return False if the member may only be catching up. It then logs old changes again."""
+    """Return whether an event records a change as it happened, rather than a replay of an old change.
+
+    A member that is starting or catching up logs old changes again as it applies them.
+    """
     node = event.node
     at_s = event.at_s
     if event.name == "node.membership.ended":
@@ -38,7 +42,10 @@ def _is_news(logs: Logs, event: Event) -> bool:
 
 
 def member_changes(logs: Logs) -> Iterator[Finding]:
-    """`cluster_founded`, `member_added`, `member_promoted`, `member_updated` and `member_removed`."""
+    """Yield a finding for the founding of the cluster, and for each membership change.
+
+    Their kinds are `cluster_founded`, `member_added`, `member_promoted`, `member_updated` and `member_removed`.
+    """
     founders = next((one.texts("voters") for one in logs.named("raft.state.restored") if founds(one)), [])
     for event in logs.named("cluster.identity.created")[:1]:
         founders = event.texts("members")
@@ -84,7 +91,10 @@ def member_changes(logs: Logs) -> Iterator[Finding]:
 
 
 def restores(logs: Logs) -> Iterator[Finding]:
-    """`cluster_restored`. With etcd's procedures, each member restores by itself."""
+    """Yield one `cluster_restored` finding if the cluster began with a restore or a recovery.
+
+    It can cover several nodes, because with etcd's procedure each member restores the backup separately.
+    """
     if events := logs.named("node.cluster.restored"):
         yield Finding(
             kind=RESTORED,
@@ -99,7 +109,10 @@ def restores(logs: Logs) -> Iterator[Finding]:
 
 
 def version_changes(logs: Logs) -> Iterator[Finding]:
-    """`cluster_version`. A new cluster takes its first version by itself."""
+    """Yield a `cluster_version` finding for each change of the cluster version.
+
+    The first version of a new cluster is not reported, because it is set automatically.
+    """
     version = 0.0
     for event in logs.named("cluster.version.changed"):
         is_first = not version and any(one.kind == "cluster_founded" for one in logs.about([event.node], event.at_s))

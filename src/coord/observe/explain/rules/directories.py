@@ -13,20 +13,26 @@ from coord.observe.explain.rules.times import SETTLING_S
 from coord.reasons import ReasonCode
 
 _STORED: Final = ("snapshot.file.finished", "wal.segment.released")
-"""These tell an index of the store. S3: the log has it on disk."""
+"""Events whose `index` is an entry that the store has reached. By S3, the write-ahead log has that entry on disk, so a
+later start with a shorter log proves a disk rollback."""
 _ROLLBACK_CODES: Final = ("lost-entries", "old-boot", "returning")
 _JOIN_S: Final = 60.0
-"""Within this time, a process on an empty directory shows which cluster it is meant for."""
+"""A process that starts on an empty data directory reveals within this time which cluster it is meant to join."""
 _SAME_LOSS_S: Final = 10.0
 
 
 def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
-    """Yield the starts on a directory that lacks what the member's own log has shown of it."""
+    """Yield the starts at which a member's own log shows that its data directory has lost data.
+
+    Each start event comes with "older" if the directory was rolled back, or with "empty" if it was wiped.
+    """
     boots: set[tuple[str, float]] = set()
-    synced: dict[str, tuple[float, float]] = {}  # by directory: a term and an index
+    # For each data directory, the highest term and log index that are known to have been on its disk.
+    synced: dict[str, tuple[float, float]] = {}
     starts: dict[str, Event] = {}
     served: set[str] = set()
-    restored: set[Event] = set()  # a process restores its state once
+    # The start events whose restored Raft state has been checked. A process restores its state only once.
+    restored: set[Event] = set()
     for event in logs.named(STARTED, "raft.election.won", "raft.state.restored", "raft.leader.found", *_STORED):
         node = event.node
         before = starts.get(event.node)
@@ -36,7 +42,7 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
         if event.name == STARTED:
             if before and logs.coverage.ran_until(node, before.at_s) > event.at_s:
                 del starts[node]
-                continue  # a second process, beside the member's own
+                continue  # A duplicate process, started while the member's own still ran.
             starts[node] = event
             boot = (event.text("incarnation"), event.number("boot"))
             created = logs.named("node.identity.created", since_s=event.at_s - 1, until_s=event.at_s)
@@ -51,7 +57,8 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
         elif event.name != "raft.state.restored":
             served |= {node} if event.cluster == logs.cluster else set()
             if directory and is_same_run:
-                # A candidate syncs its term before it asks for votes.
+                # The term of a won election is known to be on disk, because a candidate syncs its term before it asks
+                # for votes.
                 term = event.term if event.name == "raft.election.won" else term
                 synced[directory] = term, max(index, event.number("index"))
         elif before and is_same_run and before not in restored:
@@ -62,7 +69,10 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
 
 
 def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
-    """Return whether a second process ran on a copy of the directory. The member itself has lost nothing then."""
+    """Return whether a second process ran on a copy of the member's data directory at about `at_s`.
+
+    That looks like a disk rollback, but the member itself has lost nothing.
+    """
     near = logs.named(
         "peer.member.copied",
         "peer.hello.refused",
@@ -77,11 +87,15 @@ def _is_copy(logs: Logs, name: str, at_s: float) -> bool:
 
 
 def lost_disks(logs: Logs) -> Iterator[Finding]:
-    """`disk_lost`. A member that was removed first has been replaced on purpose."""
+    """Yield a `disk_lost` finding for each member that restarted with an empty data directory.
+
+    A member that had been removed before is not reported, because it was replaced on purpose.
+    """
     about: dict[str, list[Event]] = defaultdict(list)
     for what, start in _own_proofs(logs):
         if what == "empty" and logs.knows_voters(start.at_s) and not logs.is_removed(start.node, start.at_s, slack_s=0):
-            # A process that names no cluster may be meant for another one.
+            # A process on an empty directory may be meant for a different cluster, so look for evidence that it belongs
+            # to this one.
             until_s = min(logs.coverage.ran_until(start.node, start.at_s), start.at_s + _JOIN_S)
             later = logs.named("cluster.member.added", *ERRORS, since_s=start.at_s, until_s=until_s)
             own = [one for one in later if one.node == start.node]
@@ -113,7 +127,7 @@ def lost_disks(logs: Logs) -> Iterator[Finding]:
 
 
 def rollbacks(logs: Logs) -> Iterator[Finding]:
-    """`disk_rollback`."""
+    """Yield a `disk_rollback` finding for each member that started on an older copy of its disk."""
     about: dict[str, list[Event]] = defaultdict(list)
     own = [start for what, start in _own_proofs(logs) if what == "older"]
     for event in sorted([*own, *logs.named("node.past.lost", "peer.hello.refused")], key=AT):

@@ -1,4 +1,4 @@
-"""The times in which a member had no process, as it, the others and its host saw them."""
+"""Finds the periods in which a member's process was down, from its own log, its peers' and its host's."""
 
 from __future__ import annotations
 
@@ -22,18 +22,23 @@ STOPS: Final = ("node.shutdown.started", "node.shutdown.forced")
 FAREWELLS: Final = (ReasonCode.NODE_STOPPED, ReasonCode.NODE_FAILED)
 GONE: Final = "peer.process.gone"
 ALIVE_LAG_S: Final = 7.0
-"""A process can have lived for so long after the last time that it saved."""
+"""A process can have lived this much longer than the last "still alive" timestamp that it saved to disk."""
 _READY: Final = "node.service.ready"
 _LATE_S: Final = 0.5
-"""Others may log the end of a process so much earlier or later than it came."""
+"""Other members may log the end of a process up to this much earlier or later than it really happened."""
 _OUTLIVED_S: Final = 2.0
-"""If a log goes on for so long, its host has told of another process."""
+"""If a node keeps logging for this long after its host reported the end of a process, the report was about a different
+process."""
 _SIGNS_MAX: Final = 32
 
 
 @define
 class Downtime:
-    """`signs` show the end of the process, `start` proves a new one, and `back` shows that this works."""
+    """One period in which a member's process was down.
+
+    `signs` are the events that show that the process ended. `start` is the event that proves that a new process
+    started, and `back` is the event that shows that the new one works.
+    """
 
     member: str
     signs: list[Event] = field(factory=list)
@@ -45,14 +50,14 @@ class Downtime:
 
 
 def is_failed_start(logs: Logs, event: Event) -> bool:
-    """Return whether an event tells the end of a process that never served."""
+    """Return whether an event records the end of a process that never got as far as serving clients."""
     if ends_second_process(event) or (event.name == HOST_ENDED and event.line.get("is_start") is True):
         return True
     return event.name in (*ERRORS, HOST_ENDED) and logs.is_starting(event)
 
 
 def downtimes(logs: Logs) -> Iterator[Downtime]:
-    """Yield each time that a member's process ended."""
+    """Yield a `Downtime` for each time that a member's process ended."""
     about: dict[str, list[Event]] = defaultdict(list)
     names = (*STOPS, *ERRORS, HOST_ENDED, STARTED, _READY, GONE, *LINK_UP, "peer.link.lost", "peer.link.failed")
     for event in logs.named(*names):
@@ -63,7 +68,10 @@ def downtimes(logs: Logs) -> Iterator[Downtime]:
 
 
 def is_read_late(logs: Logs, event: Event) -> bool:
-    """Return whether a member has just woken up, and so may tell of links that ended long ago."""
+    """Return whether `event` was logged just as its node resumed from a long stall.
+
+    Such an event may be about a link that ended much earlier, so its time is unreliable.
+    """
     stalls = logs.named(*STALLS, since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
     return event.name != GONE and any(one.node == event.node and one.seconds() >= LONG_STALL_S for one in stalls)
 
@@ -72,13 +80,15 @@ def _is_end(logs: Logs, member: str, event: Event) -> bool:
     if event.node != member and is_read_late(logs, event):
         return False
     if event.name == GONE:
-        # A firewall that rejects looks like a dead process. But then that process loses its links too, and says so.
+        # A firewall that rejects connections looks like a dead process. But in that case the supposedly dead member
+        # keeps running, and logs the loss of its own links.
         near = logs.named(GONE, "peer.link.lost", since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
         is_mutual = any((one.node, logs.other(one), one.name) == (member, event.node, GONE) for one in near)
         has_run = logs.coverage.ran_until(member, event.at_s - _LATE_S) >= event.at_s + _LATE_S
         return not is_mutual and not (has_run and logs.coverage.has_info(member))
     if event.name == "peer.link.lost":
-        # A member that was cut off reads a farewell late. The process's own log is the better witness.
+        # A member that was partitioned can receive a peer's shutdown notice late. So if the peer's own log covers this
+        # time, rely on that log instead.
         is_late = logs.coverage.is_whole(member, event.at_s - _LATE_S, event.at_s + _LATE_S)
         return event.text("end") == "peer" and event.reason_code in FAREWELLS and not is_late
     if event.name == HOST_ENDED and logs.coverage.ran_until(member, event.at_s) > event.at_s + _OUTLIVED_S:
@@ -112,7 +122,8 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
         elif event.name == _READY or is_link_up(event):
             boot = event.number("boot")
             is_same_id = known_id in ("", event.text("member"))
-            # A higher `boot` proves an end that nobody saw. A member whose log is whole has told it itself.
+            # A higher boot number on a link proves a restart that nobody observed. This is not needed if the member's
+            # own log is complete, since that shows the restart itself.
             if is_same_id and 0 < known_boot < boot and not logs.coverage.is_whole(member, event.at_s, event.at_s):
                 down = down or Downtime(member, skips_boots=True)
                 down.start = down.start or event
@@ -130,7 +141,10 @@ def _downtimes(logs: Logs, member: str, events: list[Event]) -> Iterator[Downtim
 
 
 def _follows_a_process(logs: Logs, start: Event, is_known: bool) -> bool:
-    """Return whether a start proves the end of an earlier process. That of a copy does not."""
+    """Return whether a start event proves that an earlier process of the member has ended.
+
+    The start of a second process beside the running one, as on a copied directory, does not.
+    """
     first_s = logs.coverage.run_at(start.node, start.at_s)[0]
     if first_s > -inf and any(one.node == start.node for one in logs.named(_READY, since_s=first_s, until_s=start.at_s)
                               if one.seq > start.seq and one.at_s < start.at_s):  # fmt: skip
@@ -139,7 +153,11 @@ def _follows_a_process(logs: Logs, start: Event, is_known: bool) -> bool:
 
 
 def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
-    """Return whether a sign is of a later process, whose start the logs lack."""
+    """Return whether `event` is about the end of a later process than the one in `down`.
+
+    A node logs each kind of sign once per ended process, so a repeat means that a process ran in between, whose start
+    is missing from the logs.
+    """
     return any(
         (one.node, one.name, one.text("direction")) == (event.node, event.name, event.text("direction"))
         and one.name != HOST_ENDED
@@ -149,7 +167,10 @@ def _has_run_between(logs: Logs, down: Downtime, event: Event) -> bool:
 
 
 def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
-    """Return when a member ran again at the latest, if the lines of its start are missing."""
+    """Return the first time after `since_s` at which the member evidently ran again, or infinity.
+
+    This is for logs that lack the lines of its restart.
+    """
     for event in logs.named("peer.link.lost", "raft.leader.lost", "peer.link.failed", since_s=since_s + NEWS_S):
         is_farewell = logs.other(event) == name and event.reason_code in FAREWELLS
         if is_farewell or (event.node == name and logs.coverage.ran_until(name, since_s) < event.at_s):
@@ -158,9 +179,10 @@ def next_sign_of_life(logs: Logs, name: str, since_s: float) -> float:
 
 
 def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
-    """Return the line in which the next process tells when this one was last alive, and the latest such time.
+    """Return the successor's `node.downtime.measured` event, and when the ended process was last known alive.
 
-    An older copy of the disk tells of an earlier time. So a line that the logs contradict does not count.
+    After a disk rollback, that event reports a time that is too early. So if other log lines contradict the event, it
+    is ignored, and the result is None and minus infinity.
     """
     start = down.start
     name = down.member
@@ -181,5 +203,5 @@ def last_life(logs: Logs, down: Downtime) -> tuple[Event | None, float]:
 
 
 def has_booted(events: list[Event], since_s: float) -> bool:
-    """Return whether the events of a downtime show that its host has booted after this time."""
+    """Return whether the events of a downtime show that the member's host rebooted after `since_s`."""
     return any(one.at_s - one.seconds("uptime_ms") >= since_s - ROUNDING_S for one in events if "uptime_ms" in one.line)

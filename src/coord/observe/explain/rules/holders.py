@@ -1,6 +1,7 @@
-"""Rules for what holders have lost: locks, leaderships, runs of jobs, and instances of services.
+"""Rules for clients that lost what they held: locks, won elections, job runs and service instances.
 
-What a node has logged decides the cause. A holder's own report only adds to that, or stands where no node saw a loss.
+The cause is determined from what the nodes logged. A client's own report of a lost session only adds detail, unless no
+node saw the loss.
 """
 
 from __future__ import annotations
@@ -33,15 +34,17 @@ LOSSES: Final = (*EXPIRIES, *TAKEN, REPORTED)
 KINDS: Final = ("lock_lost", "service_lost")
 _CLOCK_STARTED: Final = "lease.clock.started"
 _ELECTION_S: Final = 5.0
-"""A new leader may come so long after the end of a fault."""
+"""A new leader may be elected up to this long after a fault has ended."""
 _COMMIT_S_MAX: Final = 60.0
 _TOGETHER_S: Final = 1.0
-"""Leases that expire within this time have probably lost their renewals together."""
+"""Leases that expire within this time of each other probably missed their renewals for the same reason, and are
+reported together."""
 _REPEATS_S: Final = 120.0
-"""What one client takes away at shorter intervals is one incident."""
+"""If one client takes away other clients' locks repeatedly, at intervals up to this long, that is reported as one
+incident."""
 _EXAMPLES: Final = 3
 _REFUSALS_MAX: Final = 200
-"""So many refusals before an expiry are examined."""
+"""At most this many refused requests before a lease expiry are examined as its possible cause."""
 CHECK_CLIENT: Final = "Check that client for a crash, a pause or a lost network. A longer TTL outlasts short ones."
 _MEND_OUTAGE: Final = "Mend the cause of that outage. A longer TTL outlasts short ones."
 _MEND_ACCESS: Final = "Give that program its access back, or stop it."
@@ -67,7 +70,8 @@ def locks_of(event: Event) -> list[str]:
     """Return the locks that a line names, by the names under which they are stored."""
     if event.name != AUDITED or "locks" in event.line:
         return event.texts("locks")
-    # Before 0.8, a break had only keys. It ends the whole session, with its other locks.
+    # Before 0.8, the line for `coord locks break` listed only keys. A break ends the holder's whole session, so derive
+    # its other locks from the keys that end in the same lease id.
     broken = event.text("lock")
     name, _, lease = broken.rpartition("/")
     others = [key.removesuffix(f"/{lease}") for key in event.texts("keys") if key.endswith(f"/{lease}")]
@@ -75,7 +79,7 @@ def locks_of(event: Event) -> list[str]:
 
 
 def omits_locks(event: Event) -> bool:
-    """Return True if more was lost than the line names."""
+    """Return True if more locks or services may have been lost than the log line lists."""
     is_cut = max(len(event.texts("locks")), len(event.texts("services"))) > LIST_ITEMS_SHOWN
     return is_cut or bool(event.number("unexamined"))
 
@@ -90,12 +94,12 @@ def _is_loss(event: Event) -> bool:
 
 
 def _leases(run: list[Event]) -> set[str]:
-    """A lease with many locks has several lines."""
+    """Return the distinct lease ids in these events. A lease with many locks is logged in several lines."""
     return {event.text("lease") for event in run} - {""}
 
 
 def _lost(run: list[Event]) -> str:
-    """Return what was lost, as programs call it."""
+    """Return a phrase for what was lost in these events, such as "the lock a and the job b"."""
     locks = [lock for event in run for lock in _held(event)]
     services = [name for event in run for name in event.texts("services")]
     if any(map(omits_locks, run)):
@@ -128,42 +132,51 @@ def _finding(run: list[Event], began_s: float, cause: str, advice: str, caused_b
     )
 
 
-# -- expiries
+# -- Leases that expired
 
 
 def _silent_since_s(logs: Logs, expiry: Event) -> float:
-    """Return since when the leader counted. It logs an expiry after the commit, which a slow disk delays."""
+    """Return the time from which the leader counted down the lease that expired.
+
+    The expiry is logged only after it has been committed, which a slow disk delays. So if the countdown began with an
+    election, the time of that election is looked up.
+    """
     since_s = expiry.at_s - expiry.seconds("silent_ms")
     if expiry.text("counted_from") != "election":
         return since_s
     near = partial(logs.named, since_s=since_s - _COMMIT_S_MAX, until_s=since_s + _ELECTION_S)
-    # If the exact line is missing, the election is nearest to it.
+    # If the `lease.clock.started` line is missing, the election of that term is the closest approximation.
     starts = near(_CLOCK_STARTED) + near(*LEADER_KNOWN)
     return min(since_s, next((one.at_s for one in starts if one.term == expiry.term), since_s))
 
 
 def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
-    """Return for how long one interval of a fault kept every leader from renewing the lease."""
+    """Return for how long this `interval` of a fault left the cluster unable to renew the expired lease."""
     since_s = _silent_since_s(logs, expiry)
     (began_s, ended_s) = interval
     is_inherited = expiry.text("counted_from") != "renewal"
-    # A renewal that has waited in a socket counts just after the fault. A later one shows that the client outlasted it.
+    # A renewal that was queued in a socket is counted just after the fault ends. If the countdown began any later, the
+    # client survived this fault, so it is not the cause.
     if since_s > ended_s + (_ELECTION_S if is_inherited else 1):
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
     if is_inherited and expiry.term in terms:
-        # A long fault of one member can span several leaders, and each of them has answered.
+        # A long fault of one member can span several leaders, each of which served renewals. So count the outage only
+        # from the last election before the term of the expiry.
         elections = logs.named(LEADER_KNOWN[1], since_s=began_s, until_s=since_s)
         began_s = max([began_s, *(one.at_s for one in elections if one.term < expiry.term)])
         return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
-    # The leader tells the sum of its stalls.
+    # If the leader itself stalled, its expiry event has the total duration of its stalls.
     return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
 
 
 def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
-    """Return True if the lease was inherited by the first leader after a downtime of unknown length."""
+    """Return True if the lease expired under a leader that had just restarted after a downtime of unknown length.
+
+    This applies only if that leader inherited the lease and never saw it renewed.
+    """
     if expiry.text("counted_from") == "renewal" or any(
         one.node == expiry.node and not one.is_unwitnessed for one in faults
     ):
@@ -174,19 +187,27 @@ def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
 
 
 def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
-    """Return the restore, if a leader has inherited the lease before those of the backup could expire."""
+    """Return the restore finding, if the expired lease probably came from the restored backup.
+
+    That is assumed if a leader inherited the lease, and the cluster had been up for less than the lease's countdown
+    since the restore.
+    """
     restore = next((one for one in logs.findings if one.kind == RESTORED), None)
     if restore is None or expiry.text("counted_from") == "renewal":
         return None
     since_s = _silent_since_s(logs, expiry)
     led_s = next((one.at_s for one in logs.named(*LEADER_KNOWN, since_s=restore.began_s)), restore.began_s)
-    # Leases do not age while the cluster is down.
+    # Subtract the cluster's outages, because leases do not age while it is down.
     down_s = _held_for_s(_intervals_of(_outages_in(logs, led_s, since_s)), led_s, since_s)
     return restore if since_s - led_s - down_s < expiry.seconds("silent_ms") else None
 
 
 def _outages_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
-    """Return the faults of the whole cluster. The only member of a cluster is away without any lost quorum."""
+    """Return the faults in this period that made the whole cluster unavailable.
+
+    Besides a lost quorum, that is any fault of all voters, because a single-member cluster gets no `quorum_lost`
+    finding.
+    """
     faults = _faults_in(logs, since_s, until_s)
     return [one for one in faults if one.kind == "quorum_lost" or one.away >= logs.voters(one.began_s)]
 
@@ -196,7 +217,7 @@ def _intervals_of(faults: list[Finding]) -> list[Interval]:
 
 
 def _held_for_s(intervals: list[Interval], since_s: float, until_s: float) -> float:
-    """Return how much of a time the intervals cover."""
+    """Return how many seconds between `since_s` and `until_s` are covered by the intervals."""
     return sum(max(0, min(one.ended_s, until_s) - max(one.began_s, since_s)) for one in joined(intervals))
 
 
@@ -207,11 +228,15 @@ def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
 
 
 def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
-    """Return a refusal that may be why no renewal counted, and whether it is certainly that of this lease."""
+    """Return a refused request that may explain why the lease was not renewed, or None.
+
+    The second result says whether the refusal certainly concerned this lease.
+    """
     since_s = _silent_since_s(logs, expiry)
     names = "client.read.denied", "client.login.refused"
     near = logs.named(*names, since_s=since_s, until_s=expiry.at_s)[-_REFUSALS_MAX:]
-    # A refused connection is a condition, whose line can be much older than its last repeat.
+    # Repeated connection refusals are logged only once, so the line can be much older than the last refusal. Search
+    # further back, and check when its condition ended.
     lasting = logs.named("client.connection.refused", until_s=expiry.at_s)[-_REFUSALS_MAX:]
     near += [one for one in lasting if logs.end_of([one]) >= since_s]
     possible = None
@@ -227,13 +252,20 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
 
 
 def _may_end_session(refusal: Event, expiry: Event) -> bool:
-    """A program that is denied the key of its own lock may exit on that error, before its next renewal."""
+    """Return whether a refused request could have caused the client's session to expire.
+
+    Besides a refused login, connection or renewal, that includes being denied the key of its own lock, because the
+    program may exit on that error before its next renewal.
+    """
     is_own_key = refusal.text("key_lease") == expiry.text("lease") != ""
     return is_own_key or refusal.text("operation") in ("", "lease_keep_alive")
 
 
 def _reports(logs: Logs) -> dict[tuple[str, str], Event]:
-    """Return the holders' reports by lease and user. A report counts only for the user that has sent it."""
+    """Return the clients' reports of lost sessions, keyed by lease and user.
+
+    The user is part of the key so that nobody can supply a report for another user's lease.
+    """
     return {(one.text("lease"), one.text("user")): one for one in reversed(logs.named(REPORTED))}
 
 
@@ -242,7 +274,11 @@ def _word_of(report: Event) -> str:
 
 
 def expired_leases(logs: Logs, *, is_any_wanted: bool = False) -> Iterator[Finding]:
-    """`lock_lost` and `service_lost`, by an expiry. Leases that end together for different causes are told apart."""
+    """Yield `lock_lost` and `service_lost` findings for leases that expired.
+
+    Leases that expire together share one finding, unless their causes differ. With `is_any_wanted`, leases that held no
+    lock or service are reported too.
+    """
     reports = _reports(logs)
     signs: dict[Event, tuple[Event | None, bool, Event | None]] = {}
     alike: dict[tuple[object, ...], list[Event]] = defaultdict(list)
@@ -289,13 +325,17 @@ def _change_behind(logs: Logs, refusal: Event) -> Finding | None:
 
 
 def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) -> tuple[str, str, Finding | None]:
-    """Return whether the client or the cluster was away, the advice, and the fault that is to blame."""
+    """Decide whether the client or the cluster is to blame for a lease that was not renewed.
+
+    Return a sentence with the explanation, the advice, and the responsible fault if there is one.
+    """
     if restore := _restore_before(logs, expiry):
         return "That followed a restore or a recovery.", "Check that the program has a new session.", restore
     silent_s = expiry.seconds("silent_ms")
     since_s = _silent_since_s(logs, expiry)
     faults = _faults_in(logs, since_s, expiry.at_s)
-    # An outage does not count against a lease. But a client that reached no leader for so long has given up.
+    # Leases do not age during a cluster outage. But a client that reaches no leader for half of its TTL may give up its
+    # session, so an outage that long is taken as the cause.
     half_s = (expiry.number("ttl_s") or silent_s) / 2
     outages = [
         (one, outage_s)
@@ -306,7 +346,8 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
     fault, outage_s = min(outages, key=lambda one: one[0].kind != "quorum_lost", default=(None, 0.0))
     advice = _ADVICE_BY_CAUSE.get(said, CHECK_CLIENT) if said != "ended" else CHECK_CLIENT
     if fault is not None:
-        # A time of last life is earlier than the death.
+        # The outage is measured from the process's last "still alive" timestamp, which is earlier than its death. So
+        # the duration is an upper bound.
         bound = "at most " if any(one.name == DOWNTIME for one in fault.events) else ""
         return f"The cluster was away: no leader answered for {bound}{span(outage_s)}.", _MEND_OUTAGE, fault
     if refusal is not None:
@@ -334,7 +375,10 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
 
 
 def _lacking_lines(logs: Logs, since_s: float, expiry: Event) -> str:
-    """Return the voters whose logs are missing or begin later. They may have refused a renewal unseen."""
+    """Return the names of the voters whose logs do not cover the lease's countdown, formatted for a sentence.
+
+    Any of them may have refused a renewal without the logs showing it.
+    """
     leader = expiry.node
     names = [name for name in sorted(logs.voters(since_s) - {leader}) if not logs.has_logged(name, 0, since_s)]
     if not logs.coverage.has_no_gap(leader, since_s, expiry.at_s):
@@ -342,11 +386,11 @@ def _lacking_lines(logs: Logs, since_s: float, expiry: Event) -> str:
     return listed(names) if names else ""
 
 
-# -- what other clients have taken
+# -- Locks and service instances that another client took away
 
 
 def taken_locks(logs: Logs) -> Iterator[Finding]:
-    """`lock_lost` and `service_lost`, by a break, a revoke or a delete."""
+    """Yield `lock_lost` and `service_lost` findings for losses caused by a lock break, a revoke or a delete."""
     ranges = {event.number("revision"): event for event in logs.named(KEYS_DELETED)}
     alike: dict[tuple[object, ...], list[Event]] = defaultdict(list)
     for event in filter(_is_loss, logs.named(*TAKEN)):
@@ -359,7 +403,10 @@ def taken_locks(logs: Logs) -> Iterator[Finding]:
 
 
 def taken_in(run: list[Event], deleted: Event | None) -> Finding:
-    """Return the finding for lines about one client. `deleted` is the line about the whole of its first write."""
+    """Return the finding for a series of events in which one client ended locks or service instances.
+
+    `deleted` is the `client.keys.deleted` event of the first of those writes, if there is one.
+    """
     first = run[0]
     advice = "Check whether the work under that lock was finished."
     if not any(map(_held, run)):
@@ -378,7 +425,7 @@ def taken_in(run: list[Event], deleted: Event | None) -> Finding:
         did += " in a transaction" if first.text("operation") == "txn" else ""
         did += f" (revision {int(first.number('revision'))})"
     holders = [_client(one.text("holder"), one.text("holder_peer")) for one in run]
-    # Before 0.8, a line did not tell the locks that were held from those that were awaited.
+    # Before 0.8, log lines did not distinguish locks that were held from locks that were only waited for.
     if "awaited" in first.line:
         result = f", so {listed(holders)} lost {_lost(run)}."
     else:
@@ -386,11 +433,14 @@ def taken_in(run: list[Event], deleted: Event | None) -> Finding:
     return _finding([*run, *([deleted] if deleted else [])], first.at_s, sentence_about(first, did) + result, advice)
 
 
-# -- what only the holder knows
+# -- Losses that only the holding client has reported
 
 
 def reported_losses(logs: Logs) -> Iterator[Finding]:
-    """`lock_lost` and `service_lost` that no node has seen, because the holder gave its lease up before it expired."""
+    """Yield `lock_lost` and `service_lost` findings for losses that are known only from the client's report.
+
+    No node logs such a loss itself, because the client gave up its lease before it expired.
+    """
     seen = {event.text("lease") for event in logs.named(*EXPIRIES, *TAKEN)}
     alike: dict[tuple[str, str], list[Event]] = defaultdict(list)
     for report in logs.named(REPORTED):
@@ -419,19 +469,24 @@ def _reported(logs: Logs, run: list[Event]) -> Finding:
             cause += " The cluster had no quorum in that time."
             advice = _MEND_OUTAGE
         elif _held_for_s(away, since_s, lost_s) >= first.number("ttl_s") / 2 > 0:
-            # As for an expiry, a shorter outage cannot have cost the session by itself.
+            # As for an expired lease, the outage is blamed only if it lasted at least half of the TTL. A shorter one
+            # cannot have cost the session by itself.
             fault = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
             cause += f" The cluster was away: {first.node} did not answer in that time."
             advice = _MEND_OUTAGE
         elif faults:
             cause += f" {listed(sorted({name for one in faults for name in one.away}))} had a fault in that time."
             fault = faults[-1]
-    # The client's clock for the loss is its word too, and must not move an incident to before the logs.
+    # The time of the loss comes from the client and is not verified, so do not let it date the incident before the
+    # start of the logs.
     return _finding(run, max(since_s, logs.events[0].at_s), cause, advice, fault)
 
 
 def _downtime_before_logs(logs: Logs, report: Event) -> list[Interval]:
-    """Return when the only member was down, if its log begins with the start after that, as a container's log does."""
+    """Return the downtime of a single-member cluster that preceded the start of its log.
+
+    A container's log begins with the restart, so only the `node.downtime.measured` line shows that downtime.
+    """
     if logs.voters(report.at_s) != {report.node}:
         return []
     return [Interval(one.at_s - one.seconds(), one.at_s) for one in logs.named(DOWNTIME, until_s=report.at_s)[:1]]

@@ -1,6 +1,7 @@
-"""The times in which no write can have succeeded, because half of the voters were down or followed no leader.
+"""Finds the periods in which no write can have succeeded, as half of the voters were down or had no leader.
 
-Faults that overlap only suggest such a time. Each span here rests on a line that begins it, and on a whole log.
+Overlapping faults only suggest such a period. Here, each period is proven by a log line that marks its start, and by a
+log without gaps.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from coord.observe.explain.rules.outages import LEADER_KNOWN, PROMPT_S, TIMEOUT_
 from coord.reasons import ReasonCode
 
 _DIAL_S: Final = 5.0
-"""A dial has failed within this time."""
+"""A connection attempt that fails does so within this time."""
 _JOINED_S: Final = 0.02
-"""Two lines about one moment are so far apart."""
+"""Two leaderless periods that are less than this far apart are merged, because two log lines about the same moment can
+differ by this much."""
 
 
 class Absence(NamedTuple):
-    """A member took no part in commits."""
+    """A period in which a member could not help to commit entries, because it was down or had no leader."""
 
     member: str
     began_s: float
@@ -31,9 +33,10 @@ class Absence(NamedTuple):
 
 
 def known_until_s(logs: Logs, node: str, at_s: float) -> float:
-    """Return up to when the log of a node would show a new leader.
+    """Return the time up to which the node's log, from `at_s` on, would have shown a new leader.
 
-    A power cut takes the lines that were not synced, and leaves no gap in the numbers. Only the next boot shows that.
+    A power cut loses the last unsynced lines without leaving a gap in the numbers. So if the next process reports that
+    the host rebooted, the log is trusted only up to the last line of the old process.
     """
     next_run_s = logs.coverage.run_at(node, at_s)[1]
     told = logs.named(DOWNTIME, since_s=next_run_s, until_s=logs.coverage.ran_until(node, next_run_s))
@@ -49,15 +52,19 @@ def _without_leader(logs: Logs) -> Iterator[Absence]:
         at_s = event.at_s
         if event.name in LEADER_KNOWN:
             found_s[node] = at_s
-        elif event.text("leader") or event.texts("voters"):  # a member that joins has no vote yet
+        # This skips a member that is still joining. It knows neither a leader nor voters, and has no vote yet.
+        elif event.text("leader") or event.texts("voters"):
             known_s = max(at_s, known_until_s(logs, node, at_s))
             yield Absence(node, unheard_since_s(event), min(found_s.get(node, inf), known_s))
 
 
 def _complaints(logs: Logs) -> Iterator[Absence]:
-    """These are logged at the level warn too."""
+    """Yield the periods without a leader that members report in `cluster.leader.missing` events.
+
+    Those are warnings, so they are available even in a log without info lines.
+    """
     for event in logs.named("cluster.leader.missing"):
-        # A member whose reads are not confirmed may still acknowledge entries.
+        # Skip this reason, because a member whose leader does not confirm its reads may still acknowledge entries.
         if event.reason_code != ReasonCode.READ_UNCONFIRMED:
             yield Absence(event.node, event.at_s - event.seconds(), event.at_s)
 
@@ -69,22 +76,29 @@ def _has_no_process(finding: Finding) -> bool:
 
 
 def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
-    """Yield the parts of a finding in which its member's own log, or its port, shows that it did not run."""
+    """Yield the periods within a finding in which its member provably was not running.
+
+    The proof is the member's own log, or the way in which connections to its port failed.
+    """
     if finding.kind == "unknown":
-        return  # it may have been removed
+        # With an unknown cause, the member may simply have been removed, so it does not count as an absent voter.
+        return
     name = finding.node or ""
     began_s = finding.began_s
-    # Whatever its witnesses have missed, a member that has started or follows a leader has a process.
+    # End the absence when the member itself logs a start or a leader. It is running then, even if the other members
+    # have not noticed.
     later = logs.named("raft.state.restored", since_s=began_s - PROMPT_S, until_s=finding.ended_s)
     later += logs.named(*LEADER_KNOWN, since_s=began_s + 1, until_s=finding.ended_s)
     ended_s = min([finding.ended_s, *(one.at_s for one in later if one.node == name)])
-    # While its links are only silent, it may still run behind a cut.
+    # Start at the first event that shows the fault. Before that, the member's links were only silent, so it may still
+    # have been running behind a partition.
     signs_s = (one.at_s - (one.seconds() if one.name in STALLS else 0) for one in finding.events)
     since_s = max(began_s, min(signs_s))
     known_s = known_until_s(logs, name, since_s) if finding.is_unwitnessed else inf
     yield Absence(name, since_s, min(ended_s, known_s, logs.coverage.whole_until(name, began_s)))
     proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
-    # A witness that stalls, or whose dials fail in another way, would not notice a start.
+    # A witness would not notice the member's restart once it stalls itself, or once its dials fail in a different way.
+    # Record from when each witness is blind like that.
     blind_s: dict[str, float] = {}
     for event in reversed(logs.named(GONE, "peer.link.failed", *STALLS, since_s=began_s, until_s=ended_s + _DIAL_S)):
         node = event.node
@@ -101,7 +115,8 @@ def _absences(logs: Logs) -> Iterator[Absence]:
     yield from _without_leader(logs)
     yield from _complaints(logs)
     for stall in logs.named(*STALLS):
-        # The end of a condition has the length of the longest stall, and the time of the last.
+        # Skip summary lines, because they combine the duration of the longest stall with the time of the last one, and
+        # so describe no real interval.
         if not stall.is_end:
             yield Absence(stall.node, stall.at_s - stall.seconds(), stall.at_s)
     for down in logs.findings:
@@ -110,7 +125,7 @@ def _absences(logs: Logs) -> Iterator[Absence]:
 
 
 def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:
-    """Return the beginning and the end of each such time, in order."""
+    """Return the (start, end) of each period in which at least half of the voters were absent, in time order."""
     absences = [one for one in _absences(logs) if one.began_s < one.ended_s]
     edges = [(one.began_s, 1, one.member) for one in absences] + [(one.ended_s, -1, one.member) for one in absences]
     spans: list[tuple[float, float]] = []

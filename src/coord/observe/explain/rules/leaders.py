@@ -1,4 +1,4 @@
-"""What faults cost the cluster: its leader, or its quorum."""
+"""Rules for the consequences of faults: leader changes, and the loss of the quorum."""
 
 from __future__ import annotations
 
@@ -31,20 +31,21 @@ _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 _LEADER_SEARCH_S: Final = 600.0
-"""How far back the last leader is looked for."""
+"""How far back in time the logs are searched for the most recent leader."""
 _REELECTION_S: Final = 10.0
-"""Voters that are back have a leader within this time."""
+"""Once enough voters are back, they are expected to elect a leader within this time."""
 _ELECTION_S_MAX: Final = 30.0
 _ELECTION_TERMS_MAX: Final = 3
 _ELECTION_EVENTS_MAX: Final = 30
-"""These three limit what counts as the election of one leader."""
+"""This constant and the two above limit which events count as part of one election: by their age, by how many terms
+back they are, and by their number."""
 _CAUSE_S: Final = 2 * TIMEOUT_S
-"""An election follows its cause within this time."""
+"""An election is assumed to follow the fault that caused it within this time."""
 _CURRENT_S: Final = 3 * TIMEOUT_S
 
 
 def lost_quorums(logs: Logs) -> Iterator[Finding]:
-    """`quorum_lost`: faults had taken away too many voters, in a time without a leader."""
+    """Yield a `quorum_lost` finding for each leaderless period in which faults left too few voters."""
     spans = leaderless_spans(logs)
     told = [one for one in logs.findings if one.kind == "quorum_lost"]
     for since_s, until_s, causes in _without_majority(logs):
@@ -52,17 +53,21 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
         told_s = -inf
         for began_s, ended_s in during:
             known_s = _first_leader_s(logs, max(began_s, since_s), ended_s)
-            # Who does not know the voters may count members that never had a vote.
+            # Report a lost quorum only if the set of voters is known for certain. Otherwise members that never had a
+            # vote might be counted.
             is_same = logs.voters(began_s) == logs.voters(known_s)
             is_sure = logs.knows_voters(began_s) or (is_same and logs.knows_voters(known_s))
             is_told = any(one.began_s < known_s and began_s < one.ended_s for one in told)
             if is_told or not is_sure or _kept_leading(logs, began_s, known_s, causes):
                 continue
-            # Nobody should bring back the members of a cluster that another one has replaced.
+            # Do not report a lost quorum for a cluster that another one has replaced, because the advice would be to
+            # bring its members back.
             lost_s = max(began_s, since_s)
             if lost_s >= logs.replaced_s or is_stopped(logs, logs.voters(lost_s), lost_s):
                 continue
-            known_s = min(known_s, first_stop_s(logs, lost_s))  # from then on, the other cluster may take the writes
+            # End the outage when a member stops in favour of another cluster, because from then on that cluster may
+            # serve the writes.
+            known_s = min(known_s, first_stop_s(logs, lost_s))
             if began_s >= told_s and min(known_s, until_s) - lost_s >= ALMOST_TIMEOUT_S:
                 found = _lost_quorum(logs, lost_s, known_s, until_s, causes)
                 told_s = found.ended_s
@@ -70,14 +75,20 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
 
 
 def _first_leader_s(logs: Logs, began_s: float, ended_s: float) -> float:
-    """A new leader proves a quorum, whatever the rest suggests. Return when there was one at the latest."""
+    """Return the first time in the period at which a leader was known, or `ended_s` if there was none.
+
+    A new leader proves that there was a quorum, whatever the other evidence suggests.
+    """
     news = logs.named(*LEADER_KNOWN, "cluster.leader.missing", since_s=began_s, until_s=ended_s)
     news = [one for one in news if one.name == LEADER_KNOWN[1] or one.at_s >= began_s + PROMPT_S]
     return next((one.at_s for one in news if one.name in LEADER_KNOWN or one.text("ended_by") == "event"), ended_s)
 
 
 def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Finding]) -> bool:
-    """A leader without a quorum steps down. If it did not, it had other voters than the logs show."""
+    """Return whether the last leader kept running and leading throughout the period.
+
+    A leader without a quorum steps down. If this one did not, it had a quorum, with other voters than the logs show.
+    """
     known = logs.named(*LEADER_KNOWN, since_s=began_s - _LEADER_SEARCH_S, until_s=began_s)
     if not known:
         return False
@@ -92,7 +103,7 @@ def _kept_leading(logs: Logs, began_s: float, ended_s: float, causes: list[Findi
 
 
 def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]]:
-    """Yield each time in which the findings leave too few voters, and those findings."""
+    """Yield (start, end, faults) for each period in which the known faults left no majority of the voters."""
     faults = [one for one in logs.findings if one.away and one.kind != "quorum_lost"]
     edges = sorted([*((one.began_s, False, n) for n, one in enumerate(faults)),
                     *((max(one.began_s, one.ended_s), True, n) for n, one in enumerate(faults))])  # fmt: skip
@@ -115,9 +126,13 @@ def _without_majority(logs: Logs) -> Iterator[tuple[float, float, list[Finding]]
 
 
 def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, causes: list[Finding]) -> Finding:
-    """There was no leader until `known_s` at least. The causes lasted until `until_s`."""
+    """Build the `quorum_lost` finding for an outage that began at `began_s`.
+
+    The cluster provably had no leader until `known_s`, and the faults in `causes` lasted until `until_s`.
+    """
     causes = [one for one in causes if one.began_s < known_s and began_s < one.ended_s]
-    # Between the repeats of a cause, the same leader may have had its quorum again.
+    # If a cause is intermittent, claim only the proven period. Between its repeats, the same leader may have regained
+    # its quorum without any election.
     ended_s, election_s = (
         (known_s, PROMPT_S) if any(one.is_repeated for one in causes) else (max(known_s, until_s), _REELECTION_S)
     )
@@ -161,17 +176,21 @@ def _follows_promptly(lost: Event, elected: Event) -> bool:
 
 
 def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[Event]) -> str:
-    """Say for how long writes paused before an election, if the logs show it."""
+    """Return a sentence on how long writes paused before an election, or "" if the logs do not show it."""
     own = next((one for one in lost if one.node == elected.node), elected)
-    # A member that took no part in the election can hear of it much later.
+    # Use the event's time only if it comes from the winner, or from a member that took part in the election. Any other
+    # member can learn of the result much later.
     if not (elected.name == LEADER_KNOWN[1] or _follows_promptly(own, elected)):
         return ""
     lost = [one for one in lost if known_until_s(logs, one.node, one.at_s) >= elected.at_s - PROMPT_S]
-    # The old leader could commit until it, or half of the voters, had given up.
+    # Writes stopped when half of the voters had lost the old leader, or when that leader itself gave up, whichever came
+    # first.
     starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]
     starts += [unheard_since_s(one) for one in lost if one.node == old]
     if own is not elected:
-        starts.append(max(unheard_since_s(own), elected.at_s - TIMEOUT_S))  # voters that hear a leader refuse
+        # The old leader must have been silent before the election, because voters that still hear a leader refuse to
+        # vote.
+        starts.append(max(unheard_since_s(own), elected.at_s - TIMEOUT_S))
     if cause.is_down and cause.node == old:
         starts += [one.began_s for one in known_down(logs, cause) if own.at_s <= one.ended_s]
     for stuck in logs.named("raft.leader.stuck", since_s=own.at_s - TIMEOUT_S, until_s=elected.at_s):
@@ -183,10 +202,14 @@ def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[E
 
 
 def leader_changes(logs: Logs) -> Iterator[Finding]:
-    """Add each new leader to the finding that caused it. If none did, yield `leader_moved` or `unknown`."""
+    """Add each leader change to the `costs` of the finding that caused it.
+
+    If there is no such finding, yield `leader_moved` for a deliberate transfer, or else `unknown`.
+    """
     terms: dict[int, Event] = {}
     for event in logs.named(*LEADER_KNOWN):
-        # Distant clocks are aligned only to a link's delay. So a follower can seem to know the winner first.
+        # Prefer the winner's own event for each term. Clocks of distant nodes are aligned only to within the network
+        # delay, so a follower can appear to know the result before the winner does.
         first = terms.setdefault(event.term, event)
         if event.name == LEADER_KNOWN[1] and event.at_s < first.at_s + PROMPT_S:
             terms[event.term] = event
@@ -196,7 +219,8 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         events = logs.named(*ELECTION, since_s=since_s, until_s=event.at_s + NEWS_S)
         events = [one for one in events if event.term - _ELECTION_TERMS_MAX <= one.term <= event.term]
         lost = [one for one in events if one.name == "raft.leader.lost" and one.at_s <= event.at_s]
-        # A member that lost the leader and found it again has no part in this change.
+        # Keep each member's last loss of a leader, and only if it led directly to this election. If another leader may
+        # have come in between, the loss is not part of this change.
         lost = [one for one in {one.node: one for one in lost}.values() if _is_next(logs, one, event)]
         old = logs.name(lost[-1].text("leader")) if lost else ""
         if before and _is_next(logs, before, event):
@@ -211,7 +235,8 @@ def leader_changes(logs: Logs) -> Iterator[Finding]:
         is_asked = any(
             one.name == "raft.transfer.started" or one.reason_code == ReasonCode.LEADER_TRANSFER for one in earlier
         )
-        # A leader that is stopped hands over first. Without its log, the stop shows only after that.
+        # A leader that is being stopped first transfers its leadership. If its own log is missing, the others see the
+        # stop only after the election, so a stop just after it also counts as the cause.
         near = [one for one in logs.causes([old], lost_s) if _is_current(logs, one, lost_s)]
         is_prompt = all(_follows_promptly(one, event) for one in lost)
         if lost and is_prompt and new != old and not logs.coverage.is_whole(old, lost_s, event.at_s):
@@ -258,12 +283,18 @@ def _distances(far: list[Event], old: str, new: str) -> str:
 
 
 def _is_next(logs: Logs, earlier: Event, elected: Event) -> bool:
-    """Return whether no gap can hide a term with another leader between two events."""
+    """Return whether `elected` is certainly the first election of a leader after the event `earlier`.
+
+    That holds if their terms are consecutive, or if the log has no gap that could hide another leader in between.
+    """
     return earlier.term + 1 >= elected.term or logs.coverage.is_whole(elected.node, earlier.at_s, elected.at_s)
 
 
 def _is_current(logs: Logs, fault: Finding, at_s: float) -> bool:
-    """A fault whose end may be among the missing lines causes nothing long after its last sign."""
+    """Return whether a fault is reliable enough to be blamed for something that happened at `at_s`.
+
+    It is not if its last event was long before, and its end may be hidden in a gap in the logs.
+    """
     is_recent = any(one.at_s > at_s - _CURRENT_S for one in fault.events)
     return fault.ended_s < inf or is_recent or logs.would_show_end(fault, at_s)
 
@@ -278,7 +309,7 @@ def _leader(logs: Logs, event: Event) -> str:
 
 
 def planned_ends(logs: Logs) -> list[Finding]:
-    """Return the findings that only say that all members were stopped in order, and that the logs end there."""
+    """Return the findings that merely show a clean shutdown of the whole cluster at the end of the logs."""
     stops = [one for one in logs.findings if one.kind == "member_restarted" and one.ended_s == inf]
     stops = [one for one in stops if one.began_s >= stops[-1].began_s - _TOGETHER_S]
     lasting = {name for one in logs.findings if one.ended_s == inf and one.kind == "member_died" for name in one.away}

@@ -24,15 +24,17 @@ from coord.observe.explain.rules.actions import (
 
 _REPEATS_S: Final = 3_600.0
 _SEARCH_S: Final = 600.0
-"""The leader names the team that fills the store within this time after a compaction."""
+"""After an early compaction, the leader logs within this time which users are filling the store."""
 _TEAMS_MAX: Final = 3
 _REFUSALS: Final = ("client.login.refused", "client.write.denied", "client.read.denied", "watch.stream.denied")
 _RECENT_S: Final = 86_400.0
-"""A refusal is not traced to an older change."""
+"""A user's first refusal is attributed to a change of its access only if the change is at most this old."""
 _APPLIED_S: Final = 0.1
-"""Another member can apply a change, and refuse somebody, before the one that logs the change does."""
+"""A change of access is treated as this much earlier than its log line. Another member can apply the change, and refuse
+a request because of it, before the member that logs the change does."""
 _CHANGES_MAX: Final = 16
-"""For one user. Each of its refusals is compared with them."""
+"""At most this many access-reducing changes are tracked for each user, because each of the user's refusals is compared
+with all of them."""
 _CHANGED: Final = {
     "user_delete": "deleted the user {user}",
     "user_password": "changed the password of {user}",
@@ -45,7 +47,10 @@ _CHANGED: Final = {
 
 
 def reported_rollbacks(logs: Logs) -> Iterator[Finding]:
-    """`rollback_reported`. S57: a client may be wrong, so the advice names no command that changes anything."""
+    """Yield a `rollback_reported` finding when clients report that the cluster's revision has gone back.
+
+    A client may be wrong (S57), so the advice suggests no command that changes anything.
+    """
     for run in runs(logs.named("client.revision.reported"), _REPEATS_S, by_node=False):
         first = run[0]
         seen = int(first.number("seen"))
@@ -66,7 +71,7 @@ def reported_rollbacks(logs: Logs) -> Iterator[Finding]:
 
 
 def dropped_history(logs: Logs) -> Iterator[Finding]:
-    """`history_dropped`."""
+    """Yield a `history_dropped` finding when history was compacted early because a store was near its quota."""
     for run in runs(logs.named("compaction.history.dropped"), _REPEATS_S, by_node=False):
         last = run[-1]
         times = f" {len(run)} times" * (len(run) > 1)
@@ -80,7 +85,7 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
             cause += f" The retention is {last.number('retention_revisions'):.0f} revisions."
         advice = "Run 'coord du' to see what fills the store. Write less, or raise --quota-backend-bytes."
         filled = logs.named("compaction.history.filled", since_s=run[0].at_s, until_s=last.at_s + _SEARCH_S)
-        # Each team stands once, with its newest share.
+        # List each group of users only once, with its most recent share of the written bytes.
         teams = list({tuple(one.texts("users")): one for one in filled if one.texts("users")}.values())[-_TEAMS_MAX:]
         if teams:
             cause += "".join(map(_heavy_writer, teams))
@@ -105,8 +110,11 @@ def _heavy_writer(filled: Event) -> str:
 
 
 def large_deletes(logs: Logs) -> Iterator[Finding]:
-    """`large_delete`. What one user does again and again in one place is one incident."""
-    # A member that restarts may log a revision again.
+    """Yield a `large_delete` finding for each write that deleted very many keys.
+
+    Deletes that one user repeats under the same prefix are merged into one finding.
+    """
+    # Keep one event per revision, because a member that restarts may log the same delete again.
     large = [event for event in logs.named(KEYS_DELETED) if event.number("keys") >= LARGE_DELETE_KEYS]
     once = {event.number("revision"): event for event in reversed(large) if not _may_be_planned(logs, event)}
     alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
@@ -120,9 +128,10 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
 
 
 def _may_be_planned(logs: Logs, deleted: Event) -> bool:
-    """Return whether keys may have expired because their program wanted that. They are then listed among the changes.
+    """Return whether the keys were deleted by a lease expiry that their program may have intended.
 
-    Only a renewal, a lock or an instance shows that a lease was meant to last.
+    Such a delete is listed as a change, and not as an incident. A lease is known to have been meant to last only if it
+    was renewed, or held a lock or a service instance.
     """
     return is_expiry(deleted) and not any(
         one.line.get("was_renewed") is True or one.texts("locks") or one.texts("services") or one.number("unexamined")
@@ -159,7 +168,10 @@ def _large_delete(logs: Logs, run: list[Event]) -> Finding:
 
 
 def _subject(change: Event) -> tuple[str, str, str]:
-    """Return what a change is about. A later one about the same thing overrules it."""
+    """Return a key for what an access change affects: the user itself, its password, or a role or permission.
+
+    A later change with the same key supersedes an earlier one.
+    """
     operation = change.text("operation")
     if operation in ("user_add", "user_delete"):
         return "user", "", ""
@@ -174,7 +186,10 @@ def _can_cause(change: Event, refusal: Event) -> bool:
 
 
 def lost_access(logs: Logs) -> Iterator[Finding]:
-    """`access_lost`: a user was refused after a change that took something from it, and was not undone."""
+    """Yield an `access_lost` finding when a user was refused after a change that reduced its access.
+
+    Changes that had been undone by the time of the refusal do not count.
+    """
     about: dict[str, list[tuple[float, Event]]] = defaultdict(list)
     for change in logs.named("client.access.changed"):
         for user in change.texts("users"):
@@ -213,7 +228,11 @@ def _precedes(change: Event, refusal: Event) -> bool:
 
 
 def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
-    """The logs prove the order, and not that the change is the reason. So the refusal is quoted."""
+    """Build the `access_lost` finding for a change of access and the refusals that followed it.
+
+    The logs prove only the order of events, and not that the change was the reason. So the text quotes the refusal
+    instead of asserting a cause.
+    """
     first = refusals[0]
     last = refusals[-1]
     did = _CHANGED[change.text("operation")].format(user=user, role=change.text("of_role"), keys=change.text("keys"))

@@ -1,4 +1,4 @@
-"""Rules for members that run, but do not hear each other."""
+"""Rules for network faults, in which members are running but cannot reach each other."""
 
 from __future__ import annotations
 
@@ -31,23 +31,27 @@ from coord.observe.explain.rules.times import NEWS_S, REACTION_S, SETTLING_S
 
 _ELECTION_OVER: Final = (*LEADER_KNOWN, "raft.election.lost", "raft.term.advanced")
 Link = tuple[str, str]
-"""A sender and a receiver."""
+"""One direction of the connection between two members, as the names (sender, receiver)."""
 _STALL_S_MIN: Final = 0.4
 """A stall of this length can cause an election timeout."""
 _STARTING_S: Final = 2 * TIMEOUT_S
 _REFUSAL_SEARCH_S: Final = 3_600.0
-"""A refusal is logged once, however long it lasts."""
+"""How far back to search for the line about a refused link. It can be old, because a refusal is logged only once,
+however long it keeps repeating."""
 _IN_FLIGHT_S: Final = 0.3
-"""A message that arrives so soon after the beginning of a fault may have been sent before it."""
+"""A message that arrives within this time after a fault began may have been sent before the fault, so it does not prove
+that the link worked."""
 _FIRST_VOTES_S: Final = 3.5
-"""Later votes may be those of a fault that has changed."""
+"""Only votes within this time after a network fault began are used to tell which directions still worked. By the time
+of later votes, the fault may have changed."""
 _SKEW_S: Final = 0.06
-"""Aligned clocks may still differ by so much."""
+"""Even after their offsets are corrected, two nodes' clocks may differ by this much."""
 _FOLLOWS_S: Final = 2.2
-"""Longer than any election timeout."""
+"""This is longer than any election timeout, so a follower that keeps its leader for this long must be receiving its
+messages."""
 _AT_ONCE_S: Final = PROMPT_S / 4
 _WAKE_S_MAX: Final = 60.0
-"""How long after an outage the line of a stall is looked for."""
+"""How long after an outage to keep searching a member's log for the line that reports a stall."""
 
 
 def _is_explained(logs: Logs, outage: Outage) -> bool:
@@ -61,7 +65,7 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         or (one.kind in ("member_added", "cluster_founded") and outage.ended_s <= one.ended_s + SETTLING_S)
         for one in logs.about([outage.receiver], first.at_s)
     ):
-        return True  # the member had not been started yet
+        return True  # The member had not been started yet.
     if _has_arrived(logs, first) or (first.text("end") != "silent" and _is_refused(logs, outage)):
         return True
     causes = [one for at_s in (outage.began_s, first.at_s) for one in logs.causes(ends, at_s) if one.away]
@@ -69,27 +73,30 @@ def _is_explained(logs: Logs, outage: Outage) -> bool:
         stalls = logs.named(*STALLS, since_s=first.at_s - TIMEOUT_S, until_s=first.at_s + TIMEOUT_S)
         if first.name.startswith("raft.") and any(one.node in ends and one.seconds() > _STALL_S_MIN for one in stalls):
             return True
-        # A member that has just started first asks the others what they know. Raft's messages wait meanwhile.
+        # A member that has just started first queries its peers, and delays Raft messages until that is done. This can
+        # cause a timeout without any network fault.
         starts = logs.named("raft.state.restored", since_s=first.at_s - _STARTING_S, until_s=first.at_s)
         if first.name.startswith("raft.") and any(one.node == outage.sender and one.term for one in starts):
             return True
-        # Members that both run hear each other within a second. So only a fault in that time explains a timeout.
+        # Two running members hear from each other at least once a second. So another fault explains a timeout only if
+        # it was present at the time or just before.
         return any(one.began_s <= first.at_s <= logs.may_last_until_s(one) + PROMPT_S + TIMEOUT_S for one in causes)
-    # A link that breaks after a fault has ended is a new symptom.
+    # An earlier fault does not explain a link that broke after that fault had ended.
     return any(outage.began_s <= one.ended_s + NEWS_S for one in causes)
 
 
 def _has_arrived(logs: Logs, dial: Event) -> bool:
-    """Return whether a failed dial has reached the other member, so that the network has worked."""
+    """Return whether a failed dial did reach the other member, which shows that the network was working."""
     if dial.name != "peer.link.failed":
         return False
-    # A member with a slow disk may refuse a dial only after the other has given it up.
+    # Search on both sides of the dial's time, because a member with a slow disk may log its refusal only after the
+    # dialer has given up.
     refusals = logs.named("peer.hello.refused", since_s=dial.at_s - PROMPT_S, until_s=dial.at_s + PROMPT_S)
     return is_tls_refusal(dial) or any((one.node, logs.other(one)) == (logs.other(dial), dial.node) for one in refusals)
 
 
 def _is_refused(logs: Logs, outage: Outage) -> bool:
-    """Members that refuse each other have no link, but their network works."""
+    """Return whether the link was down because one member refused the other, and not because of the network."""
     at_s = outage.events[0].at_s
     ends = {outage.sender, outage.receiver}
     refusals = logs.named("peer.link.refused", since_s=at_s - _REFUSAL_SEARCH_S, until_s=at_s + PROMPT_S)
@@ -97,7 +104,10 @@ def _is_refused(logs: Logs, outage: Outage) -> bool:
 
 
 def broken_links(logs: Logs) -> Iterator[Finding]:
-    """`partition` and `one_way_link`, from the outages that no other finding explains."""
+    """Yield `partition` and `one_way_link` findings for the link outages that no other finding explains.
+
+    If a member is not known to have been running, the finding is `unknown` or `member_paused` instead.
+    """
     outages = [one for one in (*link_outages(logs), *raft_outages(logs)) if not _is_explained(logs, one)]
     group: list[Outage] = []
     until_s = -inf
@@ -112,11 +122,13 @@ def broken_links(logs: Logs) -> Iterator[Finding]:
 
 
 def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) -> set[Link]:
-    """Return the directions that are proven to have worked during the outages."""
+    """Return the (sender, receiver) directions that provably still worked during the outages."""
     working = set()
     until_s = min(began_s + _FIRST_VOTES_S, ended_s - PROMPT_S)
     for asked in logs.named("raft.election.started", since_s=began_s + _IN_FLIGHT_S, until_s=until_s):
-        # A request that was answered came after the fault. An answer that repeats is logged only once.
+        # A vote request that arrived but got no answer proves one working direction. An answered one proves nothing,
+        # since the fault must have been over by then. Repeated answers are logged only once, so search from the start
+        # of the fault.
         answers = logs.named("raft.vote.received", since_s=began_s + _IN_FLIGHT_S, until_s=asked.at_s + PROMPT_S)
         answered = {logs.name(one.text("voter")) for one in answers if one.node == asked.node}
         found = logs.named(*_ELECTION_OVER, since_s=asked.at_s, until_s=asked.at_s + PROMPT_S)
@@ -131,14 +143,14 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
         ends[lost.node, logs.other(lost)].append(lost)
     links = {(one.sender, one.receiver) for one in outages if one.events[0].name.startswith("peer.")}
     for sender, receiver in links:
-        # The rest concludes from what the two have not logged.
+        # The checks below draw conclusions from the absence of log lines, so the logs of both members must be complete.
         told_s = min(one.events[0].at_s for one in outages if {one.sender, one.receiver} == {sender, receiver})
         if not all(logs.coverage.is_whole(end, began_s, told_s - PROMPT_S) for end in (sender, receiver)):
             continue
         if _has_told_its_end(ends[sender, receiver], ends[receiver, sender]):
             working.add((sender, receiver))
-        # A link that stays up for seconds carries its pings.
-        # A follower that keeps its leader hears it, and that shows sooner.
+        # The reverse direction worked if its link stayed up for longer than a ping timeout. A shorter time is enough if
+        # the sender is a follower that kept the receiver as its leader, since it must have been getting heartbeats.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
         keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + _FOLLOWS_S))
         proof_s = _FOLLOWS_S if keeps else PEER_PING_IDLE_S + PEER_PING_TIMEOUT_S + PROMPT_S
@@ -157,7 +169,11 @@ def _stays_up(logs: Logs, link: Link, since_s: float, until_s: float) -> bool:
 
 
 def _has_told_its_end(ours: list[Event], theirs: list[Event]) -> bool:
-    """Return whether a member that heard nothing gave up its links, and the other one got that news."""
+    """Return whether one member closed its links because of silence, and the other saw them break just then.
+
+    That proves that packets from the first member still reached the second. `ours` and `theirs` are the
+    `peer.link.lost` events of the two members.
+    """
     silent = [one.at_s for one in ours if one.text("end") == "silent"]
     if not silent or {one.text("end") for one in theirs} != {"broken"}:
         return False
@@ -172,24 +188,33 @@ def _follows(logs: Logs, node: str, leader: str, at_s: float) -> bool:
 
 
 def _known_until_s(logs: Logs, outage: Outage) -> float:
-    """Return up to when an outage is known to have lasted. Its end may be among the missing lines."""
+    """Return the time up to which an outage is known to have lasted.
+
+    This can be earlier than its `ended_s`, because the real end may be hidden in a gap in the log.
+    """
     first = outage.events[0]
     dials = (one.at_s for one in outage.events if logs.start_of(one) in outage.events)
     return min(outage.ended_s, max(first.at_s, logs.coverage.whole_until(first.node, first.at_s), *dials))
 
 
 def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
-    """Return whether a member's log would show a stall during an outage, or what else has kept it silent."""
+    """Return whether the log of the member `name` rules out an unnoticed pause of its process during an outage.
+
+    It does if the log is complete enough that it would show a stall, or anything else that kept the member silent.
+    """
     first = outage.events[0]
     coverage = logs.coverage
-    # A stall may only be counted with an earlier one.
+    # The log must be complete from well before the outage, because a stall that closely follows another one is only
+    # counted, and gets no line of its own.
     if coverage.ran_since(name, first.at_s) > outage.began_s - LONG_STALL_QUIET_S:
         return False
-    # A process that wakes up logs its stall only after the messages that have waited.
+    # A process that resumes from a pause first handles the queued messages, and only then logs its stall. So the log
+    # must continue for a while after its first event.
     since_s = (outage.began_s + first.at_s) / 2
     last_s = coverage.whole_until(name, since_s)
     own = [one for one in logs.events_of(name, since_s, min(last_s, outage.ended_s + _WAKE_S_MAX)) if not one.is_end]
-    # Only a process that runs counts the ticks of a timeout.
+    # A link that the member closed as "silent" also shows that it was running, because only a running process counts
+    # the ticks of that timeout.
     return not own or own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
 
 
@@ -203,7 +228,8 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
         return False
     if was_waiting(logs, name, first.at_s) or not _excludes_pause(logs, name, outage):
         return False
-    # A whole log would show a pause or a restart. A process that runs also logs a link that breaks.
+    # If the member's log is complete, it would show a pause or a restart. That is not enough for a broken link, which a
+    # running process would have logged as well.
     if first.text("end") != "broken" and coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
         return True
     until_s = min(outage.ended_s - PROMPT_S, first.at_s + SETTLING_S)
@@ -222,7 +248,8 @@ def _judge(logs: Logs, outages: list[Outage]) -> Iterator[Finding]:
     for outage in outages:
         absent = [name for name in (outage.sender, outage.receiver) if not _ran(logs, name, outage)]
         (mute[absent[0]] if absent else proven).append(outage)
-    # A vote can be late for many reasons. It only shows how far a cut reaches that has other proof.
+    # If the only evidence is unanswered vote requests, do not report a partition, because a vote can be late for many
+    # reasons. Missing votes only show the extent of a partition for which there is other proof.
     if all(one.events[0].text("leader") and logs.name(one.events[0].text("leader")) != one.sender for one in proven):
         proven = []
     for name, missed in sorted(mute.items()):
@@ -241,11 +268,12 @@ def _is_open(logs: Logs, symptom: Event) -> bool:
 
 
 def _cut(logs: Logs, outages: list[Outage]) -> Finding:
-    # An outage has no end if its witness has lost that line.
+    # Ignore outages that lack an end only because the log of the member that observed them has a gap.
     seen = [one for one in outages if one.ended_s < inf or _is_open(logs, one.events[0])]
     began_s = outages[0].began_s
     ended_s = max(one.ended_s for one in seen or outages)
-    # An idle link has been silent for up to a second before the fault.
+    # Use the latest start within the first second, because an idle link may have been silent for up to a second before
+    # the fault began.
     began_s = max(one.began_s for one in outages if one.began_s <= began_s + 1)
     events = [event for outage in outages for event in outage.events]
     down = {(one.sender, one.receiver) for one in outages}
@@ -256,7 +284,8 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts.",
         links=pairs, length=f"It lasted {span(ended_s - began_s)}." if is_timed else "",
     )  # fmt: skip
-    # What arrives after the first new link says nothing about the fault.
+    # Judge the directions only up to the first restored link. Messages that arrive after that say nothing about the
+    # fault.
     healed_s = min([ended_s, *(one.at_s for one in events if is_link_up(one))])
     working = _working(logs, outages, began_s, healed_s)
     one_way = {(sender, receiver) for sender, receiver in down - working if (receiver, sender) in working}
@@ -267,7 +296,7 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         advice = f"Check the firewall and the routes from {listed(senders)} to {listed(receivers)}."
         away = frozenset({node} if node and len(pairs) > 1 else involved & set(receivers[:1]))
         return found(kind="one_way_link", node=node, cause=cause, advice=advice, away=away)
-    # The smaller side is the one whose members have lost more of the others.
+    # The members that lost contact with the most peers form the smaller side of the partition.
     losses = Counter(name for pair in pairs for name in pair)
     apart = sorted(name for name in involved if losses[name] == max(losses.values()))
     if rest := sorted(involved.difference(apart)):
@@ -281,7 +310,10 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
 
 
 def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
-    """Judge a member of which only the others tell."""
+    """Return the finding for an unreachable member whose own log does not show whether it was running.
+
+    Only the other members' logs can be used, so the kind is `member_paused` if they prove that, or else `unknown`.
+    """
     began_s = outages[0].began_s
     ended_s = max(one.ended_s for one in outages)
     events = [event for outage in outages for event in outage.events]
@@ -290,7 +322,8 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     has_campaigned = any(logs.name(vote.text("candidate")) == name for vote in votes)
     ends = {event.text("end") for event in events} - {""}
     cause = f"{name} did not answer {listed(sorted({one.events[0].node for one in outages}))}"
-    # If only Raft has missed it, another leader does not show that it is back.
+    # Give a duration only if a link to the member came back. If only Raft noticed the outage, it ends with the next
+    # leader, which does not show that this member is back.
     is_timed = ended_s < inf and all(logs.is_unbroken(one.events) for one in outages)
     cause += f" for {span(ended_s - began_s)}." if is_timed and any(map(is_link_up, events)) else "."
     kind = "unknown"
@@ -305,7 +338,8 @@ def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
         cause += "".join([f" A dial failed with: {one.text('error')}." for one in events if one.text("error")][:1])
         cause += f" Cause unknown: no line of {name} shows whether its process or the network failed."
     alone = frozenset({name})
-    # A member that is not back may have died, and no series may hide that.
+    # Leave `links` empty for a member that is not back, so that the finding is not merged into a series of link
+    # failures. The member may have died, and the series would hide that.
     links = _pairs(outages) if kind == "unknown" and ended_s < inf else frozenset()
     return Finding(
         kind=kind,

@@ -1,4 +1,4 @@
-"""The times in which one member did not hear another, as links and Raft show them."""
+"""Finds the periods in which one member received nothing from another, from link events and Raft events."""
 
 from __future__ import annotations
 
@@ -20,23 +20,25 @@ VOTES: Final = ("raft.vote.granted", "raft.vote.refused")
 TIMEOUT_S: Final = 1.0
 """The default election timeout."""
 PROMPT_S: Final = 0.25
-"""A message that takes longer has waited for the end of a fault."""
+"""A message normally arrives within this time. One that takes longer is assumed to have been held up by a fault."""
 _SUSPECTED: Final = ReasonCode.LEADER_SUSPECTED
 LEADER_UNHEARD: Final = (ReasonCode.ELECTION_TIMEOUT, _SUSPECTED)
 _START_S: Final = 60.0
-"""Members of a new cluster start so far apart."""
+"""The members of a new cluster may be started this far apart. So a link that was never up counts as an outage only if
+connecting took at least this long."""
 ALMOST_TIMEOUT_S: Final = 0.9 * TIMEOUT_S
-"""A timeout can seem so short, because it is counted in ticks."""
+"""An election timeout can appear this short in the logs, because it is counted in ticks."""
 _UNHEARD_S_MIN: Final = 0.85
-"""A follower that times out has not heard its leader for so long at least."""
+"""When a follower's election timeout fires, it has not heard from its leader for at least this long."""
 _SILENCE_SEARCH_S: Final = 86_400.0
 _LEADER_SEARCH_S: Final = 30.0
-"""The next leader is mostly found within this time, which spares a search of all events."""
+"""The next leader is first searched for within this time, where it is usually found. That avoids scanning all later
+events."""
 
 
 @define(eq=False)
 class Outage:
-    """`receiver` got nothing from `sender`."""
+    """A period in which the member `receiver` got no messages from the member `sender`."""
 
     sender: str
     receiver: str
@@ -46,12 +48,15 @@ class Outage:
 
 
 def is_link_up(event: Event) -> bool:
-    """Return whether an event shows a new link. At the level warn, only the end of the failed dials does."""
+    """Return whether an event shows that a link between two members was established.
+
+    In a log without info lines, the only such evidence is the line that ends a series of failed dials.
+    """
     return event.name in LINK_UP or (event.name == "peer.link.failed" and event.text("ended_by") == "event")
 
 
 def link_of(logs: Logs, event: Event) -> tuple[str, str]:
-    """Return the member that dials the link of an event, and the one that accepts it."""
+    """Return the names of the dialing member and the accepting member of the link that an event is about."""
     is_inbound = event.name == "peer.link.accepted" or event.text("direction") == "in"
     return (logs.other(event), event.node) if is_inbound else (event.node, logs.other(event))
 
@@ -65,7 +70,7 @@ def _began_s(event: Event) -> float:
 
 
 def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Event]]:
-    """Return since when the others had no link with a member that has just started, and their events."""
+    """Return since when the other members had had no link to `member` at `at_s`, and their link-loss events."""
     lost: list[Event] = []
     names = ("peer.link.lost", "peer.link.failed", *LINK_UP)
     for event in reversed(logs.named(*names, since_s=at_s - _SILENCE_SEARCH_S, until_s=at_s - JUST_BEFORE_S)):
@@ -74,13 +79,16 @@ def silent_since(logs: Logs, member: str, at_s: float) -> tuple[float, list[Even
                 break
             if event.name == "peer.link.lost":
                 lost.append(event)
-    # A gap may hide that the link came back.
+    # Ignore a lost link if its node's log has a gap afterwards, because the gap may hide that the link came back.
     lost = [one for one in lost if logs.coverage.has_no_gap(one.node, one.at_s, at_s)]
     return min(map(_began_s, lost), default=at_s), lost
 
 
 def _link_events(logs: Logs) -> Iterator[Event]:
-    """Yield the events of links, but none of a link that was accepted after its dial had timed out. It was never up."""
+    """Yield the link events, except those of a connection that was accepted after its dialer had timed out.
+
+    Such a link was never really up.
+    """
     failing: dict[tuple[str, str], list[tuple[float, float]]] = defaultdict(list)
     for end in filter(is_link_up, logs.named("peer.link.failed")):
         if (start := logs.start_of(end)) is not None:
@@ -98,7 +106,10 @@ def _link_events(logs: Logs) -> Iterator[Event]:
 
 
 def link_outages(logs: Logs) -> Iterator[Outage]:
-    """Yield each time that a link was down for longer than a reset takes, as each of its two ends saw it."""
+    """Yield each period in which a link was down for longer than a quick reconnect takes.
+
+    The two ends of a link each produce their own `Outage`.
+    """
     down: dict[tuple[str, str, str], Outage] = {}
     accepted_s: dict[tuple[str, str], float] = {}
     for event in _link_events(logs):
@@ -111,20 +122,22 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                 accepted_s[link] = event.at_s
             for end in link:
                 outage = down.get((*link, end))
-                # The other end's log may be cut, so this end's word counts for both.
+                # A new link also ends the outage that the other end recorded, because that member's log may be
+                # truncated.
                 if outage and (end == node or event.at_s > outage.events[0].at_s + PROMPT_S):
                     del down[*link, end]
                     outage.ended_s = event.at_s
                     was_up = outage.events[0].name == "peer.link.lost"
-                    # The other end has closed the link itself, and no dial has failed. So it was only slow.
+                    # If the peer closed the link deliberately and no dial failed, the reconnect was merely slow. That
+                    # is not an outage.
                     is_slow = all(one.text("end") == "peer" for one in outage.events)
                     outage.events.append(event)
                     if not is_slow and outage.ended_s - outage.began_s >= (TIMEOUT_S if was_up else _START_S):
                         yield outage
         elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
-            continue  # the end of the link that the new one has replaced
+            continue  # This is the close of the old link that the new one replaced.
         elif event.reason_code == ReasonCode.MEMBER_NOT_JOINED:
-            continue  # that is an answer
+            continue  # The peer answered, so the network works.
         elif other and event.text("end") != "local":
             down.setdefault((*link, node), Outage(*link, _began_s(event), inf, [])).events.append(event)
     for outage in down.values():
@@ -141,7 +154,7 @@ def _next_leader(logs: Logs, event: Event) -> list[Event]:
 
 
 def unheard_since_s(lost: Event) -> float:
-    """Return since when a member was without the leader that it has lost."""
+    """Return the estimated time since when a member had not heard the leader whose loss it logs in `lost`."""
     if lost.reason_code == _SUSPECTED:
         return lost.at_s - TIMEOUT_S / 2
     is_timeout = lost.reason_code in (ReasonCode.ELECTION_TIMEOUT, ReasonCode.QUORUM_UNHEARD)
@@ -149,7 +162,11 @@ def unheard_since_s(lost: Event) -> float:
 
 
 def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
-    """A leader that hardly gets a processor sends no heartbeat either. So another voter must confirm a cut."""
+    """Return the members that a follower provably could not hear when it lost its leader.
+
+    A leader that is starved of CPU sends no heartbeats either. So if the leader was running, another voter must confirm
+    that the fault was in the network.
+    """
     node = lost.node
     at_s = lost.at_s
     soon = logs.named(
@@ -158,7 +175,8 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     own = [one for one in soon if one.node == node]
     heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
-    # An answer with a higher term counts as no vote, nor does one after the end of the election.
+    # The follower is not isolated if it got an answer that is not logged as a vote: one with a higher term, or one that
+    # came after the election had ended.
     terms = logs.named("raft.term.advanced", "raft.election.lost", since_s=at_s, until_s=at_s + PROMPT_S)
     is_alone = is_alone and not any(one.node == node for one in terms)
     if is_alone and lost.reason_code != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
@@ -168,7 +186,8 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     is_confirmed = any(
         one.node == leader if one.name == "raft.quorum.lost" else one.reason_code == ReasonCode.LEADER_HEARD
         for one in (*near, *own)
-        # Before a quorum misses the leader, some voter has always heard it a little later than the first.
+        # A voter that still hears the leader confirms nothing after a mere suspicion. Even if the leader has really
+        # gone silent, some voter always heard it a little later than the first one that suspects it.
         if one.name == "raft.quorum.lost" or lost.reason_code != _SUSPECTED
     )
     may_be_away = logs.coverage.ran_until(leader, at_s - TIMEOUT_S) <= at_s
@@ -176,7 +195,7 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
 
 
 def raft_outages(logs: Logs) -> Iterator[Outage]:
-    """Yield what Raft missed. It notices sooner than a link."""
+    """Yield the outages that Raft's timeouts reveal. Raft notices silence sooner than a link's pings do."""
     won_s = {event.term: event.at_s for event in logs.named(LEADER_KNOWN[1])}
     resigned_s: dict[tuple[str, int], float] = {}
     for event in logs.named("raft.leader.lost", "raft.state.restored"):
@@ -187,12 +206,16 @@ def raft_outages(logs: Logs) -> Iterator[Outage]:
         at_s = event.at_s
         if event.name == "raft.quorum.lost":
             heard = set(map(logs.name, event.texts("heard")))
-            # An id without a name may be that of any member.
+            # If an id in `heard` could not be resolved to a name, it may be any member, so nobody can be called
+            # unheard.
             unheard = logs.voters(at_s) - {node, *heard} if heard <= logs.voters(at_s) | logs.nodes else set()
         elif event.reason_code in LEADER_UNHEARD:
             leader = logs.name(event.text("leader"))
-            # A leader that has stepped down or restarted sends nothing, although its links work.
-            silent_s = 0.0 if event.reason_code == _SUSPECTED else _UNHEARD_S_MIN  # suspicion needs no timeout
+            # Skip this event if the leader had already stepped down or restarted. It then sends no heartbeats, although
+            # the network works.
+            # A follower can suspect its leader without waiting for an election timeout, so no minimum silence applies
+            # then.
+            silent_s = 0.0 if event.reason_code == _SUSPECTED else _UNHEARD_S_MIN
             if resigned_s.get((leader, event.term), inf) < at_s - silent_s:
                 continue
             unheard = _unheard_by_follower(logs, event, leader)

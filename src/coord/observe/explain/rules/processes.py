@@ -1,4 +1,4 @@
-"""Rules for a process that ended or did not run."""
+"""Rules for a member's process that ended, restarted or was paused."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ from coord.observe.explain.rules.times import JUST_BEFORE_S, LOADED_S, NEWS_S, R
 from coord.reasons import ReasonCode
 
 _MISSED_S_MIN: Final = 0.3
-"""A quorum can give up a leader that is silent for so long."""
+"""The shortest stall that can cost a leader its leadership, because a quorum may give up on a leader that is silent for
+this long."""
 _SHUTDOWN_S: Final = 2.0
 _SETUP_S: Final = 5.0
 _FINISHED: Final = "node.shutdown.finished"
@@ -42,22 +43,26 @@ _HOST_CAUSES: Final = {
 }
 _SECOND_BOOT: Final = 2
 _REMOVAL_LAG_S: Final = 10.0
-"""A witness can apply a removal so long after the member has ended."""
+"""Another member may apply and log a member's removal up to this long after the removed member's process has ended."""
 
 
 def ended_processes(logs: Logs) -> Iterator[Finding]:
-    """`member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`."""
+    """Yield a finding for each time that a member's process ended, or lost data on its disk.
+
+    The kinds are `member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`.
+    """
     ends = (down for down in without_stops(logs, downtimes(logs)) if not any(map(_tells_removal, down.signs)))
     downs = [one for one in (_ended(logs, down) for down in ends) if not _was_removed(logs, one)]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
-        # The restart was a part of it.
+        # The restart that came with a rolled-back or lost disk is part of that incident, so merge it in.
         for down in reversed(downs):
             is_same = not {one for one in down.events if one.name == STARTED}.isdisjoint(loss.events)
             is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + SETTLING_S
             if is_same or (is_near and down.kind != "member_died"):
                 loss.began_s = down.began_s
                 loss.events = down.events + loss.events
-                # A member that is replaced never returns, but the one that takes its name ends the loss of the disk.
+                # After a lost disk the old member may never return, so its downtime has no end. Keep the end of the
+                # disk loss then, which is when a replacement with the same name joined.
                 if loss.kind != "disk_lost" or down.ended_s < inf:
                     loss.ended_s = max(loss.ended_s, down.ended_s)
                 downs.remove(down)
@@ -68,7 +73,11 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
 
 
 def _was_removed(logs: Logs, down: Finding) -> bool:
-    """The others may log a removal just after its member has ended. But no removal kills a process."""
+    """Return whether a process ended because its member was removed from the cluster.
+
+    The other members may log the removal slightly after the process ended, so some slack is allowed. There is none for
+    a killed process, because a removal makes a process exit by itself.
+    """
     has_failed = any(one.name in ERRORS or one.reason_code == ReasonCode.NODE_FAILED for one in down.events)
     is_killed = down.kind == "member_died" and not has_failed
     return logs.is_removed(down.node or "", down.began_s, slack_s=0 if is_killed else NEWS_S)
@@ -82,7 +91,8 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     name = down.member
     events = [*down.signs, *filter(None, (down.start, down.back))]
     first = events[0]
-    # A host that loses its power closes no link. The others have missed it for long when its port refuses them.
+    # A host that loses power does not close its links, so the first sign of the death can come much later, when its
+    # port refuses connections. Date the downtime from when its links went silent.
     began_s, lost = silent_since(logs, name, first.at_s)
     last_s = logs.coverage.ran_until(name, began_s)
     if down.signs and (first.node == name or last_s > began_s + LOADED_S):
@@ -94,19 +104,23 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
         began_s = lived[-1].at_s if lived else began_s
     ups = logs.named(*LINK_UP, since_s=first.at_s - NEWS_S, until_s=first.at_s - JUST_BEFORE_S)
     linked_s = max((one.at_s for one in ups if logs.other(one) == name), default=first.at_s - NEWS_S)
-    # A busy host closes the sockets of a dead process slowly. But a link that came up since is its successor's.
+    # A busy host closes the sockets of a dead process slowly, so link losses shortly afterwards count too. Use a
+    # shorter window if the member is already back, because a later loss may concern the new process.
     again = logs.named(*LINK_UP, since_s=first.at_s, until_s=first.at_s + NEWS_S)
     is_back = down.start or any(logs.other(one) == name for one in again)
     near = logs.named("peer.link.lost", since_s=linked_s, until_s=first.at_s + (REACTION_S if is_back else NEWS_S))
     lost = [one for one in lost if one.at_s >= began_s] + [one for one in near if logs.other(one) == name]
     if first.name == STARTED:
-        # A witness that has a link to the new process tells of that one.
+        # Once a member has a link to the new process, the link losses that it logs are about that process, so ignore
+        # them.
         linked = {one.node: one.at_s for one in reversed(again) if logs.other(one) == name}
         lost = [one for one in lost if one.at_s <= linked.get(one.node, inf)]
     saved, alive_s = last_life(logs, down)
     kind, cause, advice = _how_it_ended(logs, down, lost, saved.text("state") if saved else "")
     if kind != "unknown" and not _has_own_log(logs, down):
-        began_s = max(began_s, first.at_s - PROMPT_S)  # it may have run behind a cut until then
+        # Without the member's own log, date the downtime from its first sign. Until then, the process may have been
+        # running behind a partition.
+        began_s = max(began_s, first.at_s - PROMPT_S)
     cause = cause.replace("{0}", name, 1)
     advice = advice.format(name)
     is_unwitnessed = not down.signs and not lost
@@ -119,7 +133,7 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     if is_unwitnessed and not saved:
         cause += " No log shows when it ended, so the time is that of its return."
     elif down.back and logs.is_removed(name, ended_s, slack_s=0):
-        ended_s = inf  # `Logs.add` ends it with the removal
+        ended_s = inf  # `Logs.add` sets the end to the time of the removal.
     elif down.back and not is_unwitnessed and _has_own_log(logs, down) and logs.is_unbroken(events):
         length = f"It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
@@ -152,7 +166,10 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
 
 
 def _ends_setup(logs: Logs, down: Downtime, at_s: float) -> bool:
-    """`coord init` enables authentication in a first process, and then starts the node for its clients."""
+    """Return whether a restart is the one that `coord init` performs while it sets up a cluster.
+
+    That command enables authentication in a first process, and then starts the node again for its clients.
+    """
     if not down.start or down.start.number("boot") != _SECOND_BOOT or logs.voters(at_s) != {down.member}:
         return False
     changes = logs.named("client.access.changed", since_s=at_s - _SETUP_S, until_s=at_s)
@@ -160,7 +177,11 @@ def _ends_setup(logs: Logs, down: Downtime, at_s: float) -> bool:
 
 
 def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> tuple[str, str, str]:
-    """Return the kind, the cause and the advice, with `{0}` for the name. `state` is the last that it saved."""
+    """Determine how a process ended, and return the finding's kind, cause and advice.
+
+    The texts have `{0}` in place of the member's name. `state` is the last state that the process saved, such as
+    `serving`.
+    """
     signs = [one for one in down.signs if not down.start or one.at_s <= down.start.at_s]
     host = {event.text("cause"): event for event in signs if event.name == HOST_ENDED}
     errors = [event.text("error").rstrip(".") for event in signs if event.name in ERRORS]
@@ -185,11 +206,12 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
     died = "The process of {0} died without a shutdown."
     if exited := host.get("exit"):
         return "member_died", f"{died} systemd says: {exited.text('text').rstrip('.')}.", _LOOK_AT_HOST
-    # A process that stops in order says so in its log, and on each link that it has opened. But a busy witness can
-    # get an error of the socket before it has read that, so only a link that was read to its end counts.
+    # A process that shuts down cleanly announces that in its log, and on each link that it opened. So a link that ends
+    # without the announcement suggests a crash, but only if it was read to its end: a busy peer can get a socket error
+    # before it has read the announcement.
     is_abrupt = any((one.text("direction"), one.reason_code) == ("in", ReasonCode.END_OF_STREAM) for one in proven)
     is_abrupt |= state == "serving"
-    is_abrupt &= not farewells  # a process that dies closes no link in order
+    is_abrupt &= not farewells  # A crashed process closes no link cleanly.
     if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.reason_code in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST
     what = "The port of {0} refused connections." if any(one.name == GONE for one in signs) else "{0} closed its links."
@@ -198,7 +220,7 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
 
 
 def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
-    """Return whether the log of the process before has a part of its shutdown."""
+    """Return whether the process before this `start` logged at least part of a clean shutdown."""
     before_s = logs.coverage.run_at(start.node, start.at_s)[0] - JUST_BEFORE_S
     since_s = max(logs.coverage.run_at(start.node, before_s)[0], logs.coverage.ran_since(start.node, before_s))
     steps = logs.named(STOPS[0], _FINISHED, STARTED, since_s=since_s, until_s=start.at_s)
@@ -207,7 +229,7 @@ def _follows_a_shutdown(logs: Logs, start: Event) -> bool:
 
 
 def _has_own_log(logs: Logs, down: Downtime) -> bool:
-    """Return whether the member's log is whole from the process that ended to the next."""
+    """Return whether the member's own log is complete from the process that ended to the start of the next."""
     if not down.start or down.start.name != STARTED or down.skips_boots:
         return False
     before_s = logs.coverage.run_at(down.member, down.start.at_s)[0] - JUST_BEFORE_S
@@ -216,10 +238,15 @@ def _has_own_log(logs: Logs, down: Downtime) -> bool:
 
 
 def _would_show_shutdown(logs: Logs, down: Downtime) -> bool:
-    """Return whether the log has more of the process than a moment, which could be a part of its shutdown."""
+    """Return whether the member's log would show a clean shutdown, had there been one.
+
+    The log must cover the process from its start, or for longer than a shutdown takes. A shorter fragment could lie
+    entirely within a shutdown.
+    """
     if not down.start or not _has_own_log(logs, down):
         return False
-    # What took the lines of another member at that time may have taken the last ones of this process too.
+    # If another member's log has a gap at that time, whatever caused it may also have lost the last lines of this
+    # process.
     if not down.signs and any(logs.coverage.is_in_gap(node, down.start.at_s) for node in logs.nodes):
         return False
     since_s = logs.coverage.ran_since(
@@ -229,12 +256,19 @@ def _would_show_shutdown(logs: Logs, down: Downtime) -> bool:
 
 
 def _is_confirmed(lost: Event, signs: list[Event]) -> bool:
-    """The end of a link may be old news, or that of a copy. Only a port that refuses just then shows more."""
+    """Return whether the node that logged a lost link also found the peer's port closed at that time.
+
+    Without that, the loss may have been noticed late, or may concern a process on a copy of the member's directory.
+    """
     return any((one.name, one.node) == (GONE, lost.node) and abs(one.at_s - lost.at_s) < NEWS_S for one in signs)
 
 
 def _may_be_removed(logs: Logs, down: Downtime) -> bool:
-    """A removed member says the same farewell. But it is no voter, and its id never returns."""
+    """Return whether the process may have exited because its member was removed from the cluster.
+
+    To its peers, a removed member's exit looks like any other. A removal is ruled out if the member was still a voter,
+    or if its id was seen again later.
+    """
     gone = next((one for one in down.signs if one.name == GONE), None)
     if gone is None:
         is_new = down.start is not None and down.start.number("boot") == 1
@@ -249,7 +283,10 @@ def _may_be_removed(logs: Logs, down: Downtime) -> bool:
 
 
 def was_waiting(logs: Logs, name: str, at_s: float) -> bool:
-    """Return whether a process did not serve yet. It then logs no shutdown."""
+    """Return whether the member's process had started but was not yet serving at `at_s`.
+
+    A process that is stopped in that state logs no shutdown.
+    """
     steps = logs.named(
         "node.process.started", "node.service.ready", since_s=logs.coverage.run_at(name, at_s)[0], until_s=at_s
     )
@@ -275,7 +312,10 @@ def _cost_the_lead(logs: Logs, stall: Event) -> bool:
 
 
 def pauses(logs: Logs) -> Iterator[Finding]:
-    """`member_paused`, by the member's own word. A stall for work or for the disk belongs to other rules."""
+    """Yield `member_paused` findings from the stalls that a member logged itself.
+
+    Stalls caused by the member's own work or by its disk are left to other rules.
+    """
     told = [event for event in logs.named(*STALLS) if event.seconds() >= LONG_STALL_S or _cost_the_lead(logs, event)]
     for run in runs(told, LONG_STALL_QUIET_S):
         if any(event.text("cause") in ("work", "disk") for event in run) and not any(
@@ -309,5 +349,5 @@ def pauses(logs: Logs) -> Iterator[Finding]:
 
 
 def pause_advice(name: str) -> str:
-    """Return the next step after a pause."""
+    """Return the advice for a member whose process was paused."""
     return f"Check the host of {name} for a stopped process, a paused VM, swapping or a CPU limit."

@@ -1,4 +1,4 @@
-"""Rules for the quotas of prefixes."""
+"""The rule for writes that were refused because a key prefix exceeded its quota."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _GAP_S: Final = 70.0
 
 
 def exceeded_quotas(logs: Logs) -> Iterator[Finding]:
-    """`quota_exceeded`, for each prefix."""
+    """Yield a `quota_exceeded` finding for each prefix and each burst of writes that its quota refused."""
     by_prefix: dict[str, list[Event]] = defaultdict(list)
     for event in logs.named(EXCEEDED):
         by_prefix[event.key("prefix")].append(event)

@@ -1,4 +1,4 @@
-"""Rules for nodes that refuse each other, or a caller."""
+"""Rules for connections that a node refused, from other members or from clients."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ from coord.reasons import ReasonCode
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key")
 _COPIED: Final = ("copied", "earlier-start")
 _PASSING_S: Final = 10.0
-"""These refusals are a part of each start or change of members, until all have the news."""
+"""Refusals with a code in `_PASSING` are normal during a start or a membership change, until all members have learned
+of it. They become an incident if they last this long."""
 _RELOADED: Final = "Nodes read new files themselves."
 _TLS_ADVICE: Final[dict[str, str]] = {
     ReasonCode.TLS_SETTINGS: "Compare the TLS settings of both sides: http:// or https://, and the files.",
-    # The other side often does not say what it dislikes, and a new certificate would not help if its CA file is wrong.
+    # The advice names two possible fixes, because the other side often does not say why it rejected the certificate,
+    # and a new certificate would not help if its CA file is wrong.
     ReasonCode.OWN_CERTIFICATE: "Check that the other side has the CA of that certificate in its CA file. "
     f"If it has, renew or replace the certificate. {_RELOADED}",
     ReasonCode.PEER_CERTIFICATE: "Renew or replace that certificate. Add its CA to the CA file only if you trust "
     f"everybody who has a certificate from that CA. {_RELOADED}",
 }
 _CHANGE_SEARCH_S: Final = 3 * _PASSING_S
-"""A change of members causes refusals for so long."""
+"""A membership change can cause refusals for this long afterwards."""
 _OF_STARTS: Final = ("not-ready", "returning")
-"""These pass without a change of members."""
+"""The refusal codes that occur temporarily during a normal start, even without a membership change."""
 
 
 def is_tls_refusal(event: Event) -> bool:
@@ -41,11 +43,12 @@ def _tls_reason(event: Event) -> str:
 
 
 def refused_certificates(logs: Logs) -> Iterator[Finding]:
-    """`tls_refused`, for members and for callers at any port."""
+    """Yield `tls_refused` findings for TLS failures between members, and with other callers at any port."""
     dials = [event for event in logs.named("peer.link.failed", "peer.link.refused") if _tls_reason(event)]
     members: list[Finding] = []
     for run in runs(dials, RETRIES_S, by_node=False):
-        # With a foreign CA both sides refuse, so the member in most pairs comes before the one that is blamed most.
+        # If one member has the wrong CA, both sides refuse each other. So blame the member that appears in the most
+        # failing pairs, and only on a tie the one whose certificate was rejected most often.
         pairs = Counter(name for pair in {frozenset((one.node, logs.other(one))) for one in run} for name in pair)
         blamed = Counter(logs.other(one) if one.reason_code == ReasonCode.PEER_CERTIFICATE else one.node for one in run)
         name = max(sorted(pairs), key=lambda one: (pairs[one], blamed[one]))
@@ -95,21 +98,23 @@ def refused_certificates(logs: Logs) -> Iterator[Finding]:
 
 
 def refused_peers(logs: Logs) -> Iterator[Finding]:
-    """`peer_refused`, with the text of the refusal."""
+    """Yield a `peer_refused` finding, which quotes the reason, when members keep refusing a peer's connection."""
     told = {event for finding in logs.findings for event in finding.events}
     by_code: dict[str, list[Event]] = defaultdict(list)
     for event in logs.named("peer.hello.refused", "peer.link.refused"):
         near = logs.causes(_sides(logs, event), event.at_s)
         if cause := next((one for one in near if one.kind in ("disk_rollback", "disk_lost")), None):
             cause.events.append(event)
-        elif event not in told and event.reason_code != ReasonCode.HELLO_TIMEOUT:  # a cut or a pause causes that
+        # Skip hello timeouts, which are caused by a partition or a pause, and are not real refusals.
+        elif event not in told and event.reason_code != ReasonCode.HELLO_TIMEOUT:
             by_code[event.text("code")].append(event)
     for code, events in by_code.items():
         for run in runs(events, RETRIES_S, by_node=False):
             began_s = run[0].at_s
             ended_s = max(logs.end_of([event]) for event in run)
             sides = [_sides(logs, event) for event in run]
-            # With another cluster's data both sides refuse. The odd one is in most pairs.
+            # If one member has another cluster's data, both sides refuse each other. The misconfigured member is the
+            # one that appears in the most pairs.
             pairs = Counter(name for pair in set(map(frozenset, sides)) for name in pair)
             name = max(sorted({refused for refused, _ in sides}), key=pairs.__getitem__)
             if _may_pass(logs, name, run) or _may_be_old_hello(logs, name, run):
@@ -121,8 +126,12 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             text = f"{refusing} refused {name} ({code}): {reason.rstrip('.')}."
             alone = frozenset({name})
             remedy = "Mend what the refusal names."
-            away = frozenset() if code in _COPIED else alone  # the member itself goes on beside its copy
-            lasting = "It still lasts." if away else "No end is logged."  # a copy ends by itself
+            # If a process on a copied data directory was refused, the real member keeps running, so it is not
+            # unavailable.
+            away = frozenset() if code in _COPIED else alone
+            # A refused process on a copied data directory exits by itself, so do not claim that its refusal still
+            # lasts.
+            lasting = "It still lasts." if away else "No end is logged."
             yield Finding(
                 kind="peer_refused",
                 node=None if code == "malformed" else name,
@@ -145,7 +154,11 @@ def _accepted_s(logs: Logs, name: str, refusal: Event) -> float:
 
 
 def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
-    """A cut can hold up the hello of a process until its successor runs. It then looks like that of a copy."""
+    """Return whether a refusal of a supposed copy may have been caused by a delayed hello message.
+
+    A partition can delay the hello of a process until that member has restarted. The stale hello then looks as if it
+    came from a process on a copy of the data directory.
+    """
     first = run[0]
     is_one_moment = all(one.name == "peer.hello.refused" and one.at_s < first.at_s + LOADED_S for one in run)
     if first.text("code") not in _COPIED or not is_one_moment:
@@ -155,10 +168,14 @@ def _may_be_old_hello(logs: Logs, name: str, run: list[Event]) -> bool:
 
 
 def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
-    """Return whether refusals may only be a part of a change. They are then listed among the warnings."""
+    """Return whether these refusals may be just a temporary side effect of a start or a membership change.
+
+    They are then listed as minor warnings, and not as an incident.
+    """
     first = run[0]
     code = run[0].text("code")
-    # A member that never had a link has a clock that nothing aligns. So the log with the refusal dates the removal.
+    # The clock of a member that never had a link cannot be aligned with the others. So look for the removal in the same
+    # log that has the refusal.
     recent = logs.events_of(first.node, first.at_s - _PASSING_S, first.at_s + _PASSING_S)
     is_recent = any(one.name == "cluster.member.removed" for one in recent)
     is_recent |= bool(logs.offsets) and first.node == name
@@ -167,7 +184,8 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
     is_started_again = any(one.node == name and logs.is_removed(name, one.at_s, slack_s=0) for one in starts)
     if code not in _PASSING or _tls_reason(first) or is_long_gone or (code == "removed" and is_started_again):
         return False
-    # A condition's end is logged only when it has been quiet for `_PASSING_S`. A crash can take the last lines with it.
+    # Work out how long the refusals are known to have lasted. Their end is logged only after `_PASSING_S` without a
+    # repeat, and a crash can lose that line, so the last `_PASSING_S` of a process's log prove nothing.
     known_s = (
         min(logs.end_of([one]), logs.coverage.ran_until(one.node, one.at_s) - _PASSING_S) - one.at_s for one in run
     )
@@ -181,7 +199,7 @@ def _may_pass(logs: Logs, name: str, run: list[Event]) -> bool:
 
 
 def _sides(logs: Logs, event: Event) -> tuple[str, str]:
-    """Return who was refused, and by whom."""
+    """Return the names of the refused side and of the refusing side of a refused peer connection."""
     if event.name == "peer.link.refused":
         return event.node, logs.other(event)
     return event.text("name") or f"a caller at {event.text('peer').rpartition(':')[0]}", event.node

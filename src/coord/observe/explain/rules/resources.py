@@ -1,4 +1,4 @@
-"""Rules for disks and load."""
+"""Rules for slow disks, full disks and overloaded nodes."""
 
 from __future__ import annotations
 
@@ -19,21 +19,24 @@ from coord.reasons import ReasonCode
 _STUCK: Final = "node.disk.stuck"
 _CLIENTS_SHOWN: Final = 3
 _LOAD_PERIOD_S: Final = 2.0
-"""A line about the load tells of so much time before it."""
+"""A `node.load.high` line describes the load during this much time before it."""
 _SLOW_SYNC_S: Final = 1.0
 _SLOW_SYNCS_S: Final = 2.0
-"""A healthy disk is slow now and then. It counts if one sync, or all of a series together, took so long."""
+"""Even a healthy disk is slow now and then. It is reported only if one sync took `_SLOW_SYNC_S`, or a series of slow
+syncs took at least this long in total."""
 _PAUSED_SHARE: Final = 1 / 3
-"""A stall of this share of a sync accounts for it."""
+"""If the process was paused for more than this fraction of a slow sync's duration, the pause is blamed instead of the
+disk."""
 _OFTEN_SHARE: Final = 0.1
-"""A series of slow syncs must also take this share of its time."""
+"""A series of slow syncs is reported only if they also took up at least this fraction of the period that the series
+spans."""
 _SAME_DISK_S: Final = 10.0
 _SAME_OVERLOAD_S: Final = 15.0
-"""Signs that are no further apart are one incident."""
+"""Overload events that are at most this far apart are merged into one incident."""
 
 
 def _was_paused(logs: Logs, event: Event) -> bool:
-    """Return whether a pause accounts for much of the time that an event tells."""
+    """Return whether a pause of the process, and not the disk, may explain the slow operation in `event`."""
     since_s = event.at_s - event.seconds("lasted_ms") - event.seconds()
     stalls = logs.named(*STALLS, since_s=since_s, until_s=event.at_s + LOADED_S)
     is_long = any(one.node == event.node and one.seconds() > event.seconds() * _PAUSED_SHARE for one in stalls)
@@ -43,9 +46,13 @@ def _was_paused(logs: Logs, event: Event) -> bool:
 
 
 def _excludes_pause(logs: Logs, event: Event) -> bool:
-    """Return whether the log would show a pause. Its line can come later, or be counted with an earlier one."""
+    """Return whether the log around a slow disk operation is complete enough that it would show a pause.
+
+    The line about a pause can come after `event`, or well before it if the pause was only counted as a repeat.
+    """
     since_s = event.at_s - event.seconds("lasted_ms") - event.seconds() - LONG_STALL_QUIET_S
-    # A process does not count its stalls with those of the one before it.
+    # There is no need to look further back than the start of the process, because stalls are never counted as repeats
+    # across a restart.
     starts = logs.named(STARTED, since_s=since_s, until_s=event.at_s)
     since_s = max([since_s, *(one.at_s for one in starts if one.node == event.node)])
     return (
@@ -54,7 +61,7 @@ def _excludes_pause(logs: Logs, event: Event) -> bool:
 
 
 def slow_disks(logs: Logs) -> Iterator[Finding]:
-    """`slow_disk`. A sync that a pause has interrupted says nothing about the disk."""
+    """Yield `slow_disk` findings. Syncs that were slow because the process was paused are ignored."""
     slow = [
         event
         for event in logs.named("wal.sync.slow", "store.flush.slow", "raft.leader.stuck", _STUCK, *STALLS)
@@ -80,7 +87,8 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
         if count_of(syncs) > 1:
             cause += f" {count_of(syncs)} syncs were slow."
         alone = frozenset({name})
-        # A loop that waits for the disk sends no heartbeats.
+        # The member counts as unavailable only if its main loop was blocked on the disk for long, because it then sends
+        # no heartbeats.
         away = alone if any(event.name in STALLS and event.seconds() >= LONG_STALL_S for event in run) else frozenset()
         advice = f"Check the disk of {name}."
         lasting = "It still hangs." if hung else ""
@@ -104,7 +112,10 @@ def slow_disks(logs: Logs) -> Iterator[Finding]:
 
 
 def full_disks(logs: Logs) -> Iterator[Finding]:
-    """`disk_full`. Every member logs the alarm, so the full disk need not take a line of its own."""
+    """Yield a `disk_full` finding for each period in which a member's disk was full.
+
+    Every member logs the alarm, so this works even if the affected member could not write its own log.
+    """
     about: dict[str, list[list[Event]]] = defaultdict(list)
     for event in logs.named("wal.disk.full", "store.disk.full", "alarm.disk.full", "alarm.disk.cleared"):
         times = about[logs.other(event) or event.node]
@@ -144,7 +155,10 @@ def full_disks(logs: Logs) -> Iterator[Finding]:
 
 
 def _repeats(run: list[Event], ended_s: float) -> tuple[Interval, ...]:
-    """Return the times of a disk that had space in between. Only a leader is sure not to replay old alarms."""
+    """Return the separate periods in which a disk was full, if it had free space in between, or else nothing.
+
+    Only the leader's events are used, because other members may be replaying old alarms.
+    """
     edges = [one for one in run if one.name.startswith("alarm.") and one.text("role") == "leader"]
     times = [Interval(run[0].at_s, ended_s)]
     for before, after in pairwise(edges):
@@ -154,7 +168,10 @@ def _repeats(run: list[Event], ended_s: float) -> tuple[Interval, ...]:
 
 
 def _costliest(logs: Logs, run: list[Event]) -> Event | None:
-    """Return a line of the client that took most time. A condition that has not ended counts up to the log's end."""
+    """Return the `node.load.high` event that names the client which used the most of a node's time.
+
+    An overload with no logged end is counted up to the end of the node's log.
+    """
 
     def spent_s(event: Event) -> float:
         until_s = min(logs.end_of([event]), max(logs.coverage.last_s(event.node), event.at_s))
@@ -171,7 +188,11 @@ def _time_taken(event: Event) -> str:
 
 
 def overloads(logs: Logs) -> Iterator[Finding]:
-    """`overload`. Requests also pile up behind another fault. That is no overload, unless they took the time."""
+    """Yield an `overload` finding when nodes had more work than they could handle.
+
+    Requests also pile up behind other faults. That is reported as an overload only if some client's expensive requests
+    really used up the node's time.
+    """
     signs = [
         event
         for event in logs.named("node.load.high", *STALLS)

@@ -11,11 +11,11 @@ from coord.observe.explain.rules.holders import clients_of
 from coord.reasons import ReasonCode
 
 _SAME_READER_S: Final = 30.0
-"""Signs that are no further apart are one incident."""
+"""Events about slow readers that are at most this far apart are merged into one incident."""
 
 
 def slow_readers(logs: Logs) -> Iterator[Finding]:
-    """`slow_reader`."""
+    """Yield a `slow_reader` finding when clients read so slowly that their watches lag or they are dropped."""
     signs = [
         event
         for event in logs.named("watch.client.lagging", "client.connection.evicted", "client.connection.dropped")

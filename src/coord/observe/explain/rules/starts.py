@@ -1,4 +1,4 @@
-"""Rules for a process that never came to serve."""
+"""Rules for a process that started but never got as far as serving clients."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ERRORS_SHOWN: Final = 3
 
 
 def failed_starts(logs: Logs) -> Iterator[Finding]:
-    """`start_failed`, once for all tries until the member serves."""
+    """Yield one `start_failed` finding for each series of failed attempts to start a member."""
     failing: dict[str, list[Event]] = defaultdict(list)
     for event in logs.named(*ERRORS, HOST_ENDED, "node.service.ready", *LINK_UP):
         name = logs.other(event) if event.name in LINK_UP else event.node
@@ -32,12 +32,12 @@ def failed_starts(logs: Logs) -> Iterator[Finding]:
 
 
 def _is_second(logs: Logs, failure: Event) -> bool:
-    """Return whether the member's own process ran beside the one that failed."""
+    """Return whether the failed process was a duplicate, started while the member was already running."""
     return ends_second_process(failure) or logs.coverage.ran_until(failure.node, failure.at_s) > failure.at_s + LOADED_S
 
 
 def waiting_starts(logs: Logs) -> Iterator[Finding]:
-    """`warning`, for a node whose log ends while it waits for its cluster."""
+    """Yield a `warning` finding for a node whose log ends while it is still waiting to join its cluster."""
     waits = logs.named("node.arrival.waiting", "node.arrival.founding", "node.arrival.joined", STARTED, *ERRORS)
     for name, last in {event.node: event for event in waits}.items():
         is_last = logs.coverage.is_whole(name, last.at_s, inf)
@@ -75,7 +75,8 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
         alone = frozenset()
         advice = "Leave that one and its data alone, if it serves."
     elif ended_s < inf:
-        # Without the lines of a start, the process that ran later may have run all along.
+        # Claim a successful later start only if the log shows one. Otherwise, the process that was seen later may have
+        # been running all along.
         ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + LOADED_S)
         cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
     remedy = f"Mend what the error names, and start {name} again."

@@ -1,4 +1,4 @@
-"""Rules for a cluster that meets the one that replaces it, or the one that it was made to replace (S49)."""
+"""Rules for when an old cluster and the restored or recovered cluster that replaces it meet (S49)."""
 
 from __future__ import annotations
 
@@ -19,13 +19,17 @@ _RESTORED: Final = "raft.state.restored"
 _REFUSALS: Final = ("peer.hello.refused", "peer.link.refused")
 _KINDS: Final = ("cluster_met", "cluster_stopped")
 _STOP_S: Final = 1.5
-"""The signs of one stop are so far apart."""
+"""When a member stops in favour of another cluster, the log lines about that are at most this far apart."""
 _REPEAT_S: Final = 70.0
-"""Each of these events is logged again within this time, while its cause lasts."""
+"""While two clusters keep meeting, the events about it are logged again within this time. Events that are further apart
+belong to separate incidents."""
 
 
 def stopped_members(logs: Logs) -> Iterator[Finding]:
-    """`cluster_stopped`, once for all members that stop for the same other cluster."""
+    """Yield a `cluster_stopped` finding when members stop serving because another cluster has replaced theirs.
+
+    All members that stop for the same cluster share one finding.
+    """
     stops = logs.named(_STOPPED)
     for chosen in sorted({one.text("chosen") for one in stops}):
         for run in runs([one for one in stops if one.text("chosen") == chosen], _REPEAT_S, by_node=False):
@@ -52,13 +56,13 @@ def stopped_members(logs: Logs) -> Iterator[Finding]:
 
 
 def other_clusters(logs: Logs) -> Iterator[Finding]:
-    """`cluster_met`, in the logs of the cluster that goes on, or of two that both do."""
+    """Yield a `cluster_met` finding when this cluster met its predecessor or successor, and kept serving."""
     told = {event for finding in logs.findings for event in finding.events}
     for run in runs([one for one in _meetings(logs, -inf, inf) if one not in told], _REPEAT_S, by_node=False):
         met = [one for one in run if one.name == _MET]
         stopped = sorted({logs.other(one) for one in run if one.text("code") == "stopped"})
         if not met and not stopped:
-            continue  # the refusals may be those of any other cluster
+            continue  # These refusals may come from an unrelated cluster.
         cause = advice = ""
         if met:
             old = met[0].text("old")
@@ -84,7 +88,10 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
 
 
 def drop_retold(clusters: Sequence[Logs]) -> None:
-    """Both clusters log their meeting. Keep the finding that says most: who has stopped, or else the longer one."""
+    """Remove duplicate `cluster_met` findings, which arise because both clusters log their meeting.
+
+    The more informative finding is kept: a `cluster_stopped` finding, or else the one that lasted longer.
+    """
     found = [(logs, one) for logs in clusters for one in logs.findings if one.kind in _KINDS]
     found.sort(key=lambda item: (item[1].kind == "cluster_stopped", item[1].ended_s - item[1].began_s, item[0].cluster))
     for place, (logs, one) in enumerate(found):
@@ -100,21 +107,25 @@ def _pair(finding: Finding) -> set[str]:
 
 
 def _tells(other: Finding, met: Finding, logs: Logs) -> bool:
-    """A member that has not stopped may still serve, so a meeting with it is news."""
+    """Return whether the other cluster's finding `other` already covers the meeting in `met`.
+
+    It does not if `met` involves a member that `other` does not list as stopped, because that member may still be
+    serving.
+    """
     is_near = other.began_s - _REPEAT_S <= met.ended_s and met.began_s <= other.ended_s + _REPEAT_S
     names = {logs.other(one) for one in met.events if one.name in _REFUSALS}
     return is_near and logs.cluster in _pair(other) >= _pair(met) and (not other.members or names <= other.members)
 
 
 def is_stopped(logs: Logs, members: Collection[str], at_s: float) -> bool:
-    """Return whether one of these members had stopped for another cluster at about this time."""
+    """Return whether one of `members` had stopped, at about `at_s`, because another cluster replaced its own."""
     shutdowns = logs.named(STOPS[0], since_s=at_s - _STOP_S, until_s=at_s + _STOP_S)
     is_told = any(one.node in members and one.reason_code == ReasonCode.CLUSTER_STOPPED for one in shutdowns)
     return is_told or any(one.kind == "cluster_stopped" for one in logs.causes(members, at_s))
 
 
 def first_stop_s(logs: Logs, since_s: float) -> float:
-    """Return when a member next stopped for another cluster, or infinity."""
+    """Return when a member first stopped in favour of another cluster after `since_s`, or infinity."""
     shutdowns = logs.named(STOPS[0], since_s=since_s)
     return next((one.at_s for one in shutdowns if one.reason_code == ReasonCode.CLUSTER_STOPPED), inf)
 
@@ -125,7 +136,11 @@ def answers_without_serving(logs: Logs, member: str, since_s: float) -> bool:
 
 
 def without_stops(logs: Logs, downs: Iterable[Downtime]) -> Iterator[Downtime]:
-    """A node whose cluster stops ends, and starts over. That is no downtime, but the one before its return is."""
+    """Filter out the downtimes that only reflect a member stopping in favour of another cluster.
+
+    Such a node shuts down and starts again in a stopped state, which is not a fault. A restart after which it tries to
+    serve again is kept.
+    """
     for down in downs:
         signs = [one for one in down.signs if not is_stopped(logs, [down.member], one.at_s)]
         start = down.start
@@ -134,7 +149,10 @@ def without_stops(logs: Logs, downs: Iterable[Downtime]) -> Iterator[Downtime]:
 
 
 def _meant_to_serve(logs: Logs, start: Event) -> bool:
-    """A stopped member does not open its log."""
+    """Return whether the process that began with `start` went on to restore its Raft state in order to serve.
+
+    A member that has stopped in favour of another cluster does not open its Raft log.
+    """
     steps = logs.named(_RESTORED, _STOPPED, since_s=start.at_s)
     return next((one.name for one in steps if one.node == start.node and one.seq > start.seq), "") == _RESTORED
 

@@ -1,20 +1,22 @@
-"""The times that several rules share."""
+"""Time tolerances that several rules share."""
 
 from __future__ import annotations
 
 from typing import Final
 
 JUST_BEFORE_S: Final = 1e-6
-"""The resolution of a line's time. It takes the line itself out of a search."""
+"""The resolution of log timestamps. Subtracting it from an event's time excludes that event from a search by time."""
 ROUNDING_S: Final = 0.01
-"""Two times of one moment differ by so much at most, if one is computed from a duration."""
+"""The largest rounding error between two values for the same moment, when one of them is computed from a logged
+duration."""
 REACTION_S: Final = 0.1
-"""A node that runs logs the direct effect of a line or a message within this time."""
+"""A running node logs its direct reaction to an event or a message within this time."""
 NEWS_S: Final = 0.5
-"""All members that run have logged one fact within this time."""
+"""All running members log the same occurrence, such as a new leader, within this time of each other."""
 LOADED_S: Final = 1.0
-"""On a loaded host, the lines about one fact can be so far apart."""
+"""On a heavily loaded host, log lines about the same occurrence can be this far apart."""
 SETTLING_S: Final = 5.0
-"""The dials and refusals that follow a fault or a change have ended by then."""
+"""The reconnection attempts and refusals that follow a fault or a change are over within this time."""
 RETRIES_S: Final = 70.0
-"""Refusals that are no further apart are one incident. It outlasts the quiet time of their conditions."""
+"""Refusals that are at most this far apart are merged into one incident. This is longer than the `quiet_s` after which
+a node logs a repeated refusal anew."""

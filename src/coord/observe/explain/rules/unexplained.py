@@ -1,4 +1,4 @@
-"""The last rule: each warning and error that no finding accounts for is shown with its own text and count."""
+"""The last rule, which reports every warning and error that no finding covers, with its text and count."""
 
 from __future__ import annotations
 
@@ -20,18 +20,24 @@ _COMMON: Final = (
     "config.", "raft.", "wal.tail.torn", "node.descriptors.limited", "tls.key.slow", "tls.setting.weak",
     "client.request.slow", "http.check.failed", "cluster.member.refused", "watch.stream.canceled", "node.clock.jumped",
 )  # fmt: skip
-"""Healthy clusters log these warnings too, as they do those that a rule has read and let pass."""
+"""Names and name prefixes of warnings that healthy clusters log too, which are therefore reported as minor. So are most
+warnings that another rule has examined and found harmless."""
 _OF_FAULTS: Final = ("node.service.", "node.past.", "node.directory.full", "snapshot.", "peer.link.congested")
-"""During a fault or the join of their member, these are no incident of their own."""
+"""Name prefixes of warnings that are expected while their member has a fault or is joining. At such times they are
+reported as minor, and not as incidents."""
 _WRONG_PORT: Final = (400, 505)
-"""With these statuses of HTTP, the peer port refuses coord's client and one of gRPC."""
+"""The HTTP statuses with which the peer port refuses a coord client and a gRPC client that connected to it by
+mistake."""
 _ELECTION_S_MAX: Final = 3.0
 _APART_S: Final = 86_400.0
 _TEXTS_MAX: Final = 3
 
 
 def _may_lack_quorum(logs: Logs, event: Event) -> bool:
-    """A gap keeps `quorum_lost` from being proved. A member that had no leader for long must still be shown."""
+    """Return whether a member had no leader for long, at a time when its log has a gap.
+
+    The gap prevents a `quorum_lost` finding, which needs proof, so the event itself must be shown instead.
+    """
     if event.name != "cluster.leader.missing":
         return False
     is_long = logs.end_of([event]) - event.at_s + event.seconds() > _ELECTION_S_MAX
@@ -49,7 +55,10 @@ def _is_symptom(logs: Logs, event: Event) -> bool:
 
 
 def _is_joining(logs: Logs, event: Event) -> bool:
-    """Return whether a new member still fetched the cluster's data, and got it later. That can take long."""
+    """Return whether `event` was logged while its node was joining the cluster, and the join later succeeded.
+
+    Fetching the cluster's data can take a new member a long time.
+    """
     steps = logs.named("node.arrival.joined", "cluster.member.published")
     own = [one for one in steps if one.node == event.node == logs.other(one)]
     return any(
@@ -65,7 +74,7 @@ def _follows_faults(logs: Logs, run: list[Event]) -> bool:
 
 
 def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding]:
-    """`warning` and `error`. They claim no cause."""
+    """Yield a `warning` or `error` finding for the events that no other rule explains, without naming a cause."""
     told = {event for finding in logs.findings for event in finding.events + finding.elections}
     left: dict[str, list[Event]] = defaultdict(list)
     for event in logs.events:
@@ -82,20 +91,23 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     nodes = sorted({event.node for event in run})
     kind = level_of(name, run[0].line)
     cause = f"{listed(nodes)} logged {name} {counted(max(count_of(run), 1), 'time')}"
-    # Of the events with one reason, the longest or else the last stands for all. Without a reason, each host has one.
+    # Pick one example for each distinct reason: the event that took longest, or else the last. Events without a reason
+    # get one example for each host.
     examples = {one.text("error") or one.text("reason") or one.host: one for one in sorted(run, key=Event.seconds)}
     texts = "; ".join(own_fields(logs, event) for event in list(examples.values())[-_TEXTS_MAX:])
     cause += f" ({texts})." if texts else "."
     meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
     if name in ("peer.hello.refused", "peer.link.refused"):
-        # `refused_peers` has let it pass, but its text may ask to empty the directory of a healthy member.
+        # The rule `refused_peers` found this refusal harmless. Add a caution, because the refusal's own text may tell
+        # the user to empty the data directory of a healthy member.
         meaning = "Starts, cuts and changes of members cause this for a moment. Follow its text only if it goes on."
     is_passing = name in SAYS and name != "client.connection.refused" and not _may_lack_quorum(logs, run[-1])
     is_passing &= not (name == "peer.connection.refused" and any(one.number("status") in _WRONG_PORT for one in run))
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
     ended_s = max(logs.end_of([event]) for event in run)
-    # A condition that no event ends is logged as over only after a quiet time.
+    # Say that it still lasts only if some event would have ended the condition at once. Other conditions are logged as
+    # ended only after a quiet period, so they may already be over.
     state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until else "No end is logged."
     node = nodes[0] if len(nodes) == 1 else None
     lasting = "" if is_minor or ended_s < inf else state

@@ -1,4 +1,4 @@
-"""The rule for users that have met their limits."""
+"""The rule for users whose requests were delayed or refused by their `coord user limit` settings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _UNITS: Final = {"requests": "requests a second", "write_bytes": "written bytes 
 
 
 def limited_users(logs: Logs) -> Iterator[Finding]:
-    """`user_limited`, for each user and limit."""
+    """Yield a `user_limited` finding for each user and each limit that delayed or refused its requests."""
     by_limit: dict[tuple[str, str], list[Event]] = defaultdict(list)
     for event in logs.named(*EVENTS):
         by_limit[event.text("user"), event.text("limit")].append(event)
