@@ -1,7 +1,8 @@
-"""Turns an event that repeats while a state lasts into two lines: its first, and `log.condition.ended`. Pure.
+"""Collapses the repeats of a log event into two lines: the first occurrence, and `log.condition.ended`. Pure.
 
-The parts of a node log such an event each time, and keep no state for it. `events.CONDITIONS` says which events these
-are.
+A *condition* is a lasting state, such as an unreachable peer, that causes the same event again and again. The code that
+detects it simply logs the event every time, and needs no state to avoid flooding the log. `events.CONDITIONS` lists the
+events that are collapsed.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from coord.observe.event_spec import LONG_STALL_QUIET_S, LONG_STALL_S, Condition
 from coord.observe.events import CONDITIONS
 
 WORSE_MS_MIN: Final = 500
-"""A repeat that takes this long, and twice as long as the first, begins a new condition. Else a stall that costs the
-leadership could hide behind a harmless one, for good if the node then dies."""
+"""A repeat of a timed event is logged as a new condition, instead of only being counted, if it took at least this long
+and at least twice as long as the first occurrence. Otherwise a stall that costs the leadership could be hidden behind
+an earlier, harmless stall, and would never be logged if the node then died."""
 _COUNT: Final = re.compile(r"\d+")
 _ENDED_BY: Final = {
     ending: [event for event, condition in CONDITIONS.items() if ending in condition.until]
@@ -27,14 +29,14 @@ _ENDED_BY: Final = {
 }
 
 Fields = Mapping[str, Any]
-"""The fields of an event, as they are written."""
+"""The fields of a log event by name, with their values already formatted for the log line."""
 
 
 @define
 class _Lasting:
     first: Fields
     worst: Fields
-    """The repeat that took longest, or else the last."""
+    """The fields of the occurrence that took longest, or of the latest occurrence if the event has no duration."""
     began_seq: int
     began_at: float
     last_at: float
@@ -45,19 +47,26 @@ class _Lasting:
 
 @define
 class Conditions:
-    """The conditions that last now. `write_end(event, fields)` gets the end of each. Times are in seconds."""
+    """Tracks the ongoing conditions: log events whose repeats are being counted instead of written.
+
+    When a condition ends, `write_end(event, fields)` is called to log its summary. Times are in seconds.
+    """
 
     write_end: Callable[[str, Fields], None]
     last_seq: Callable[[], int]
     _lasting: dict[str, dict[Hashable, _Lasting]] = field(factory=dict)
 
     def begins(self, event: str, fields: Fields, now: float) -> bool:
-        """Count an event of `CONDITIONS`. Return True if it is the first, which the caller must write next."""
+        """Count an occurrence of an event listed in `CONDITIONS`, and return whether it begins a new condition.
+
+        If it does, the caller must write the event as the very next log line. If not, it is a repeat and is not
+        written.
+        """
         condition = CONDITIONS[event]
         lasting = self._lasting.setdefault(event, {})
         key: Hashable = _key(condition, fields)
         if key not in lasting and len(lasting) >= CONDITIONS_PER_EVENT_MAX:
-            key = None  # all others share one condition
+            key = None  # Too many are tracked, so further variants share one condition.
         took_ms = _took_ms(condition, fields)
         quiet_s = condition.quiet_s
         if condition.is_stall and took_ms >= LONG_STALL_S * 1000:
@@ -79,7 +88,10 @@ class Conditions:
         return True
 
     def end_by(self, ending: str, fields: Fields, now: float) -> None:
-        """End the conditions that this event ends. If it names a member, only those about that member."""
+        """End the ongoing conditions that list the event `ending` in their `until`.
+
+        If the `fields` of that event name a member, only the conditions about that member are ended.
+        """
         for event in _ENDED_BY.get(ending, ()):
             for key, known in list(self._lasting.get(event, {}).items()):
                 if _member_of(fields) in (None, _member_of(known.first)):
@@ -87,14 +99,14 @@ class Conditions:
                     self._end(event, key, "event", now)
 
     def end_quiet(self, now: float) -> None:
-        """End the conditions whose events have stopped."""
+        """End each ongoing condition whose event has not repeated for its `quiet_s`."""
         for event, lasting in self._lasting.items():
             for key, known in list(lasting.items()):
                 if now - known.last_at >= known.quiet_s:
                     self._end(event, key, "quiet", now)
 
     def end_all(self, now: float) -> None:
-        """End all conditions, so that their counts are not lost with the process."""
+        """End all ongoing conditions at shutdown, so that their repeat counts are logged before the process exits."""
         for event, lasting in self._lasting.items():
             for key in list(lasting):
                 self._end(event, key, "shutdown", now)
@@ -113,12 +125,13 @@ class Conditions:
             "quiet_ms": round((now - known.last_at) * 1000, 1),
             "ended_by": ended_by,
         }
-        # Readers order lines by their terms, so the end has the term of its own time.
+        # Tools that read the log order lines by Raft term. So the summary line must get the current term and role, and
+        # not those of the earlier repeat whose fields it copies.
         self.write_end(event, counts | {name: one for name, one in known.worst.items() if name not in ("term", "role")})
 
 
 def _member_of(fields: Fields) -> object:
-    """Raft's events call the other member `peer`."""
+    """Return the id of the member that a log event is about. Raft's events call that field `peer`."""
     return fields.get("member", fields.get("peer"))
 
 
@@ -129,7 +142,10 @@ def _key(condition: Condition, fields: Fields) -> tuple[str, ...]:
 
 
 def _constant_part(name: str, text: str) -> str:
-    """Leave out what differs with each try: the port of a connection, and the sizes and times in a message."""
+    """Return a field's value without the parts that change at every retry, so that repeats compare as equal.
+
+    That removes the port from a `peer` address, and all numbers (such as sizes and times) from an `error` or `reason`.
+    """
     if name == "peer":
         return text.rsplit(":", 1)[0]
     return _COUNT.sub("", text) if name in ("error", "reason") else text

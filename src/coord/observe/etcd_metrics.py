@@ -1,4 +1,7 @@
-"""Which of coord's metrics etcd has too, and by what names. All names here are without `coord_` or `etcd_`."""
+"""Lists the metrics that both coord and etcd have, and etcd's names for them.
+
+All names here omit the prefix `coord_` or `etcd_`.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +25,14 @@ _DEBUGGING: Final = (
     "mvcc_current_revision", "mvcc_compact_revision", "mvcc_keys_total", "mvcc_db_compaction_keys_total",
     "mvcc_watcher_total", "mvcc_slow_watcher_total", "mvcc_events_total",
     "lease_granted_total", "lease_revoked_total", "lease_renewed_total",
-    # etcd had these until 3.4, and many dashboards still ask for them.
+    # Until 3.4, etcd exported these metrics under `etcd_debugging_`, and many dashboards still query those names.
     "mvcc_db_total_size_in_bytes", "mvcc_put_total", "mvcc_delete_total", "mvcc_txn_total", "mvcc_range_total",
 )  # fmt: skip
 RENAMED: Final[Mapping[str, str]] = {
     **{f"debugging_{name}": name for name in _DEBUGGING},
     "debugging_server_lease_expired_total": "lease_expired_total",
 }
-"""For etcd's name, coord's. A node exports both."""
+"""Maps etcd's name of a metric to coord's name, where the two differ. A node exports the metric under both names."""
 
 GRPC_FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "grpc_server_started_total": ("counter", "Calls of etcd's API that have begun, by gRPC or JSON."),
@@ -38,10 +41,10 @@ GRPC_FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "grpc_server_msg_sent_total": ("counter", "Messages sent in calls."),
     "grpc_server_handling_seconds": ("histogram", "Time from the start of a call to its end."),
 }
-"""Type and meaning of each. They have no prefix."""
+"""The Prometheus type and help text of each gRPC metric. These are exported without a `coord_` or `etcd_` prefix."""
 GRPC_CODES: Final = (
     "OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound", "AlreadyExists", "PermissionDenied",
     "ResourceExhausted", "FailedPrecondition", "Aborted", "OutOfRange", "Unimplemented", "Internal", "Unavailable",
     "DataLoss", "Unauthenticated",
 )  # fmt: skip
-"""By status."""
+"""The names of the gRPC status codes, indexed by their numeric value."""

@@ -1,7 +1,8 @@
-"""The file `events` of a data directory: the recent lines of a member's processes, and when the last one was alive.
+"""The file `events` in a data directory, which preserves a member's recent log lines across restarts.
 
-It only serves `coord explain`. So nothing in it is an error: what cannot be read is left out. All calls but `add`
-block, and belong on a thread of their own.
+Its header also records when the latest process was last known to be alive. Only `coord explain` needs the file, so
+damaged content is never an error: whatever cannot be read is skipped. All methods except `add` block on the disk, and
+must be called on a separate thread.
 """
 
 from __future__ import annotations
@@ -26,20 +27,24 @@ from coord.observe.log import Log
 from coord.observe.recent import ProcessLines, RecentEvents, event_of, source_of
 
 ALIVE_S: Final = 1.0
-"""The time of last life is written so often. That is enough for a crash, after which the kernel still has it."""
+"""How often the process writes an "I am still alive" timestamp to the file. The write need not be synced to survive a
+crash of the process, because the kernel still has the data."""
 SYNC_S: Final = 5.0
-"""A power cut takes back what was written in this time."""
+"""The minimum interval between syncs of the file. A power failure loses what was written since the last sync."""
 _FORMAT: Final = 1
 _HEAD_BYTES: Final = 512
-"""One block, which is written whole or not at all. Writing it again needs no space and no commit of a journal."""
+"""The size of the file's header. It is one disk sector, so it is written atomically, and overwriting it needs neither
+free space nor a commit of the file system's journal."""
 _FILE_BYTES_MAX: Final = 2 * SAVED_EVENTS_BYTES_MAX
 _PAUSE_PER_SYNC: Final = 100
-"""The next sync waits so many times as long as the last one took. A slow disk is needed for the log."""
+"""The interval until the next sync is at least this many times the duration of the last sync. This leaves a slow disk
+free for the write-ahead log."""
 _PAUSE_S_MIN: Final = 0.05
 _BYTES_PER_S: Final = 16_384
 _BURST_S: Final = 4.0
 _WAITING_MAX: Final = 64
-"""Lines of one event. A flood loses its own lines here, and never reaches the disk."""
+"""At most this many lines of each event type are queued for writing. If one event floods the log, its oldest queued
+lines are dropped before they reach the disk, and other events are not affected."""
 _RETRY_S: Final = 10.0
 _BRIEF_S: Final = 600.0
 _STATES: Final = {
@@ -52,7 +57,10 @@ _STATES: Final = {
 
 @define(eq=False)
 class EventFile:
-    """Saves the lines of the process `boot`. `uptime_s` tells for how long the host has run."""
+    """Saves the log lines of the current process to the `events` file.
+
+    `boot` is the member's start counter, which identifies the process. `uptime_s` returns the uptime of the host.
+    """
 
     disk: Disk
     path: Path
@@ -69,17 +77,21 @@ class EventFile:
     _retry_at: float = 0.0
     _sync_at: float = 0.0
     _paid_at: float = 0.0
-    """When all lines would have been written at `_BYTES_PER_S`."""
+    """The rate limiter's state: the time at which all lines so far would have been written at `_BYTES_PER_S`. `save`
+    asks its caller to pause while this time is in the future."""
 
     def add(self, event: str, seq: int, line: bytes) -> None:
-        """Take a line for the next `save`. This is for the thread that logs."""
+        """Queue a log line for the next `save`. This does not block, and is called on the thread that logs."""
         if event not in self._waiting:
             self._waiting[event] = deque(maxlen=_WAITING_MAX)
         self._waiting[event].append((seq, line))
         self._state = _STATES.get(event, self._state)
 
     def save(self) -> float:
-        """Write the time and the new lines. Return how long to pause at least. A failure is logged."""
+        """Write the "still alive" timestamp and the queued lines, and return the minimum pause before the next call.
+
+        A disk error is logged instead of raised.
+        """
         try:
             self._write_head()
             if self.clock() >= self._retry_at:
@@ -94,7 +106,7 @@ class EventFile:
         return min(max(self._paid_at - self.clock(), _PAUSE_S_MIN), ALIVE_S)
 
     def close(self) -> None:
-        """Close the file, and sync nothing."""
+        """Close the file without syncing it."""
         file, self._file = self._file, None
         if file is not None:
             file.close()
@@ -108,7 +120,8 @@ class EventFile:
             if self._file is not None:
                 self._file.write(0, [self._head()])
         except DiskError:
-            # The next process would take the old time for that of a death.
+            # The header's "still alive" timestamp can no longer be updated. Remove the file, or the next process would
+            # mistake the stale timestamp for the time at which this process died.
             self.close()
             remove_if_there(self.disk, self.path)
             raise
@@ -118,17 +131,19 @@ class EventFile:
             self._open()
         if self._size_bytes > _FILE_BYTES_MAX:
             self._replace(self._read()[1])
-        # The other thread goes on adding, so neither a queue nor the dict may be iterated.
+        # The logging thread keeps adding lines meanwhile, so it is not safe to iterate directly over a queue or the
+        # dict.
         lines = sorted(queue.popleft() for queue in list(self._waiting.values()) for _ in range(len(queue)))
         if lines and self._file is not None:
-            # The line before may be torn.
+            # Start with a newline, because a crash may have left the file's last line incomplete.
             data = b"\n" + b"".join(_line_row(self.boot, line) for _, line in lines)
             self._file.write(self._size_bytes, [data])
             self._size_bytes += len(data)
             self._paid_at = max(self._paid_at, self.clock() - _BURST_S) + len(data) / _BYTES_PER_S
 
     def _sync_if_due(self) -> None:
-        # A process cannot exit while one of its threads is in a sync.
+        # Do not start a sync during shutdown, because a process cannot exit while one of its threads is blocked in a
+        # sync.
         is_ending = self._state in ("stopping", "failed")
         if self._file is not None and not is_ending and (began := self.clock()) >= self._sync_at:
             self._sync_at = began + SYNC_S
@@ -141,14 +156,15 @@ class EventFile:
         if not self._is_read:
             self._is_read = True
             if any(one.boot >= self.boot for one in processes):
-                # The directory was emptied around this file.
+                # The start counter has gone back, so the rest of the data directory was wiped and this file was left
+                # behind. Its content belongs to the old directory, and is discarded.
                 head = []
                 processes = []
             self.log.recent.earlier = processes
             if head and head[0] == self.boot - 1:
                 self.log.defer(lambda: self._log_downtime(*head[1:]))
         if not processes:
-            # Memory still has the lines of a file that was removed.
+            # If the file was removed after a disk error, recreate it from the lines that are still in memory.
             recent = self.log.recent
             own = [ProcessLines(self.boot, "", recent.lines.copy())] if self._has_failed else []
             self._replace(recent.earlier + own)
@@ -158,14 +174,15 @@ class EventFile:
         self._write_head()
 
     def _log_downtime(self, alive_ms: int, state: str, cluster: int) -> None:
-        # A host without a clock of its own begins in the past.
+        # A host without a battery-backed clock can boot with a time in the past. The downtime is then negative, and is
+        # not logged.
         if (down_ms := self.log.now_ms - alive_ms) >= 0:
             uptime_ms = self.uptime_s() * 1000
             since_boot = {"uptime_ms": uptime_ms if uptime_ms < down_ms else None}
             self.log(DOWNTIME, boot=self.boot, ms=down_ms, state=state, cluster_id=cluster, **since_boot)
 
     def _read(self) -> tuple[list[Any], list[ProcessLines]]:
-        """Return the head, or an empty list, and the lines that are worth keeping."""
+        """Read the file, and return its header fields (empty if unreadable) and the lines worth keeping."""
         data = b""
         with suppress(DiskError), closing(self.disk.open(self.path)) as file:
             data = file.read(0, 2 * _FILE_BYTES_MAX)
@@ -227,9 +244,14 @@ def _processes(data: bytes) -> dict[int, _Process]:
 
 
 def _boots_kept(processes: dict[int, _Process]) -> list[int]:
-    """A crash loop loses its middle first. Its beginning has the cause, and what came before may matter too."""
+    """Return the boot numbers of the processes whose log lines are kept, at most `SAVED_PROCESSES_MAX`.
+
+    Processes in the middle of a crash loop are dropped first, because the start of the loop shows its cause, and the
+    processes before the loop may matter too.
+    """
     boots = sorted(processes)
-    # An idle process logs nothing, so its length shows only in the next start. Those between may be gone already.
+    # An idle process logs nothing, so its lifetime is estimated from the start of the next saved process. Processes
+    # between the two may have been dropped already, so the threshold grows with the difference in boot numbers.
     is_brief = [
         processes[later].began_s - processes[boot].began_s < _BRIEF_S * (later - boot)
         for boot, later in pairwise(boots)

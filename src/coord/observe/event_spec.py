@@ -12,9 +12,9 @@ from coord.helpers.printable import printable
 from coord.helpers.redaction import redact
 
 LIMITED_PER_S: Final = 10
-"""How many lines a second a limited event may write."""
+"""A rate-limited event is written to the log at most this many times per second."""
 TEXT_CHARACTERS_MAX: Final = 1_000
-"""Longer texts are cut, so that a line stays within what a pipe takes at once."""
+"""Longer text fields are truncated, so that a log line stays small enough to be written to a pipe atomically."""
 KEY_BYTES_SHOWN: Final = 128
 LIST_ITEMS_SHOWN: Final = 64
 
@@ -29,7 +29,10 @@ class Level(IntEnum):
 
 
 class Kind(StrEnum):
-    """What a field holds, and so how it is written; a field that does not apply is None, and left out."""
+    """The type of a log event's field, which decides how its value is formatted.
+
+    A field that does not apply is passed as None, and is omitted from the line.
+    """
 
     INT = "integer"
     FLOAT = "number"
@@ -53,31 +56,34 @@ class EventSpec:
 
 
 CLOCK_JUMP_S: Final = 1.0
-"""A clock that is set by less has not jumped."""
+"""A change of the wall clock is reported as a jump only if it is at least this large."""
 LONG_STALL_S: Final = 0.8
-"""A shorter stall costs no leader, and is common on a busy machine."""
+"""A stall of at least this duration counts as long. Shorter stalls do not cause a leader change, and are common on a
+busy machine."""
 LONG_STALL_QUIET_S: Final = 5.0
-"""Long stalls that end so far apart are two faults."""
+"""Two long stalls that end at least this far apart are reported as separate faults, and not as repeats of one."""
 
 
 @frozen
 class Condition:
-    """How the repeats of an event are recognized as one condition, and when that has ended."""
+    """Describes which repeats of a log event are collapsed into one ongoing condition, and when that condition ends."""
 
     by: tuple[str, ...] = ()
-    """Events that differ in these fields are different conditions. Of `peer`, only the host counts, and of `error`
-    and `reason` only the words."""
+    """The names of the fields that identify a condition: occurrences that differ in one of them are tracked separately.
+    The port in `peer`, and any numbers in `error` and `reason`, are ignored in that comparison."""
     until: tuple[str, ...] = ()
-    """These events end it at once."""
+    """The names of the events that end the condition as soon as they are logged."""
     quiet_s: float = 10.0
-    """It has ended after this time without a repeat."""
+    """The condition ends when its event has not repeated for this long."""
     is_timed: bool = False
-    """True if `ms` is the time of each single repeat."""
+    """True if the event's field `ms` is the duration of that single occurrence, so that the durations can be added
+    up."""
     is_stall: bool = False
-    """True if repeats of `LONG_STALL_S` are a condition of their own. Else short ones would keep it going, and hide
-    the times of the long ones."""
+    """True if occurrences that last `LONG_STALL_S` or longer are tracked as a separate condition. Otherwise frequent
+    short stalls would keep one condition open, and the log would not show when the long stalls happened."""
     is_decision: bool = False
-    """True if the event usually comes once. It has an end only if it repeats. An empty `by` means all fields."""
+    """True if the event normally occurs only once, like a vote. `log.condition.ended` is then written only if the event
+    did repeat. For such an event, an empty `by` means that all fields must be equal to count as a repeat."""
 
 
 def clip(text: str | BaseException) -> str:
@@ -88,7 +94,7 @@ def clip(text: str | BaseException) -> str:
     """
     if isinstance(text, BaseException):
         text = f"{type(text).__name__}: {text}"
-    # The end of a secret can be what tells it, so more is searched than is kept.
+    # Redact more text than will be kept, because a secret that straddles the cut may be recognizable only by its end.
     shown = redact(text[: 2 * TEXT_CHARACTERS_MAX])
     if len(text) > TEXT_CHARACTERS_MAX:
         shown = f"{shown[:TEXT_CHARACTERS_MAX]}… ({len(text)} characters)"
@@ -124,4 +130,4 @@ RENDER: Final[dict[Kind, Callable[[Any], object]]] = {
     Kind.IDS: _items(show_id),
     Kind.KEY: show_key,
 }
-"""How a value of each kind is written into a line."""
+"""For each kind of field, the function that formats its value for a log line."""

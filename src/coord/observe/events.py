@@ -34,14 +34,15 @@ INT, FLOAT, BOOL, TEXT, TEXTS, ID, IDS, KEY = Kind
 LOSS_FIELDS: Final[dict[str, Any]] = dict.fromkeys(("names", "locks", "awaited", "services", "emptied"), TEXTS) | {
     "unexamined": INT
 }
-"""What has ended with the keys of a lease."""
+"""The log fields that describe which locks and service instances were lost when the keys of a lease were deleted."""
 TAKEN_FIELDS: Final[dict[str, Any]] = {
     "lease": ID,
     "holder": TEXT,
     "holder_user": TEXT,
     "holder_peer": TEXT,
 } | LOSS_FIELDS
-"""The same, with the holder, where another client has ended it."""
+"""The log fields for locks or service instances that another client took away: `LOSS_FIELDS`, plus the lease and the
+identity of the client that held them."""
 
 # fmt: off
 
@@ -727,12 +728,14 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "client.write.postponed": Condition(),
     "client.call.failed": Condition(("peer", "error", "reason"), is_decision=True),
     "http.check.failed": Condition(("check",), quiet_s=35),
-    # These two outlast the intervals at which `server/tls/` checks again.
+    # For these last three events, `quiet_s` is longer than the interval at which the node retries or checks again, so
+    # that the condition does not end between two attempts.
     "cluster.members.unsaved": Condition(quiet_s=125),
     "tls.files.refused": Condition(quiet_s=660, is_decision=True),
     "tls.setting.weak": Condition(quiet_s=3_660, is_decision=True),
 }
-"""The events that repeat while a state lasts. Only the first is written, and then `log.condition.ended`."""
+"""The events that repeat for as long as some state lasts. Only the first occurrence is logged. The repeats are counted,
+and summarized in a `log.condition.ended` line."""
 
 
 class MalformedEventError(ValueError):

@@ -1,4 +1,4 @@
-"""The names that programs give to what they hold, from the names under which recipes store it. Pure."""
+"""Translates the stored name of a lock back to the name that the program used for its job, queue or group. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _RECIPES: Final = (
 
 
 def title_of(stored: str, *, is_election: bool = False) -> str:
-    """Return the kind and the name, such as "job report" for `report/once/lock`."""
+    """Return a readable title for a stored lock name, such as "job report" for `report/once/lock`."""
     for pattern, title in _RECIPES:
         if found := pattern.fullmatch(stored):
             return title.format(*found.groups())
@@ -22,7 +22,10 @@ def title_of(stored: str, *, is_election: bool = False) -> str:
 
 
 def is_named(stored: str, name: str) -> bool:
-    """Return whether a program or one of its errors calls a stored lock by this name."""
+    """Return whether `name` refers to the lock that is stored as `stored`.
+
+    `name` can be the stored name itself, or the name of the job, queue, group or partition that uses the lock.
+    """
     name = name.rstrip("/")
     if name == stored.rstrip("/"):
         return True
@@ -30,5 +33,6 @@ def is_named(stored: str, name: str) -> bool:
     if found is None:
         return False
     owner, *partition = found.groups()
-    # A namespace stands before the name that is asked for, but in the key it stands before the group.
+    # With a client namespace, a partition is asked for as `<namespace><partition>`, but its key has the namespace in
+    # front of the group name. So match the two parts of `name` separately.
     return name == owner or any(name.endswith(one) and owner.startswith(name.removesuffix(one)) for one in partition)

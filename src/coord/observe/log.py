@@ -34,11 +34,12 @@ from coord.reasons import code_of
 
 _LEVEL_NAMES: Final = {level: level.name.lower() for level in Level}
 _PRIORITIES: Final = {Level.DEBUG: b"<7>", Level.INFO: b"<6>", Level.WARN: b"<4>", Level.ERROR: b"<3>"}
-"""journald takes these off a line, and files it with that priority of syslog."""
+"""Syslog priority prefixes. journald strips the prefix from a line, and stores the line with that priority."""
 _ENDED: Final = "log.condition.ended"
 _DROPPED: Final = "log.lines.dropped"
 _READING_S_MAX: Final = 0.1
-"""If it takes longer to read two clocks, the process was paused between them."""
+"""If reading the wall clock and the uptime takes longer than this, the process was paused between the readings. They
+are then discarded, because they would look like a clock jump."""
 
 
 @frozen
@@ -55,12 +56,13 @@ class LogContext:
 
 
 class Log:
-    """Writes events: `log("wal.segment.rolled", segment=7, index=1200)`.
+    """Writes log events: `log("wal.segment.rolled", segment=7, index=1200)`.
 
-    `context` is called for every line. The node sets it as soon as it knows its identity. `seq` grows by one a line,
-    and orders lines with equal timestamps. `recent` keeps the lines from `info` upwards as JSON, whatever is written.
-    `advise` may change the fields of a line, so that its advice fits the place where the node runs.
-    With `uptime_s`, it logs each jump of the wall clock against that one.
+    `context` is called for every line, and the node sets it as soon as it knows its identity. The field `seq` grows by
+    one with each line, and orders lines with equal timestamps. `recent` keeps the lines of level `info` and above as
+    JSON, regardless of the configured log level. The hook `advise` may rewrite the fields of a line, so that its advice
+    fits the way in which the node is deployed. If `uptime_s` is given, the wall clock is compared with it, and each
+    jump is logged.
     """
 
     def __init__(
@@ -81,7 +83,8 @@ class Log:
         self._level = level
         self._has_priorities = priorities
         self._console = ConsoleRenderer(colors=colors, sort_keys=False, timestamp_key="ts") if console else None
-        # The fields travel in a dict of their own, so that no name of theirs can clash with one of structlog's.
+        # An event's fields are passed through the processors in a nested dict, so that their names cannot clash with
+        # the keys that structlog uses.
         admit: list[Processor] = [self._limit_rate, self._advise, _show_fields, self._fold_condition]
         finish: list[Processor] = [self._add_context, self._render]
         writer = SimpleNamespace(msg=self._write)
@@ -94,7 +97,10 @@ class Log:
         self.begin(now_ns, clock)
 
     def begin(self, now_ns: Callable[[], int], clock: Callable[[], float]) -> None:
-        """Begin the log of a process, with its wall clock and its monotonic one. A simulated host has many."""
+        """Reset the per-process state of the log, and set its wall clock and its monotonic clock.
+
+        This is separate from `__init__` because a simulated host reuses one log across restarts of its process.
+        """
         self.context: Callable[[], LogContext] = LogContext
         self.recent = RecentEvents()
         self._now_ns = now_ns
@@ -119,18 +125,22 @@ class Log:
             lines, self._output.dropped = self._output.dropped, 0
             self(_DROPPED, lines=lines)
             if self._output.dropped:
-                # That line was dropped too: a file on a full disk takes none.
+                # The report about the dropped lines was dropped too, as happens with a file on a full disk. Restore the
+                # count, so that it is reported later.
                 self._output.dropped = lines
             else:
                 self._reported_lost += lines
 
     def defer(self, write: Callable[[], None]) -> None:
-        """Call `write` at the next `pump`. The log has no lock, so this is how another thread logs."""
+        """Schedule `write` to be called at the next `pump`.
+
+        Other threads must log this way, because the log has no lock.
+        """
         self._deferred.append(write)
 
     @property
     def now_ms(self) -> int:
-        """The Unix time that a line would get now."""
+        """The current Unix time in milliseconds, from the clock that timestamps the log lines."""
         return self._now_ns() // 1_000_000
 
     @property
@@ -140,13 +150,18 @@ class Log:
 
     @property
     def is_stuck(self) -> bool:
-        """True if lines are lost now, or will be soon. A later line that is written ends this."""
+        """True if log lines are being dropped, or the backlog is nearly full.
+
+        It turns False once lines get through again.
+        """
         return self._output.dropped > 0 or self._output.is_nearly_full
 
     def pump(self, timeout_s: float = 0.0) -> None:
-        """End the conditions that are over, and write lines that stderr did not take at once; to be called often.
+        """Do the log's periodic work. Call this often.
 
-        At the end of the process a `timeout_s` gives a slow reader its last chance.
+        It runs the deferred log calls, ends the conditions whose events have stopped repeating, and writes the lines
+        that stderr could not take earlier. At process exit, pass a `timeout_s` to give a slow reader a last chance to
+        take them.
         """
         self._check_clock()
         while self._deferred:
@@ -155,12 +170,16 @@ class Log:
         self._output.pump(timeout_s)
 
     def end_conditions(self) -> None:
-        """Write the counts of all conditions that still last, because the process ends."""
+        """Log the repeat counts of all ongoing conditions. Call this when the process is about to exit."""
         self._check_clock()
         self._conditions.end_all(self._clock())
 
     def _check_clock(self) -> None:
-        """Log a jump before any other line has the new time, so that a reader knows which lines to correct."""
+        """Log `node.clock.jumped` if the wall clock was set since the last check.
+
+        This runs before any other line is written with the new time, so that a reader knows which timestamps to
+        correct.
+        """
         if self._uptime_s is None:
             return
         uptime_s = self._uptime_s()
@@ -173,11 +192,15 @@ class Log:
             self("node.clock.jumped", direction="ahead" if by_s > 0 else "back", ms=abs(by_s) * 1000)
 
     def _write_end(self, event: str, fields: Fields) -> None:
-        # With the level of the start, so that no filter shows one without the other.
+        # The end of a condition is logged at the same level as its first line, so that a level filter shows both or
+        # neither.
         self._ends.msg(_ENDED, level=CATALOGUE[event].level, fields=fields)
 
     def _limit_rate(self, _: object, __: str, record: EventDict) -> EventDict:
-        """Drop a limited event that is too frequent. Its next line says how many were dropped."""
+        """Drop a rate-limited event that has exceeded `LIMITED_PER_S`.
+
+        The next line that is written for that event reports the number of dropped ones in `suppressed`.
+        """
         if record["spec"] is not None and record["spec"].limited:
             event = record["event"]
             second = self._now_ns() // 1_000_000_000
@@ -194,7 +217,7 @@ class Log:
         return record
 
     def _fold_condition(self, _: object, __: str, record: EventDict) -> EventDict:
-        """Drop the repeats of a condition, and mark its first line."""
+        """Drop an event that repeats an ongoing condition, and mark a condition's first line with `began`."""
         if condition := CONDITIONS.get(record["event"]):
             if not self._conditions.begins(record["event"], record["fields"], self._clock()):
                 raise structlog.DropEvent
@@ -211,7 +234,8 @@ class Log:
         if record["level"] is Level.DEBUG:
             self._debug_lines += 1
         elif self._debug_lines:
-            # `recent` keeps no debug lines. Without their count, its readers would take their numbers for a gap.
+            # Debug lines use up sequence numbers, but are not kept in `recent`. Record how many there were, so that
+            # `coord explain` does not mistake the skipped numbers for lost lines.
             line["debug_lines"] = self._debug_lines
             self._debug_lines = 0
         line |= {"node": clip(context.node), "cluster": show_id(context.cluster)}
@@ -219,7 +243,7 @@ class Log:
         return {**record, "line": line}
 
     def _render(self, logger: object, method: str, record: EventDict) -> EventDict:
-        """Render the line, and keep it as JSON."""
+        """Render the line as JSON or for the console, and store its JSON form in `recent` unless it is a debug line."""
         data = _to_json(record["line"])
         if record["level"] > Level.DEBUG:
             self.recent.add(event_of(record["line"]), self._seq, data, source_of(record["line"]))
@@ -253,18 +277,18 @@ class RecordingLog(Log):
         self.records: list[tuple[str, dict[str, Any]]] = []
 
     def __call__(self, event: str, /, **fields: object) -> None:
-        """Keep the event. Raises `MalformedEventError`."""
+        """Record and log the event. Raises `MalformedEventError` if it does not match the catalogue."""
         check_event(event, fields)
         self.records.append((event, fields))
         super().__call__(event, **fields)
 
     @property
     def names(self) -> list[str]:
-        """The events in order."""
+        """The names of the recorded events, in the order in which they were logged."""
         return [name for name, _ in self.records]
 
     def of(self, event: str) -> list[dict[str, Any]]:
-        """The fields of each time that `event` was logged."""
+        """Return the fields of every recorded occurrence of `event`."""
         return [fields for name, fields in self.records if name == event]
 
 
@@ -301,12 +325,15 @@ def _to_json(line: dict[str, Any]) -> bytes:
     try:
         return orjson.dumps(line)
     except TypeError:
-        # A client can name an integer of more than 64 bits.
+        # orjson rejects integers of more than 64 bits, which a client can send. The standard library accepts them.
         return json.dumps(line, separators=(",", ":")).encode()
 
 
 def is_journal(environ: Mapping[str, str]) -> bool:
-    """Return whether stderr is the journal. A process whose stderr was redirected still inherits the variable."""
+    """Return whether stderr is connected to the systemd journal.
+
+    The presence of `JOURNAL_STREAM` is not enough, because a process whose stderr was redirected still inherits it.
+    """
     if "JOURNAL_STREAM" not in environ:
         return False
     found = os.fstat(sys.stderr.fileno())
@@ -314,10 +341,10 @@ def is_journal(environ: Mapping[str, str]) -> bool:
 
 
 def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
-    """Return the log of this process, on stderr, with what libraries warn about.
+    """Create the log of this process, which writes to stderr and also captures the warnings of libraries.
 
-    `form` is `json`, `console`, or `auto`: console where stderr is a terminal. Colours only on a terminal,
-    and not if `NO_COLOR` is set. In the journal, lines have priorities.
+    `form` is `json`, `console`, or `auto`, which means `console` if stderr is a terminal. Colours are used only on a
+    terminal, and not if `NO_COLOR` is set. If stderr is the systemd journal, each line gets a syslog priority prefix.
     """
     terminal = sys.stderr.isatty()
     log = Log(
@@ -326,9 +353,10 @@ def open_log(level: Level, form: str, environ: Mapping[str, str]) -> Log:
         console=form == "console" or (form == "auto" and terminal),
         colors=terminal and not environ.get("NO_COLOR") and environ.get("TERM") != "dumb",
         priorities=is_journal(environ),
-        # Unlike `time.monotonic`, these go on while the host sleeps. The second does so on macOS.
+        # Unlike `time.monotonic`, this clock keeps running while the host is suspended. macOS has no `CLOCK_BOOTTIME`,
+        # but its `CLOCK_MONOTONIC` behaves that way.
         uptime_s=partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)),
     )
     logging.basicConfig(handlers=[_LibraryHandler(log)], level=logging.WARNING, force=True)
-    logging.captureWarnings(True)  # `warnings` would write to stderr itself, and wait for it
+    logging.captureWarnings(True)  # Otherwise `warnings` writes to stderr directly, which can block.
     return log

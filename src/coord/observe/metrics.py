@@ -20,10 +20,11 @@ from coord.observe.etcd_metrics import GRPC_CODES, GRPC_FAMILIES, RENAMED, SAME_
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 DISK_BUCKETS_S: Final = tuple(0.000125 * 2**power for power in range(17))
-"""From 125 µs to 8 s: etcd begins at 1 ms, but a sync on today's disks takes a tenth of that."""
+"""The histogram buckets for disk latencies, from 125 µs to 8 s. etcd's start at 1 ms, but a sync on a modern disk takes
+a tenth of that."""
 ROUND_TRIP_BUCKETS_S: Final = tuple(0.0001 * 2**power for power in range(16))
 GRPC_BUCKETS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""Both are etcd's."""
+"""These gRPC latency buckets, and the round trip buckets above, are the same as etcd's."""
 
 
 class Histogram:
@@ -44,12 +45,15 @@ class Histogram:
 
 @define(eq=False)
 class GrpcMethod:
-    """The counts of one method. `kind` is the label `grpc_type`. Messages are counted only for streams."""
+    """The call statistics of one gRPC method.
+
+    `kind` is exported as the label `grpc_type`. `received` and `sent` count messages, and only for streaming methods.
+    """
 
     kind: str = "unary"
     started: int = 0
     handled: list[int] = field(factory=lambda: [0] * len(GRPC_CODES))
-    """By status."""
+    """The number of finished calls, indexed by gRPC status code."""
     received: int = 0
     sent: int = 0
     durations: Histogram = field(factory=lambda: Histogram(GRPC_BUCKETS_S))
@@ -60,7 +64,7 @@ def _describe(kind: str, meaning: str, label: str = "") -> dict[str, str]:
 
 
 def _zeros() -> defaultdict[str, int]:
-    """Make counters with one label: `metrics.client_requests_total["put"] += 1`."""
+    """Return the storage for a counter with one label, used as in `metrics.client_requests_total["put"] += 1`."""
     return defaultdict(int)
 
 
@@ -245,8 +249,8 @@ class Metrics:
     backup_duration_seconds: float = _gauge("How long it took to write that backup and read it back.")
     backup_missed: int = _gauge("1 if the last scheduled backup failed, or if the next one is late, else 0.")
     backup_failures_total: int = _counter("Scheduled backups that failed.")
-    # These two have no sample until there is a report. After a restart, a 0 would hide the earlier report from the
-    # alert, which takes the last sample that Prometheus has.
+    # These two gauges are not exported until a backup has been reported to this process. The alert uses the last sample
+    # that Prometheus has, so a 0 after a restart would hide the earlier report.
     backup_reported_at_seconds: int | None = _gauge(
         "When `snapshot save --expect-every` last reported a backup to this process, in Unix time.", default=None
     )
@@ -302,16 +306,16 @@ class Metrics:
     )
 
     grpc_methods: dict[str, GrpcMethod] = field(factory=dict)
-    """By path."""
+    """The call statistics of each gRPC method, keyed by its path (`/service/method`)."""
     etcd_release: str = ""
     has_etcd_names: bool = False
-    """True if the metrics that etcd has are exported under its names too."""
+    """True if the metrics that coord shares with etcd are also exported under etcd's names (`etcd_...`)."""
     collectors: list[Callable[[], None]] = field(factory=list)
-    """Called at each scrape. Each sets the gauges of its owner."""
+    """Callbacks that run at each scrape. Each one updates the gauges of the component that registered it."""
 
 
 Series = list[tuple[str, Any]]
-"""The labels, as text, and the value of each series of a family."""
+"""The time series of one metric family, each as a pair of its formatted labels and its value."""
 
 
 def render(metrics: Metrics, prefix: str = "coord_") -> str:
@@ -344,7 +348,7 @@ def _series(label: str, value: Any) -> Series:
 
 
 def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:
-    """Return the gauges whose labels differ from those of coord's own."""
+    """Return the help text and series of the gauges that need different labels when exported under etcd's names."""
     release = metrics.etcd_release
     local = _escape("".join(metrics.server_id))
     peers = [(f'Local="{local}",{remote}', one) for remote, one in _series("Remote", metrics.network_active_peers)]
@@ -357,7 +361,10 @@ def _with_labels_of_etcd(metrics: Metrics) -> dict[str, tuple[str, Series]]:
 
 
 def _grpc_series(metrics: Metrics) -> dict[str, Series]:
-    """Return the series of `GRPC_FAMILIES`. All zeros are about 2 000 series, so they come only with etcd's names."""
+    """Return the time series of each metric in `GRPC_FAMILIES`.
+
+    Most series that are still zero are omitted unless `has_etcd_names` is set, because there are about 2,000 of them.
+    """
     families: dict[str, Series] = {name: [] for name in GRPC_FAMILIES}
     started, handled, received, sent, durations = families.values()
     for path, method in metrics.grpc_methods.items():

@@ -1,4 +1,4 @@
-"""Where log lines go: a descriptor whose reader may be slow, stuck or gone."""
+"""Writes log lines to a file descriptor without blocking the node, even if the reader is slow, stuck or gone."""
 
 from __future__ import annotations
 
@@ -15,32 +15,37 @@ from coord.limits import STDERR_BACKLOG_BYTES_MAX
 from coord.observe.stalls import disk_wait
 
 _CHUNK_BYTES: Final = 4096
-"""A pipe that polls as writable takes this much at once (PIPE_BUF)."""
+"""A pipe that polls as writable accepts this many bytes without blocking (PIPE_BUF)."""
 _NO_WAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 _NEWLINE: Final = ord("\n")
 _FILE_WAIT_S: Final = 0.05
-"""How long the caller waits for a file. So on a working disk, a line is written before the answer that it records."""
+"""How long a log call waits for its write to a file to finish. On a healthy disk, a line is therefore in the file
+before the client gets the response that the line records."""
 
 
 class Output(Protocol):
-    """Takes whole lines, without their ends, and never waits."""
+    """A destination for log lines. It takes whole lines without a trailing newline, and never blocks."""
 
     dropped: int
-    """Lines lost since someone last set this to 0."""
+    """How many lines were dropped since the caller last reset this counter to 0."""
 
     @property
     def is_nearly_full(self) -> bool:
-        """True if so many lines wait that some will soon be dropped."""
+        """True if the backlog of unwritten lines is so large that new lines will soon be dropped."""
 
     def write(self, line: bytes | str) -> None:
         """Write a line, now or later, or count it as dropped."""
 
     def pump(self, timeout_s: float = 0.0) -> bool:
-        """Write what waits, as far as the reader takes it; True if nothing waits any more."""
+        """Write as much of the backlog as the reader accepts, and return True if the backlog is now empty."""
 
 
 class _FileWriter:
-    """Writes on a thread (S54). A file polls as writable while its disk stalls, and a terminal with room for a byte."""
+    """Writes to a file or terminal on a background thread, so that a blocked write cannot stall the node (S54).
+
+    Polling cannot rule out such a write: a file polls as writable even while its disk stalls, and so does a terminal
+    that has room for only one byte.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -51,7 +56,11 @@ class _FileWriter:
 
     @disk_wait()
     def write(self, backlog: bytearray, timeout_s: float) -> int:
-        """Like `os.write`. After a `BlockingIOError` the write goes on, and a later call returns its result."""
+        """Write `backlog` on the thread, and return the number of bytes written, like `os.write`.
+
+        Raises `BlockingIOError` on a timeout. The write then continues in the background, and a later call returns its
+        result instead of starting a new write.
+        """
         if not self._is_writing:
             self._is_writing = True
             self._chunks.put(backlog.copy())
@@ -74,7 +83,10 @@ class _FileWriter:
 
 
 def _write_at_once(descriptor: int, chunk: bytearray) -> int:
-    """Like `os.write`, but never wait where the kernel offers that. Others can fill a shared pipe after the poll."""
+    """Write like `os.write`, but with `RWF_NOWAIT` where the kernel supports it, so that the call cannot block.
+
+    Polling first is not enough, because other processes can fill a shared pipe between the poll and the write.
+    """
     if _NO_WAIT:
         try:
             return os.pwritev(descriptor, [chunk], -1, _NO_WAIT)
@@ -101,16 +113,17 @@ class DescriptorOutput:
         self._poll = select.poll()
         self._poll.register(descriptor, select.POLLOUT)
         self._is_within_line = False
-        """The last that was written was a part of a line."""
+        """True if the last write stopped in the middle of a line."""
         self._file: _FileWriter | None = None
-        # A node that gets no threads ends, and must still be able to say so.
+        # If no thread can be started, write directly instead. The node is going to exit in that case, but must still be
+        # able to log why.
         with suppress(OSError, RuntimeError):
             if stat.S_ISREG(os.fstat(descriptor).st_mode) or os.isatty(descriptor):
                 self._file = _FileWriter(descriptor)
 
     @property
     def is_nearly_full(self) -> bool:
-        """See `Output`."""
+        """True if the backlog of unwritten lines has reached more than half of its limit."""
         return len(self._backlog) > self._backlog_bytes_max // 2
 
     @property
@@ -127,16 +140,17 @@ class DescriptorOutput:
             self.dropped += 1
             return
         if self._is_within_line and not self._backlog:
-            # The rest of that line was lost.
+            # The rest of a partly written line was lost. Terminate that line, so that the new one is not appended to
+            # it.
             self._backlog += b"\n"
         self._backlog += data
         self._backlog += b"\n"
         self.pump()
 
     def pump(self, timeout_s: float = 0.0) -> bool:
-        """Write what waits, as far as the reader takes it; True if nothing waits any more.
+        """Write as much of the backlog as the reader accepts, and return True if the backlog is now empty.
 
-        The reader gets `timeout_s` for each chunk; more than 0 is for the end of the process.
+        This waits up to `timeout_s` for each chunk. A timeout above 0 is meant for the final flush at process exit.
         """
         while self._backlog:
             if not self._poll.poll(int(timeout_s * 1000)):
@@ -172,5 +186,5 @@ class MemoryOutput:
         self.lines.append(line.encode() if isinstance(line, str) else line)
 
     def pump(self, timeout_s: float = 0.0) -> bool:
-        """Nothing ever waits here."""
+        """Return True, because an in-memory output never has a backlog."""
         return True

@@ -13,7 +13,7 @@ _PROC: Final = Path("/proc/self")
 _START_FIELD: Final = 19
 _VIRTUAL_FIELD: Final = 20
 _RESIDENT_FIELD: Final = 21
-"""Positions in /proc/self/stat after the command's name."""
+"""This constant and the two above are indexes into the fields of /proc/self/stat that follow the command name."""
 
 PROCESS_FIGURES: Final = {
     "process_cpu_seconds_total": ("counter", "CPU time that the node has used."),
@@ -23,13 +23,13 @@ PROCESS_FIGURES: Final = {
     "process_virtual_memory_bytes": ("gauge", "Address space."),
     "process_start_time_seconds": ("gauge", "Time of the start, in Unix time."),
 }
-"""Type and meaning of each."""
+"""The Prometheus type and help text of each process metric."""
 
 
 def render_process() -> str:
-    """Return the text of CPU time, memory and descriptors; memory and descriptors only on Linux.
+    """Return the process metrics (CPU time, memory, file descriptors) in Prometheus' text format.
 
-    They are also left out if no descriptor is free to read `/proc`.
+    The figures that come from `/proc` exist only on Linux, and are omitted if no file descriptor is free to read them.
     """
     used = resource.getrusage(resource.RUSAGE_SELF)
     figures: dict[str, float] = {
@@ -37,8 +37,8 @@ def render_process() -> str:
         "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
     }
     with suppress(OSError):
-        # The command's name is in parentheses and may hold any character, so what counts comes after the last
-        # one.
+        # The command name is in parentheses and may contain any character, so the fields are parsed from after the last
+        # closing parenthesis.
         stat = _PROC.joinpath("stat").read_text().rpartition(")")[2].split()
         since_boot_s = time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
         age_s = since_boot_s - int(stat[_START_FIELD]) / os.sysconf("SC_CLK_TCK")

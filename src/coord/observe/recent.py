@@ -14,14 +14,18 @@ from coord.limits import RECENT_EVENTS_BYTES_MAX
 from coord.types import program_of
 
 _OVERHEAD_BYTES: Final = 160
-"""What Python needs to keep a line."""
+"""The estimated memory that Python needs for each stored line, in addition to the line's own bytes."""
 _SOURCES_MAX: Final = 64
-"""Of one event. Further sources count as one."""
+"""For each event type, lines are tracked separately for at most this many sources (see `source_of`). All further
+sources share one queue."""
 
 
 @define
 class ProcessLines:
-    """Lines of one process by their `seq`, in order. `cluster` is its id as lines have it, or empty."""
+    """The log lines of one process of a member, keyed and ordered by their sequence number `seq`.
+
+    `cluster` is the cluster id in the form that log lines use, or empty if it is unknown.
+    """
 
     boot: int
     cluster: str
@@ -30,26 +34,27 @@ class ProcessLines:
 
 @define
 class RecentEvents:
-    """Lines by their `seq`. When memory is full, the event that takes most of it loses its oldest line.
+    """A size-limited buffer of recent log lines, keyed by their sequence number `seq`.
 
-    So a flood of one event pushes out only itself, and the last election stays. Within an event, the same holds for
-    its sources, so that one program's deletes leave those of others.
+    When the buffer is full, the event type that uses the most memory loses a line. So a flood of one event evicts only
+    its own lines, and rare ones such as the last election are kept. Within that event type, the oldest line of the
+    source with the most lines is evicted, so that one program's many deletes do not evict those of other programs.
     """
 
     bytes_max: int = RECENT_EVENTS_BYTES_MAX
     dropped: int = 0
-    """How many lines had to go."""
+    """How many lines were evicted because the buffer was full."""
     lines: dict[int, bytes] = field(factory=dict)
     earlier: list[ProcessLines] = field(factory=list)
-    """What the member's earlier processes have saved, the oldest first."""
+    """The log lines that the member's earlier processes saved to disk, oldest process first."""
     _follower: Callable[[str, int, bytes], None] | None = None
     _seqs: defaultdict[str, dict[str, deque[int]]] = field(factory=lambda: defaultdict(dict))
     _bytes: Counter[str] = field(factory=Counter)
     _total_bytes: int = 0
 
     def add(self, event: str, seq: int, line: bytes, source: str = "") -> None:
-        """Keep a line. Its `seq` is above all earlier ones."""
-        # orjson returns its whole buffer, which can be many times as large as the line.
+        """Store a log line, evicting others if necessary. `seq` must be higher than that of all earlier lines."""
+        # Copy the line, because the bytes from orjson keep its whole buffer allocated, which can be many times larger.
         self.lines[seq] = line = bytes(memoryview(line))
         if self._follower is not None:
             self._follower(event, seq, line)
@@ -62,7 +67,7 @@ class RecentEvents:
             self._drop_oldest(max(self._bytes, key=self._bytes.__getitem__))
 
     def follow(self, follower: Callable[[str, int, bytes], None]) -> None:
-        """Give all lines to `follower`, as `add` has got them and will get them."""
+        """Call `follower(event, seq, line)` for every line already stored, and for every future line."""
         self._follower = follower
         for event, sources in self._seqs.items():
             for seq in merge(*sources.values()):
@@ -82,12 +87,19 @@ class RecentEvents:
 
 
 def event_of(line: Mapping[str, object]) -> str:
-    """Return the event that a line counts for. The end of a condition counts for the condition."""
+    """Return the name of the event that a log line belongs to.
+
+    For a `log.condition.ended` line, this is the name of the repeated event that the line summarizes.
+    """
     return str(line.get("condition", line.get("event")))
 
 
 def source_of(line: Mapping[str, object]) -> str:
-    """Return what tells the lines of one client's habit from the other lines of their event."""
+    """Return a key that groups the log lines caused by one program doing the same kind of thing, for fair eviction.
+
+    The key consists of the user, the program, the first segment of the key prefix, and whether the line names any locks
+    or services. It is empty for a line that names no client.
+    """
     if "client" not in line:
         return ""
     place = str(line.get("prefix", "")).partition("/")[0]
@@ -95,7 +107,10 @@ def source_of(line: Mapping[str, object]) -> str:
 
 
 def page(lines: dict[int, bytes], after_seq: int, bytes_max: int) -> tuple[list[bytes], bool]:
-    """Return the first lines after `after_seq`, at least one if there is any, and whether more follow."""
+    """Return up to `bytes_max` of the lines that follow `after_seq`, and whether there are more.
+
+    The first such line is returned even if it alone exceeds `bytes_max`.
+    """
     seqs = list(takewhile(after_seq.__lt__, reversed(lines)))
     found: list[bytes] = []
     while seqs:

@@ -10,9 +10,10 @@ from typing import Final
 from coord.helpers.redaction import redact
 
 _TRY_S_MAX: Final = 300
-"""One try of a waiting node takes a few election timeouts, which can be longer than `WatchdogSec`."""
+"""The timeout extension that a waiting node requests from systemd before each attempt to start. One attempt takes a few
+election timeouts, which can be longer than `WatchdogSec`."""
 _STATUS_CHARACTERS_MAX: Final = 1000
-"""systemd drops a message of over 4096 bytes."""
+"""Status texts are truncated to this length, because systemd drops a message of more than 4096 bytes."""
 
 
 class Notifier:
@@ -23,15 +24,17 @@ class Notifier:
 
     def __init__(self, address: str = "", watchdog_us: int = 0, *, is_service: bool = False) -> None:
         self.is_service = is_service or bool(address)
-        """True if this is the main process of a unit, of any `Type=`."""
+        """True if this is the main process of a systemd unit, whatever the unit's `Type=` is."""
         self.is_ready_while_waiting = True
         self.watchdog_interval_s: float | None = watchdog_us / 2_000_000 if watchdog_us else None
-        """How often `watchdog` has to be called, half of what systemd allows; None if it does not watch."""
+        """How often `watchdog` must be called, which is half of systemd's watchdog timeout. None if the watchdog is
+        off."""
         self._socket: socket.socket | None = None
         if address:
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             self._socket.setblocking(False)
-            # An abstract socket is written with an at sign, and named with a NUL.
+            # systemd writes the address of an abstract socket with a leading "@", but the socket API expects a leading
+            # NUL.
             self._address = "\0" + address[1:] if address.startswith("@") else address
 
     @staticmethod
@@ -44,7 +47,8 @@ class Notifier:
             watchdog_us = ""
         if not address.startswith(("/", "@")):
             address = ""
-        # A terminal or a CI runner can be a unit too, and all its children inherit these two.
+        # A terminal or a CI runner can be a systemd unit too, and all its children inherit `INVOCATION_ID` and
+        # `SYSTEMD_EXEC_PID`. So also check that the latter is this process's own pid.
         own = str(os.getpid())
         is_service = "INVOCATION_ID" in environ and environ.get("SYSTEMD_EXEC_PID", own) == own
         return Notifier(address, int(watchdog_us) if watchdog_us.isdigit() else 0, is_service=is_service)
@@ -54,9 +58,10 @@ class Notifier:
         self._send(f"READY=1\nSTATUS={_line(status)}")
 
     def waiting(self, why: str) -> None:
-        """Report that the node cannot serve before somebody else acts. Call it before each new try.
+        """Tell systemd that the node cannot serve until an operator or another node acts. Call this before each retry.
 
-        That counts as started. Else a script that starts one host after the other would never reach the second.
+        If `is_ready_while_waiting` is set, the service is reported as started. Otherwise a script that starts the hosts
+        one after another would block on the first host, and never start the second.
         """
         (self.ready if self.is_ready_while_waiting else self.status)(f"waiting: {why}")
         self.watchdog()
@@ -71,7 +76,7 @@ class Notifier:
         self._send("WATCHDOG=1")
 
     def extend_timeout(self, seconds: float) -> None:
-        """Ask for `seconds` more from now on, for the start, the stop or the watchdog."""
+        """Ask systemd to extend the current start, stop or watchdog timeout to `seconds` from now."""
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1_000_000)}")
 
     def stopping(self, status: str) -> None:

@@ -17,14 +17,14 @@ _SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
 _SAMPLES_KEPT: Final = 4
 _NOTED_S: Final = 0.001
 _disk_waits: Final[deque[tuple[float, float]]] = deque(maxlen=1024)
-"""When the latest calls under `disk_wait` began and ended."""
+"""The start and end times of the most recent `disk_wait` blocks on the main thread."""
 
 
 @contextmanager
 def disk_wait() -> Iterator[None]:
-    """Time a call in which the main loop may wait for a disk.
+    """Time a block in which the main loop may wait for a disk, so that a stall can be attributed to the disk.
 
-    The kernel's counters cannot replace this. In them, a frozen container sleeps just like a blocked write.
+    The kernel's counters cannot replace this, because they do not distinguish a frozen container from a blocked write.
     """
     began = time.monotonic()
     try:
@@ -36,12 +36,12 @@ def disk_wait() -> Iterator[None]:
 
 
 class Usage(NamedTuple):
-    """What the process has used up to the time `at`, all as totals."""
+    """The cumulative resource usage of the process at the monotonic time `at`."""
 
     at: float
     cpu_s: float
     runnable_s: float
-    """How long the main thread has waited for a processor. Only Linux says so."""
+    """How long the main thread was runnable but had to wait for a CPU. Only Linux reports this; elsewhere it is 0."""
     major_faults: int
 
 
@@ -57,22 +57,28 @@ def read_usage() -> Usage:
 
 @define
 class StallCauses:
-    """Compares the usage after a stall with a sample from before it. So a pass of the loop needs no system call."""
+    """Finds the cause of a main loop stall by comparing the resource usage after it with a periodic sample from before.
+
+    Because it works from samples, the loop does not need a system call in every iteration.
+    """
 
     usage: Callable[[], Usage] = read_usage
     _samples: deque[Usage] = field(factory=lambda: deque(maxlen=_SAMPLES_KEPT))
     _continued_at: float = float("-inf")
 
     def sample(self) -> None:
-        """Note the usage; to be called several times a second."""
+        """Take a sample of the resource usage. Call this several times a second."""
         self._samples.append(self.usage())
 
     def on_continued(self, *_: object) -> None:
-        """Handle SIGCONT. Without it, a process that is stopped during a sync would blame its disk."""
+        """Record that SIGCONT arrived, which means that the process had been stopped.
+
+        Without this, a process that was stopped in the middle of a sync would attribute the stall to its disk.
+        """
         self._continued_at = self.usage().at
 
     def explain(self, stall_s: float) -> dict[str, object]:
-        """Return the fields for a stall that has just ended."""
+        """Return the log fields that give the cause of a stall of `stall_s` seconds, which has just ended."""
         now = self.usage()
         began = now.at - stall_s
         before = next((one for one in reversed(self._samples) if one.at <= began), None)
