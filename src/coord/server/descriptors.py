@@ -1,7 +1,7 @@
-"""Decides how many file descriptors this process opens, and for what.
+"""Divides the process's file descriptor limit between clients, other members, and the node's own files.
 
-Each client connection takes one. If clients could take the last one, there would be none for the log's next file, or
-for links to other members.
+Each client connection takes one descriptor. If clients could take them all, there would be none left for the next file
+of the write-ahead log, or for links to other members.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ _BESIDES_CONNECTIONS: Final = DESCRIPTORS_OWN + PEER_LINKS_MAX + 2 * HANDSHAKES_
 
 @frozen
 class DescriptorShares:
-    """How many of each may be open at a time. The rest of `limit` is for files and for links to other members."""
+    """How many peer links, pending handshakes and client connections may be open at a time.
+
+    The rest of the file descriptor `limit` is kept for the node's files and its outgoing connections.
+    """
 
     limit: int
     peer_links: int
@@ -27,16 +30,16 @@ class DescriptorShares:
 
 
 def shares_of(limit: int, connections_max: int) -> DescriptorShares:
-    """Return how `limit` descriptors are shared out. If there are few, the node keeps half for itself."""
+    """Divide `limit` file descriptors between their uses. Under a low limit, the node keeps half for itself."""
     left = limit - min(DESCRIPTORS_OWN, limit // 2)
     peer_links = min(PEER_LINKS_MAX, left // 4)
     handshakes = min(HANDSHAKES_PENDING_MAX, (left - peer_links) // 8)
-    # Twice, because operators get up to as many connections beyond the limit.
+    # `handshakes` is subtracted twice, because up to that many operator connections are allowed on top of the limit.
     return DescriptorShares(limit, peer_links, handshakes, min(connections_max, left - peer_links - 2 * handshakes))
 
 
 def raise_descriptor_limit(connections_max: int) -> DescriptorShares:
-    """Raise this process's limit to what a node can use, as far as allowed, and share it out."""
+    """Raise the process's file descriptor limit as far as is useful and allowed, and return how it is divided."""
     usable = _BESIDES_CONNECTIONS + connections_max
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
@@ -45,6 +48,6 @@ def raise_descriptor_limit(connections_max: int) -> DescriptorShares:
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
     except (OSError, ValueError):
-        # The system allows fewer than this limit says. The node has to do with what there is.
+        # The system's real maximum is lower than the hard limit suggests. Keep the current limit.
         wanted = soft
     return shares_of(wanted, connections_max)

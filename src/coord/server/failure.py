@@ -1,4 +1,4 @@
-"""How a node that fails tells its log and systemd why, and whether another start can help."""
+"""Reports a node's fatal error to its log and to systemd, and decides whether a restart could help."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ from coord.observe.log import Log, is_journal, open_log
 from coord.observe.sdnotify import Notifier
 
 _PASSING: Final = (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.ENOMEM)
-"""A port or a disk becomes free, and a late network brings the address, while the settings stay as they are."""
+"""OS errors that can go away without a change of settings, so that a restart is worthwhile: a port or disk space can
+become free, and an address can appear once the network is up."""
 
 
 def report_failure(errors: Sequence[BaseException], log: Log, notifier: Notifier) -> int:
     """Report why the process ends, and return its exit status.
 
-    The unit does not restart after `EX_CONFIG`. Outside systemd each failure is 1, as scripts expect.
+    Under systemd, wrong settings give `EX_CONFIG`, after which the unit is not restarted. Every other failure gives 1,
+    as does any failure outside systemd, because scripts expect that.
     """
     for error in errors:
         log("node.process.failed", actor="node", error=error)
@@ -29,7 +31,10 @@ def report_failure(errors: Sequence[BaseException], log: Log, notifier: Notifier
 
 
 def refuse_service(why: str, environ: MutableMapping[str, str]) -> int:
-    """Report settings that could not be loaded, and return the exit status. Return 0 if systemd does not listen."""
+    """Report to systemd and its journal that the settings could not be loaded, and return the exit status.
+
+    If the process does not run under systemd, report nothing and return 0.
+    """
     with closing(Notifier.from_environ(environ)) as notifier:
         if not (notifier.is_service or is_journal(environ)):
             return 0

@@ -19,7 +19,7 @@ from coord.transport.listener import accept_all, listen, listen_unix
 
 @define(eq=False)
 class ListenSockets:
-    """Sockets bound to URLs: `bind`, then `accept`, and `close`."""
+    """A set of listening sockets, bound to URLs. Call `bind`, then `accept`, and finally `close`."""
 
     _sockets: list[tuple[Url, socket.socket]] = field(factory=list)
 
@@ -48,9 +48,9 @@ class ListenSockets:
         on_accept: Callable[[Url, socket.socket], None],
         on_pause: Callable[[Url, str, float], None],
     ) -> None:
-        """Pass every connection to `on_accept`, with the URL that it came by, in tasks of `nursery`.
+        """Start tasks in `nursery` that pass each accepted socket to `on_accept`, with the URL it arrived at.
 
-        `on_pause(url, why, seconds)` is called when no descriptors are left.
+        `on_pause(url, why, seconds)` is called when accepting has to pause because no file descriptors are left.
         """
         for url, sock in self._sockets:
             nursery.start_soon(accept_all, sock, partial(on_accept, url), partial(on_pause, url), name="accept")
@@ -66,7 +66,11 @@ class ListenSockets:
 
 
 def _listen(url: Url, host: str | None) -> list[socket.socket]:
-    """Listen at `host`. A wildcard leaves the other address family to a program that has the port there."""
+    """Return listening sockets for `url` at `host`, where None means all IPv4 and IPv6 addresses.
+
+    If another program has the port in one of the two address families, fall back to the family of the URL's own
+    address.
+    """
     if url.path:
         return [listen_unix(url.path)]
     try:
@@ -78,11 +82,12 @@ def _listen(url: Url, host: str | None) -> list[socket.socket]:
 
 
 def _hosts_to_bind(urls: Sequence[Url]) -> Iterator[tuple[Url, str | None]]:
-    """Yield each URL with the host for `listen`. A wildcard takes both address families, as in etcd."""
+    """Yield each URL with the host to bind. As in etcd, a wildcard address binds both IPv4 and IPv6 (None)."""
     for position, url in enumerate(urls):
         same_port = [other for other in urls if url.port and other.port == url.port]
         if not url.is_unspecified or any(not other.is_unspecified or other.is_tls != url.is_tls for other in same_port):
-            # Another URL may say what the other family serves on this port.
+            # Bind exactly this address. That also applies to a wildcard if another URL has the same port with a
+            # specific host or another scheme, because that URL may be meant for the other address family.
             yield url, url.host
         elif not any(other in same_port for other in urls[:position]):
             yield url, None

@@ -1,6 +1,7 @@
-"""Reads files for the event loop (S54).
+"""Reads files on other threads, so that a stalled disk cannot block the event loop (S54).
 
-Certificates and the CA lie beside the data. On a network file system, even a look at their times waits for the storage.
+Certificates and the CA are stored beside the data. On a network file system, even checking their modification times can
+block on the storage.
 """
 
 from __future__ import annotations
@@ -14,21 +15,22 @@ import trio
 from coord.observe.stalls import disk_wait
 
 _WAIT_S: Final = 0.05
-"""A disk that works answers sooner. A stall costs the loop this much, once."""
+"""How long the event loop waits for a file read on a thread. A healthy disk answers sooner. A stalled disk blocks the
+loop for this long only once, because no new read starts until that one has finished."""
 
 T = TypeVar("T")
 
 
 async def off_loop(read: Callable[[], T]) -> T:
-    """Return what `read` returns on another thread."""
+    """Call `read` on another thread, and return its result."""
     try:
         return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
     except RuntimeError:
-        return read()  # a shortage of threads must not end the node
+        return read()  # No thread could be started, which must not end the node.
 
 
 class Latest(Generic[T]):
-    """The result of `read` for a caller that cannot await it: a new one, or the last one while the disk stalls."""
+    """Gives a caller that cannot await the result of a blocking `read`, or the last result if the disk stalls."""
 
     def __init__(self, read: Callable[[], T], first: T) -> None:
         self._read = read
@@ -38,18 +40,21 @@ class Latest(Generic[T]):
 
     @disk_wait()
     def get(self) -> T:
-        """Read again, unless the last read still waits."""
+        """Read again on a thread, wait briefly, and return the newest result that is available.
+
+        If the previous read is still blocked, return the old result at once.
+        """
         if self._thread is None or not self._thread.is_alive():
             self._thread = threading.Thread(target=self.update, name="coord-read", daemon=True)
             try:
                 self._thread.start()
             except RuntimeError:
-                self.update()  # as in `off_loop`
+                self.update()  # No thread could be started, so read on this one.
             else:
                 self._thread.join(_WAIT_S)
         return self._value
 
     def update(self) -> None:
-        """Read again on this thread, however long that takes."""
+        """Refresh the value by calling `read` on the current thread, however long that blocks."""
         with self._reading:
             self._value = self._read()

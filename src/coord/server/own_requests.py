@@ -1,4 +1,4 @@
-"""Requests that the node's process makes to its own node."""
+"""Lets code in the server process send requests to its own node, without a network connection."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _Reply = tuple[int, Any, ApiError | None]
 
 
 class NoConnection:
-    """The `Output` of a node that is its own client."""
+    """A stub `Output` for requests that the process sends to its own node, which have no connection to write to."""
 
     def flush(self) -> None:
-        """Send nothing."""
+        """Do nothing, because there is no connection to flush."""
 
     def is_slow(self) -> bool:
-        """Return False."""
+        """Return False, because there is no send buffer that could fill up."""
         return False
 
     def fail(self, error: Exception) -> None:
@@ -31,12 +31,12 @@ class NoConnection:
 
 
 async def ask_own_node(node: NodePort, metrics: Metrics, code: int, *arguments: Any) -> ApiError | None:
-    """Make one request with all permissions. Return its error, if it has one."""
+    """Send one request to the local node with all permissions, and return its error, or None on success."""
     return (await reply_of_own_node(node, metrics, code, *arguments))[2]
 
 
 async def reply_of_own_node(node: NodePort, metrics: Metrics, code: int, *arguments: Any) -> _Reply:
-    """Make one request with all permissions. Return its revision, its result and its error."""
+    """Send one request to the local node with all permissions, and return (revision, result, error)."""
     outcomes: list[_Reply] = []
     is_done = trio.Event()
 

@@ -1,6 +1,7 @@
-"""Gives the user `root` a new password, on request of anybody with write access to the data directory.
+"""Resets the password of the user `root`, for anybody who has write access to the data directory.
 
-`coord auth reset-root` leaves a hash there. The node writes it to the log, and removes the file.
+`coord auth reset-root` leaves a file with the new password's hash there. The node commits the change through Raft, and
+removes the file.
 """
 
 from __future__ import annotations
@@ -24,20 +25,23 @@ from coord.server.own_requests import NoConnection
 
 _CHARACTERS_MAX: Final = 1_000
 _POLL_S: Final = 1.0
-"""An operator waits for the file to be noticed."""
+"""How often the node checks for the reset file. The interval is short, because an operator is waiting for the
+result."""
 _TIMEOUT_S: Final = 10.0
-"""Twice a request's default. It ends only the wait, and not the write."""
+"""How long to wait for the password change, which is twice the default request timeout. The write may still be applied
+after the wait has timed out."""
 
 
 async def poll_reset_file(data_dir: str, worker: Worker, node: NodePort, metrics: Metrics, log: Log) -> None:
-    """Poll for the file until cancelled."""
+    """Poll for the file that `coord auth reset-root` leaves, and apply the new password, until cancelled."""
     path = Path(data_dir, RESET_FILE)
     why = ""
     while True:
         await trio.sleep(_POLL_S)
         if hashed := await run_on_worker(worker, partial(_read, path)):
             why_before, why = why, await _set_password(hashed, node, metrics)
-            # No condition of the log: that would hide a second reset.
+            # Suppress repeated failures here, instead of using the log's mechanism for repeated events, which would
+            # also hide a second successful reset.
             if not why or why != why_before:
                 log("node.root.reset", reason=why)
             if not why:
@@ -53,7 +57,10 @@ def _read(path: Path) -> str:
 
 
 async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
-    """Let root in with this hash, whatever was before. Return why that failed, or an empty string."""
+    """Set root's password hash, creating the user and granting it the root role if necessary.
+
+    Return why that failed, or an empty string on success.
+    """
     refusals: dict[Op, str] = {}
     is_done = trio.Event()
 
@@ -63,7 +70,7 @@ async def _set_password(hashed: str, node: NodePort, metrics: Metrics) -> str:
             is_done.set()
 
     requester = Requester(node, metrics, NoConnection(), login=SYSTEM)
-    # The first one fails if there is a root, which is the usual case.
+    # `USER_ADD` fails if the user root already exists. That is the usual case, and the error is ignored.
     for op, second in ((Op.USER_ADD, hashed), (Op.USER_PASSWORD, hashed), (Op.USER_GRANT, ROOT)):
         requester.request(int(op), [ROOT, second], partial(on_reply, op))
     requester.send_writes()

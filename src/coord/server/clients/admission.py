@@ -1,4 +1,4 @@
-"""Decides who gets the last connections of the client port (S47)."""
+"""Decides which clients are admitted when the client port is close to its connection limit (S47)."""
 
 from __future__ import annotations
 
@@ -12,24 +12,31 @@ from coord.limits import CONNECTIONS_HELD_PER_FREE, OPERATOR_CONNECTION_S_MIN
 from coord.transport.link import Link
 
 _COMMAND: Final = "coord["
-"""How the name of the `coord` command begins. Anybody may claim it: this guards against leaks, not against attacks."""
+"""The prefix of the client name that the `coord` command sends. Any client can claim it, so the connections reserved
+for operators are protected against connection leaks, but not against attackers."""
 
 
 def is_operator(name: str) -> bool:
-    """Return whether a client with this name may use the reserve."""
+    """Return whether a client with this name is the `coord` command, which may use the reserved connections."""
     return name.startswith(_COMMAND)
 
 
 @define
 class FairLimit:
-    """Counts connections by address. The more an address holds, the more it must leave free for the others."""
+    """A connection limit that is shared fairly between client addresses.
+
+    The more connections an address holds, the more it must leave free for other addresses.
+    """
 
     limit: int
     count: int = 0
     _held: Counter[str] = field(factory=Counter)
 
     def admits(self, address: str) -> bool:
-        """Return whether an address may have one more. The last is for an address that has none."""
+        """Return whether `address` may open one more connection.
+
+        The very last free slot goes only to an address that has no connection yet.
+        """
         return self._held[address] <= CONNECTIONS_HELD_PER_FREE * (self.limit - self.count - 1)
 
     def add(self, address: str) -> None:
@@ -47,14 +54,21 @@ class FairLimit:
 
 @define
 class OperatorReserve:
-    """A few connections beyond the limit. A new one replaces the oldest, so that a leak cannot use them up too."""
+    """A few extra connections beyond the limit, reserved for operators.
+
+    When all are in use, a new connection replaces the oldest, so that a connection leak cannot exhaust the reserve too.
+    """
 
     limit: int
     on_replaced: Callable[[Link], None]
     _opened_at: dict[Link, float] = field(factory=dict)
 
     def add(self, link: Link, now: float) -> bool:
-        """Take a link if there is a place. A young one stays, or clients that dial again would never get an answer."""
+        """Give `link` a reserved slot, evicting the oldest link if necessary. Return False if none is available.
+
+        A link younger than `OPERATOR_CONNECTION_S_MIN` is never evicted. Otherwise clients that reconnect would keep
+        evicting each other before any of them got a response.
+        """
         if len(self._opened_at) >= self.limit:
             oldest, opened_at = next(iter(self._opened_at.items()))
             if now - opened_at < OPERATOR_CONNECTION_S_MIN:
@@ -65,5 +79,5 @@ class OperatorReserve:
         return True
 
     def remove(self, link: Link) -> None:
-        """Free the place of a link, if it still has one."""
+        """Release the reserved slot of `link`, unless it has been evicted already."""
         self._opened_at.pop(link, None)

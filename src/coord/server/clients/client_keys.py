@@ -1,4 +1,7 @@
-"""Refuses clients whose certificates have no registered key, and ends their connections (S52)."""
+"""Refuses clients whose certificate's public key is not registered in the cluster (S52).
+
+It also closes the open connections of a client whose key stops being registered.
+"""
 
 from __future__ import annotations
 
@@ -20,25 +23,34 @@ from coord.transport.link import Link
 from coord.types import host_of
 
 _CATCH_UP_S: Final = 1.0
-"""Less than a client waits for a connection."""
+"""How long a handshake waits for this member to catch up with the leader. It is shorter than a client's connect
+timeout."""
 _ENDED: Final = "the key of this certificate is not registered any more"
 
 
 @define(eq=False)
 class ClientKeys:
-    """Only a node with a host's key has one. It checks each handshake on the ports for clients and for metrics."""
+    """Checks the public key of the client certificate in each handshake on the client and metrics ports.
+
+    Only a node that has a host key of its own, as after `coord init` or `coord join`, uses this.
+    """
 
     node: Node
     listener: ClientListener
     _seen_at: OrderedDict[tuple[str, bytes, str], float] = field(factory=OrderedDict)
-    """By name, key and address: when an unregistered certificate was last let in."""
+    """When a certificate with an unregistered key was last admitted, by (common name, key, address). This is recorded
+    while the cluster does not require registered keys."""
 
     async def check(self, name: str, key: bytes, peer: str) -> None:
-        """Raise `RefusedError` unless a certificate counts. "No" is final, so it needs a ReadIndex round."""
+        """Raise `RefusedError` unless the cluster accepts the certificate with this common name and key.
+
+        Clients treat a refusal as final, so before refusing, the node catches up with the leader through ReadIndex.
+        """
         node = self.node
         if key == node.options.key:
             return
-        # A member that has just started may have missed a removal. Without a quorum, it goes by what it knows.
+        # A member that has just started may not yet know that a key was removed, so it first tries to catch up. Without
+        # a quorum, it falls back on its local state.
         is_sure = node.readiness.has_caught_up and node.machine.accepts_key(name, key)
         is_current = is_sure or await self._catch_up()
         is_accepted = node.machine.accepts_key(name, key)
@@ -66,7 +78,7 @@ class ClientKeys:
                 self._seen_at.popitem(last=False)
 
     def status(self, request: Request) -> None:
-        """Handle `key-status`."""
+        """Answer a `key-status` request, which lists the recent clients whose keys are not registered."""
         node = self.node
         connected = {(link.common_name, link.key, host_of(link.peer)) for link in self.listener.links()}
         for who in connected:
@@ -80,7 +92,10 @@ class ClientKeys:
         node.reader.responder.answer(request, [node.machine.requires_keys, node.options.key, unregistered])
 
     async def run(self) -> None:
-        """Close connections when their keys end, until cancelled. Their logins have ended in apply."""
+        """Close connections whose keys are no longer accepted, until cancelled.
+
+        Their logins have already been invalidated, when the removal of the key was applied.
+        """
         machine = self.node.machine
         changed = trio.lowlevel.ParkingLot()
         known: object = None

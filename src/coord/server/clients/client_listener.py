@@ -1,4 +1,7 @@
-"""The client port: accepts connections of all three protocols, and serves each in an isolated task."""
+"""The client port, which accepts coord's native protocol, etcd's gRPC, and etcd's JSON API.
+
+Each connection is served in its own task, so that an error ends only that connection.
+"""
 
 from __future__ import annotations
 
@@ -55,19 +58,20 @@ SHUTDOWN_GRACE_S: Final = 0.2
 """How long clients have to go elsewhere, after the node has announced its shutdown."""
 
 _GRPC_OVERHEAD_BYTES: Final = 512 * 1024
-"""How much larger than its request a message of an etcd client may be. The value is etcd's."""
+"""A gRPC message from an etcd client may exceed the request size limit by this much. etcd allows the same overhead."""
 _FULL: Final = b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 _DISCONNECT_BATCH: Final = 50
-"""They come back at once, and a handshake with a certificate costs a millisecond or more."""
+"""When many connections must be closed, they are closed in batches of this size. The clients reconnect immediately, and
+each handshake with a certificate costs a millisecond or more."""
 _TOO_MANY: Final = "too many connections"
 
 
 @define(eq=False)
 class ClientListener:
-    """Serves clients: `listen`, then `serve` until `stop_accepting` and `close`.
+    """Accepts and serves client connections. Call `listen`, then `serve`, and finally `stop_accepting` and `close`.
 
-    `hosts` are the names, besides those in the URLs, by which clients may call this node. `origins` are the web origins
-    that may connect.
+    `hosts` are the host names, besides those in the URLs, by which clients may address this node. `origins` are the web
+    origins that may connect.
     """
 
     node: NodePort
@@ -77,23 +81,25 @@ class ClientListener:
     origins: Iterable[str] = ()
     connections_max: int = CONNECTIONS_MAX
     handshakes_max: int = HANDSHAKES_PENDING_MAX
-    """These do not count as connections, so health checks are answered even if all connections are taken."""
+    """The limit on connections that are still in their handshake. They do not count towards `connections_max`, so
+    health checks are answered even when all connection slots are taken."""
     tls: Callable[[], ssl.SSLContext] | None = None
-    """Returns the context for the next connection with TLS. At `http://` URLs, plain ones are accepted too."""
+    """Returns the SSL context for the next TLS connection. `http://` URLs accept plain connections as well as TLS."""
     certified_hosts: Callable[[], Iterable[str]] = tuple
-    """Returns the names in the node's certificate. Clients may call it by these too."""
+    """Returns the host names in the node's certificate. Clients may address the node by these names too."""
     requires_certificate: bool = False
     """True if clients need a certificate at `https://` URLs."""
     is_login_enough: bool = False
-    """True if they need none while authentication is enabled."""
+    """True if clients need no certificate while authentication is enabled, even if `requires_certificate` is set."""
     handlers: Mapping[str, Handler] = field(factory=dict)
     has_certificate_users: bool = False
-    """True if the common name in a certificate is that of a user."""
+    """True if a client is logged in as the user whose name is the common name in its certificate."""
     allowed_hosts: Iterable[str] = ()
-    """The hosts whose certificates are allowed; if empty, all."""
+    """The host names for which client certificates are accepted. If this is empty, all are."""
     check_key: CheckKey | None = None
     own_key: bytes = b""
-    """That of this host. It never ends here."""
+    """The public key fingerprint of this host's own certificate. A client that presents it stays accepted by this node,
+    even if the cluster no longer has the key registered."""
     ui: str = "on"
     """The value of `--ui`."""
     connected: ConnectedClients = field(kw_only=True)
@@ -152,7 +158,10 @@ class ClientListener:
             self._listeners.close()
 
     async def serve_link(self, link: Link, client_hello: ClientHello | None = None) -> None:
-        """Serve one client until its link ends, then close the link. Pass its hello if that is read already."""
+        """Serve one client until its link ends, and then close the link.
+
+        Pass `client_hello` if the client's hello message has already been read from the link.
+        """
         self._links += 1
         link.budget = self.budget  # type: ignore[misc]  # `Link` has no slots, its subclasses do
         try:
@@ -172,19 +181,23 @@ class ClientListener:
             connection.leave(reason)
 
     async def leave(self, reason: str, stop: Callable[[], Awaitable[None]]) -> None:
-        """Send every client elsewhere, `stop` the node, and close every connection after its last answer."""
+        """Shut down gracefully: tell all clients to use another node, call `stop`, and close the connections.
+
+        Each connection is closed only after its last response has been sent.
+        """
         self.stop_accepting()
         self.announce(reason)
         announced_at = trio.current_time()
         await stop()
         if self._connections:
-            # What a client sends before it has read the notice still gets a clear refusal. If it were cut off, the
-            # outcome would be unknown.
+            # Keep the connections open for the grace period, so that a request which a client sent before it read the
+            # shutdown notice gets an explicit refusal. If the connection were just closed, the client could not know
+            # its outcome.
             await trio.sleep_until(announced_at + SHUTDOWN_GRACE_S)
         await self.close(reason)
 
     async def disconnect(self, is_affected: Callable[[Link], bool], reason: str) -> None:
-        """Close connections, some at a time, after their clients were told to go elsewhere."""
+        """Close the connections that `is_affected` selects, in batches, after telling their clients to reconnect."""
         chosen = [connection for connection in self._connections if is_affected(connection.link)]
         for start in range(0, len(chosen), _DISCONNECT_BATCH):
             some = chosen[start : start + _DISCONNECT_BATCH]
@@ -197,7 +210,7 @@ class ClientListener:
                 connection.link.close(CLOSE_RESTART, reason)
 
     async def close(self, reason: str) -> None:
-        """Close every connection after what was sent on it, and wait a short time until all are gone."""
+        """Flush and close every connection, and wait a short time for all of them to finish closing."""
         self._closing = True
         self.stop_accepting()
         for connection in tuple(self._connections):
@@ -207,10 +220,10 @@ class ClientListener:
             while self._links:
                 await self._link_gone.park()
 
-    # ---- inside
+    # ---- internals
 
     def _router(self, is_tls: bool) -> Router:
-        """Return the router for `https://` URLs, which allow only TLS, or that for `http://` URLs."""
+        """Return the router for the `https://` URLs, which allow only TLS, or else for the `http://` URLs."""
         pages = Pages(self.node, self.metrics, self.log)
         ui = Ui(self.ui)
         urls = [url.host for url in self._listeners.urls]
@@ -222,7 +235,8 @@ class ClientListener:
             max_message_bytes=frame_bytes_max(self.node.max_request_bytes),
             on_refused=self._on_refused,
             on_answered=self._on_answered,
-            # Only the hello of a native client says whether it is an operator.
+            # Do not refuse a native client yet if the port is full. It may be an operator, who gets a reserved slot,
+            # and only its hello message shows that.
             why_full=lambda peer, is_native: "" if is_native else self._why_full(host_of(peer)),
             tls=self.tls,
             certified_hosts=self.certified_hosts,
@@ -292,7 +306,10 @@ class ClientListener:
                 self._operators.remove(link)
 
     async def _admit_operator(self, link: Link, why_full: str) -> ClientHello | None:
-        """S47: return the hello of an operator, who gets a reserved place. Refuse anybody else, and return None."""
+        """Read the hello of a client that connects while the port is full, and admit it if it is an operator (S47).
+
+        Return the hello if the client got a reserved slot. Otherwise refuse the connection, and return None.
+        """
         link.budget = self.budget  # type: ignore[misc]  # as in `serve_link`
         async with AsyncExitStack() as refusal:
             refusal.push_async_callback(link.aclose, CLOSE_TRY_LATER, why_full)
@@ -315,14 +332,18 @@ class ClientListener:
         link.close(CLOSE_TRY_LATER, reason)
 
     async def _isolate(self, link: Link, client_hello: ClientHello | None) -> None:
-        """Serve one connection. An error in any of its tasks ends it alone, unless log or store has failed (law 7)."""
+        """Serve one connection, and contain any error in its tasks so that only this connection is closed.
+
+        The exception is a `NodeError`, such as a failure of the log or the store, which is raised to end the process
+        (law 7).
+        """
         try:
             await self._serve_connection(link, client_hello)
         except* NodeError:
-            link.abort()  # closing would wait for the client
+            link.abort()  # A graceful close would wait for the client.
             raise
         except* OSError as group:
-            # The kernel was short of something, such as memory to poll this socket.
+            # The kernel ran out of a resource, such as the memory to poll this socket.
             error = group.exceptions[0]
             self._on_refused(link.peer, 503, getattr(error, "strerror", None) or str(error))
             link.close(CLOSE_TRY_LATER, _TOO_MANY)
@@ -358,11 +379,11 @@ class ClientListener:
             self.log("client.connection.closed", peer=link.peer, connections=len(self._connections), reason=reason)
 
     def _new_connection(self, link: Link) -> Connection | EtcdConnection:
-        """Return what serves the link, by the protocol that is spoken on it."""
+        """Return the connection object that serves `link`, chosen by the protocol that the client speaks."""
         node = self.node
         metrics = self.metrics
         message_bytes_max = node.max_request_bytes + _GRPC_OVERHEAD_BYTES
-        # The name in a certificate is that of a user, unless a password or a token comes.
+        # The common name in the certificate is the default user of the connection. A password or a token overrides it.
         name, key = (link.common_name, link.key) if self.has_certificate_users else ("", b"")
         login = Login(name, address=host_of(link.peer), key=b"" if key == self.own_key else key)
         if isinstance(link, JsonLink):
@@ -390,7 +411,7 @@ class ClientListener:
         self.log("client.connection.refused", peer=peer, status=status, reason=reason)
 
     def _who(self, peer: str) -> dict[str, str | None]:
-        """Return the fields of an event that name the client at this address."""
+        """Return the log fields `client`, `user` and `peer` for the connection from the address `peer`."""
         connection = self._by_peer.get(peer)
         if connection is None:
             return {"client": None, "user": None, "peer": peer}

@@ -1,6 +1,7 @@
-"""Serves a client that speaks coord.v1: its messages go to the node, and the node's answers come back as frames.
+"""Serves one client of the native protocol, coord.v1: passes its requests to the node, and sends the replies.
 
-The poller reads the socket. A request costs no task here, no step of one, no cancel scope and no log line.
+This is the hot path. The shared poller reads the socket, so a request needs no Trio task, task switch or cancel scope
+here, and no log line.
 """
 
 from __future__ import annotations
@@ -37,17 +38,19 @@ from coord.transport.intake import LARGE_MESSAGE_BYTES, Steps, read_in_turns
 from coord.transport.link import CLOSE_POLICY, Link, LinkClosed
 
 FRAME_SPLIT_BYTES: Final = MIB
-"""Replies that are larger together leave in several frames, so that a client can begin with the first."""
+"""Replies whose total size exceeds this are split over several frames, so that the client can start processing the
+first ones early."""
 
 _IS_ERROR: Final = 0x84
 _REQUESTS_AT_ONCE: Final = 16
 _RECEIVING_INTERVAL_S: Final = 0.2
 _RECEIVING_GAP_S: Final = 1.0
-"""Bytes that come so long after a notice was due begin another transfer."""
+"""If data arrives this long after the next "still receiving" notice was due, it is treated as the start of a new
+transfer, and no notice is sent yet."""
 
 
 class Connection(ClientSink):
-    """Serves one link until it ends."""
+    """Serves one client connection of coord's native protocol until it ends."""
 
     protocol = "coord"
 
@@ -61,14 +64,16 @@ class Connection(ClientSink):
         self.peer = link.peer
         self._heads = heads
         self._log = log
-        # What leaves at the next flush: runs of replies and of notifications, in order. A progress answer must come
-        # after the events that it covers (S30), and a watch's first event after the reply that creates it.
+        # The output for the next flush, as alternating batches of replies and notifications. Their order must be kept:
+        # a progress response must follow the events that it covers (S30), and a watch's first event must follow the
+        # reply that creates the watch.
         self._runs: list[tuple[bool, list[bytes], int]] = []
         self._parts: list[bytes] = []
         self._bytes = 0
         self._is_notifying = False
         self._waits: dict[int, PutWait] = {}
-        """For the open puts that queue a contender."""
+        """The pending puts that enqueue a lock contender, by request id, each with the arguments of the lock wait that
+        starts when the put succeeds."""
         self._notice_due = float("-inf")
 
     async def serve(self) -> LinkClosed:
@@ -86,7 +91,7 @@ class Connection(ClientSink):
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has not read."""
+        """How many bytes are buffered for this client, because it has not read them yet."""
         return self.link.buffered_bytes
 
     def logins(self) -> Iterable[Login]:
@@ -117,7 +122,7 @@ class Connection(ClientSink):
             message = decode_message(data, self._check_login)
             if size_bytes > SHORT_MESSAGE_BYTES:
                 if self.link.on_partial is not None:
-                    self._tell_receiving()  # TLS hands over some kilobytes at once, so no part was seen
+                    self._tell_receiving()  # With TLS, a small message can arrive in one piece, unseen by `on_partial`.
                 yield None
             if type(message) is Writes:
                 is_taken = self.submit_writes(message.client, message.low, message.ids, message.body, message.decoded)
@@ -138,9 +143,11 @@ class Connection(ClientSink):
 
     def _note_waits(self, waits: Mapping[int, PutWait]) -> None:
         for request_id, wait in waits.items():
-            if request_id in self.open:  # the node may have refused it already
+            if request_id in self.open:  # The node may have refused the put already.
                 key, kind, permits, _ = self._waits[request_id] = wait
-                # S25: among other keys, only a note tells this contender from one of etcd, which waits for them.
+                # Record the kind of lock if the key alone would be misleading (S25). That includes a lock with
+                # unrelated keys under its prefix: an etcd client would wait for those keys too, but a native contender
+                # does not.
                 if needs_note(key, kind, permits) or (not kind and self.node.has_other_keys(prefix_of(key))):
                     self.node.note_lock(self, request_id, permits, kind == LockKind.ELECTION)
 
@@ -162,7 +169,10 @@ class Connection(ClientSink):
             self.flush()
 
     def handle_hello(self, hello: ClientHello) -> None:
-        """Note the name of the client. Close the link if it expects another cluster."""
+        """Record the client's name, and subscribe it to the notices that its protocol version supports.
+
+        If the client expects a different cluster id, close the link instead.
+        """
         self.program = hello.name[:PROGRAM_NAME_CHARACTERS_MAX]
         if hello.cluster and hello.cluster != self.node.cluster_id:
             text = "etcdserver: cluster ID mismatch"
@@ -175,23 +185,27 @@ class Connection(ClientSink):
                 self.link.on_partial = self._tell_receiving  # type: ignore[misc]  # only subclasses have slots
 
     def _tell_receiving(self) -> None:
-        """S45: kernels and proxies take megabytes at once, so only the node knows that a large write makes progress."""
+        """Tell the client periodically that its large message is still arriving, so that it does not time out (S45).
+
+        The client cannot see that progress itself, because kernels and proxies buffer megabytes at once.
+        """
         now = trio.current_time()
         if now >= self._notice_due:
-            # A transfer that is over at once gets no notice. Else each retry on a LAN would renew its timeout.
+            # Send no notice for the first data of a transfer, so that a quick transfer gets none at all. Otherwise, on
+            # a fast network, each retry of a request would extend its timeout.
             if now < self._notice_due + _RECEIVING_GAP_S:
                 self.link.send(receiving_notice(self.open))
             self._notice_due = now + _RECEIVING_INTERVAL_S
 
     def refuse(self, ids: Iterable[int], error: ApiError) -> None:
-        """Log requests that are invalid, and answer them."""
+        """Log that these requests are invalid, and answer each of them with `error`."""
         self._log("client.message.refused", peer=self.link.peer, error=str(error))
         super().refuse(ids, error)
 
-    # ---- to the client: the node's Sink
+    # ---- to the client: the `Sink` interface that the node calls
 
     def reply(self, reply: bytes) -> None:
-        """Buffer a reply, and close its request."""
+        """Buffer a reply for the next flush, and mark its request as no longer pending."""
         if self.is_gone or (self._waits and self._begins_wait(reply)):
             return
         if self._is_notifying:
@@ -208,7 +222,10 @@ class Connection(ClientSink):
             self.metrics.client_errors_total[decode_trusted(reply)[3][0]] += 1
 
     def _begins_wait(self, reply: bytes) -> bool:
-        """Return True if this answers a put that has queued a contender. The node then answers its wait instead."""
+        """Start a lock wait if `reply` confirms a put that enqueued a lock contender, and return whether it did.
+
+        The put's reply is then not sent. The client gets the reply of the lock wait instead.
+        """
         wait = self._waits.pop(reply_id(reply), None)
         if wait is None or reply[0] == _IS_ERROR:
             return False
@@ -227,7 +244,7 @@ class Connection(ClientSink):
         self._bytes += len(notification)
 
     def _switch_kind(self) -> None:
-        """Switch from replies to notifications, or back."""
+        """Finish the current batch of output, and switch from buffering replies to notifications, or back."""
         if self._parts:
             self._runs.append((self._is_notifying, self._parts, self._bytes))
             self._parts = []

@@ -1,4 +1,8 @@
-"""Answers `coord join`: anybody gets the CA's certificate. The first host with a valid token becomes a learner."""
+"""The HTTP endpoint for `coord join`.
+
+Anybody can fetch the CA's certificate from it. The first host that presents a valid join token is added as a learner,
+and gets the CA's key.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,11 @@ _ANOTHER: Final = "'coord invite' on a member makes another"
 
 @define
 class AttemptLimit:
-    """A leaky bucket for each address. An attempt counts before it is judged, so parallel ones gain nothing."""
+    """Rate-limits join attempts, with one leaky bucket for each address.
+
+    An attempt is counted before its token is checked, so sending many attempts in parallel does not get around the
+    limit.
+    """
 
     _empty_at: OrderedDict[str, float] = field(factory=OrderedDict)
 
@@ -54,14 +62,17 @@ class AttemptLimit:
         return True
 
     def refund(self, address: str) -> None:
-        """Take back an attempt whose token was right, or was not judged."""
+        """Stop counting an attempt against the limit, because its token was valid or could not be checked."""
         if address in self._empty_at:
             self._empty_at[address] -= JOIN_FAILURE_PAUSE_S
 
 
 @define(eq=False)
 class JoinService:
-    """Serves `JOIN_PATH`. The router logs each refusal, so no text here repeats a token."""
+    """Serves the requests of `coord join` at `JOIN_PATH`.
+
+    The router logs the text of each refusal, so no error message here may include a token.
+    """
 
     config: ServeConfig
     node: Node
@@ -88,7 +99,7 @@ class JoinService:
         raise RefusedError(503, "the cluster does not answer")
 
     def _timers_ms(self) -> dict[str, int]:
-        """Return the timers that the operator has set, for the new host to take."""
+        """Return the Raft timing settings that the operator set explicitly, so that the new host can adopt them."""
         timers_ms = {
             "heartbeat-interval": self.config.heartbeat_interval_ms,
             "election-timeout": self.config.election_timeout_ms,
@@ -107,7 +118,8 @@ class JoinService:
             token = None
         if token is None or len(host_key) not in (0, FINGERPRINT_BYTES):
             raise RefusedError(400, "this is no request of 'coord join'")
-        # After a linearizable read, this member knows of each token that was made, used or revoked before.
+        # Do a linearizable read first, so that this member knows about every token that has been created, used or
+        # revoked so far.
         if error := await ask_own_node(node.service, self.metrics, Method.MEMBER_LIST, True):
             self._attempts.refund(host_of(peer))
             raise RefusedError(503, error.text)
@@ -116,21 +128,28 @@ class JoinService:
         self._attempts.refund(host_of(peer))
         self._check_free(token, name, url)
         await self._dial(url)
-        await _read(self.config.ca_files[1])  # or the token would be spent in vain
-        # A user is added once, so the log decides a race. Its hash tells the winner's second try from another host.
+        # Check that the CA's key is readable before claiming the token, so that the token is not used up in vain.
+        await _read(self.config.ca_files[1])
+        # Claim the token by adding a user that is named after it. A user can be added only once, so the Raft log
+        # decides between racing hosts. The user's password hash is the `claim`, which distinguishes a retry by the
+        # winner from another host.
         error = await ask_own_node(node.service, self.metrics, Op.USER_ADD, token.record(node.cluster_id), claim)
         if not self._is_claimed(token, claim):
             raise RefusedError(503, "the token's use was not recorded" if error is None else error.text)
         if host_key and REGISTERED_KEYS.is_on(node.machine.version):
             await self._add_learner(token, url, host_key)
         node.log("cluster.token.used", name=name, url=str(url), peer=peer)
-        # The key is read only now: from the addition on, a rotation waits for the new host.
+        # Read the CA's key only after the learner was added. From then on a CA rotation waits for the new host, so the
+        # key cannot become outdated.
         ca_key = await _read(self.config.ca_files[1])
         keys = node.keyring.newest
         return _json(ca_key=ca_key, member_keys="" if keys.keys is None else keys.to_text())
 
     async def _add_learner(self, token: Token, url: Url, host_key: bytes) -> None:
-        """S52: only this gives the new host any power. Each step can be repeated."""
+        """Add the joining host as a learner and register its key, which is what gives it any access (S52).
+
+        Every step is safe to repeat, in case the host retries.
+        """
         members = self.node.machine.members
         found = next((one.id for one in members.values() if str(url) in one.peer_urls and one.id != token.replaces), 0)
         if token.replaces in members:
@@ -138,7 +157,8 @@ class JoinService:
         if not found:
             (found, *_), _ = await self._change(Method.MEMBER_ADD, [f"https://{url.authority}"], True)
         await self._change(Method.MEMBER_KEY, found, host_key)
-        # By this grant the leader tells the learner from one that an operator has added after a failed join.
+        # Grant the token's role to the token's user, as a marker. By that marker, the leader distinguishes this learner
+        # from one that an operator has added after a failed join.
         record = token.record(self.node.cluster_id)
         await self._change(Op.USER_GRANT, record, record)
 
@@ -149,10 +169,14 @@ class JoinService:
         return result
 
     def _is_claimed(self, token: Token, claim: str) -> bool:
-        """Return whether this claim has the token already. Raises `RefusedError` if it cannot get the token."""
+        """Return True if `claim` has already redeemed the token, and False if the token is still unused.
+
+        Raises `RefusedError` if the token is invalid or expired, or if another host has used it.
+        """
         auth = self.node.machine.auth
         record = token.record(self.node.cluster_id)
-        if not auth.is_enabled:  # any client could have made the role
+        # A join token is stored as a role, and without authentication any client could have created that role.
+        if not auth.is_enabled:
             raise RefusedError(403, "join tokens need authentication: run 'coord auth enable' on a member")
         if token.expires_at <= time.time():
             raise RefusedError(403, f"the join token has expired: {_ANOTHER}")
@@ -179,7 +203,10 @@ class JoinService:
                 raise RefusedError(409, f"the member {member.name} has this address or name: {remedy}")
 
     async def _dial(self, url: Url) -> None:
-        """Find a firewall or a wrong address before the token is spent. The command listens there meanwhile."""
+        """Check that the joining host is reachable at its peer URL, before its token is used up.
+
+        This detects a firewall or a wrong address. `coord join` listens at that URL while it waits for the response.
+        """
         try:
             with trio.fail_after(_DIAL_S):
                 await (await trio.open_tcp_stream(url.host, url.port)).aclose()

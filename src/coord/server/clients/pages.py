@@ -1,4 +1,4 @@
-"""Plain HTTP on the client port: etcd's health checks, both old and new, metrics and the version."""
+"""The plain HTTP pages of the client port: `/livez`, `/readyz`, `/health`, `/metrics` and `/version`."""
 
 from __future__ import annotations
 
@@ -20,14 +20,16 @@ from coord.transport.http import HttpRequest, HttpResponse
 
 ONLY_GET: Final = HttpResponse(405, b"only GET is served here\n", headers=(("Allow", "GET, HEAD"),))
 _LIVE_CHECKS: Final = frozenset(("serializable_read",))
-"""If these fail, the process should be restarted. A missing leader is no reason for that."""
+"""The health checks that `/livez` runs. If one fails, the process should be restarted. A missing leader is no reason
+for a restart, so it is not checked."""
 _NOT_IN_LEGACY: Final = frozenset(("non_learner", "data_corruption"))
-"""For etcd's older check a learner is healthy, though no client should be sent to it. Corruption is an alarm there."""
+"""The checks that etcd's older `/health` endpoint leaves out. It considers a learner healthy, although no client should
+be sent to one, and it reports corruption through the alarms instead."""
 _SERVED: Final = b"coord serves /livez /readyz /health /metrics /version, and WebSocket links at /\n"
 
 
 def version_page(cluster_version: int) -> HttpResponse:
-    """Return etcd's page, with this release and the one whose formats the cluster writes."""
+    """Return the `/version` page in etcd's format, extended with coord's release and the cluster version."""
     version = {
         "etcdserver": ETCD_RELEASE,
         "etcdcluster": ETCD_RELEASE,
@@ -46,7 +48,7 @@ class Pages:
     log: Log
 
     def answer(self, request: HttpRequest) -> HttpResponse:
-        """Return the page, or 404, 405 or 426."""
+        """Return the page for `request`, or an error response with the status 404, 405 or 426."""
         if request.method not in ("GET", "HEAD"):
             return ONLY_GET
         if request.path == "/":
@@ -65,9 +67,9 @@ class Pages:
         return self._legacy_health(request.query) if request.path == "/health" else HttpResponse(404, _SERVED)
 
     def _legacy_health(self, query: str) -> HttpResponse:
-        """Answer as etcd's /health does: one word, and the reason.
+        """Answer `/health` in etcd's format: a JSON object with `health` ("true" or "false") and `reason`.
 
-        `?exclude=` leaves an alarm out. With `?serializable=true`, the node needs no other member.
+        `?exclude=` names an alarm to ignore. With `?serializable=true`, the checks that need other members are skipped.
         """
         options = parse_qs(query)
         alarms = sorted(self.node.alarm_names.difference(options.get("exclude", ())))
@@ -89,9 +91,10 @@ class Pages:
         self.metrics.server_health_failures += not has_passed
 
     def _health(self, root: str, name: str, query: str) -> HttpResponse:
-        """Answer all checks, or the one that the path names.
+        """Answer `/livez` or `/readyz` by running all its checks, or only the check `name` from the path.
 
-        `?verbose` lists them, `?exclude=` leaves one out. As in etcd, it cannot leave out the one that the path names.
+        `?verbose` lists the results, and `?exclude=` skips a check. As in etcd, a check that is named in the path
+        cannot be excluded.
         """
         checks = self.node.health()
         if root == "livez":

@@ -21,15 +21,15 @@ _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 )
-"""With Trusted Types and no policy for them, the browser refuses to parse any string as HTML. `form-action` keeps a
-password out of the URL, even if no script handles the form."""
+"""The page's Content-Security-Policy. Requiring Trusted Types without allowing any policy makes the browser refuse to
+parse any string as HTML. `form-action 'none'` keeps a password out of the URL, even if no script handles the form."""
 _HEADERS: Final = (
     ("Content-Security-Policy", _POLICY),
     ("X-Frame-Options", "DENY"),
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
     ("Referrer-Policy", "no-referrer"),
-    # After an upgrade, a browser must not mix the modules of two releases.
+    # Make the browser revalidate each file, so that after an upgrade it does not mix scripts from two releases.
     ("Cache-Control", "no-cache"),
 )
 _CONTENT_TYPES: Final = {
@@ -43,17 +43,19 @@ _NO_FILE: Final = HttpResponse(404, b"no such file: the page is at /ui\n", heade
 _OFF: Final = HttpResponse(404, b"this node serves no page: see --ui\n")
 
 READING: Final = methods_with(Trait.READING)
-"""What a read-only page may ask. A new method is refused until its row allows it, because some change things."""
+"""The methods that the web page may call under `--ui read-only`. This is an allowlist, because some methods that are
+not writes still change things: a new method is refused until it is marked with `Trait.READING`."""
 
 
 @define
 class Ui:
-    """The files of the page. `mode` is the value of `--ui`."""
+    """Serves the static files of the web page. `mode` is the value of `--ui`."""
 
     mode: str
 
     def __attrs_post_init__(self) -> None:
-        # Read at the start: `pip install` may replace the files while this release still runs.
+        # Load and cache the files at startup, because `pip install` may replace them while this release is still
+        # running.
         _responses(self.mode)
 
     def answer(self, request: HttpRequest) -> HttpResponse | None:
@@ -69,13 +71,17 @@ class Ui:
 
 @cache
 def _responses(mode: str) -> Mapping[str, HttpResponse]:
-    """Return the answers by path. A request only looks into this table, so no path can lead to another file."""
+    """Return the response for each file of the web page, by URL path.
+
+    A request is only looked up in this table, and never in the file system, so path traversal is impossible.
+    """
     if mode == "off":
         return {}
     bodies = dict(_read(files("coord") / "ui", PATH))
     index = bodies.pop(f"{PATH}/index.html").replace(b'data-ui="on"', f'data-ui="{mode}"'.encode())
     page = HttpResponse(200, index, _CONTENT_TYPES["html"], _HEADERS)
-    # All links are relative, because a proxy may put a path in front. Without the last slash, they begin one level up.
+    # The page's links are relative, because a proxy may add a path prefix. At `/ui` without a trailing slash they would
+    # resolve one level too high, so that URL gets a copy with adjusted links.
     above = HttpResponse(200, index.replace(b'="./', f'=".{PATH}/'.encode()), _CONTENT_TYPES["html"], _HEADERS)
     return {PATH: above, f"{PATH}/": page, f"{PATH}/index.html": page} | {
         path: HttpResponse(200, body, _CONTENT_TYPES[path.rpartition(".")[2]], _HEADERS)
@@ -92,7 +98,7 @@ def _read(directory: Traversable, path: str) -> Iterator[tuple[str, bytes]]:
 
 
 class ReadOnlyConnection(Connection):
-    """Serves a page under `--ui read-only`. The node sees none of its writes."""
+    """A connection from the web page under `--ui read-only`, which refuses writes before they reach the node."""
 
     __slots__ = ()
 
@@ -108,6 +114,7 @@ class ReadOnlyConnection(Connection):
             self._deny(denied)
 
     def _deny(self, ids: list[int]) -> None:
-        # The answer to an id that is open would be taken for that of the other request.
+        # If a denied request reuses the id of a pending one, answer with id 0. Otherwise the client would take the
+        # refusal for the response to the pending request.
         error = PermissionDenied("coord: this node's page is read-only: see --ui")
         self.refuse([0 if request_id in self.open else request_id for request_id in ids], error)

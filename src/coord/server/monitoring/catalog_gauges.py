@@ -1,8 +1,9 @@
-"""Counts the queues and jobs for the metrics.
+"""Computes the metrics about queues and jobs.
 
-The node runs the steps of `client/layout/` against itself, a few requests at a time, so other requests go on in between
-(S47). It keeps what it has read, and its index tells which queues and jobs have changed since. The gauges are sums
-without names. So their number is fixed, and a stranger who reads the metrics learns no name.
+The node reads their state with the client's own code in `client/layout/`, by sending requests to itself. It sends only
+a few at a time, so that other requests are served in between (S47). The results are cached, and the key index shows
+which queues and jobs have changed since. The gauges are totals without names, so the number of time series is fixed,
+and the metrics reveal no names.
 """
 
 from __future__ import annotations
@@ -33,12 +34,13 @@ from coord.types import Revision
 
 _TIMEOUT_S: Final = 10.0
 _AT_ONCE: Final = 50
-"""So many queues or jobs are looked at in one turn of the loop, and share a round of the quorum."""
+"""At most this many queues or jobs are examined before other tasks get to run. Their reads are sent together, so that
+they share one ReadIndex round."""
 
 
 @define
 class _Reading:
-    """What a queue or a job has held. Nothing has changed that up to `revision`."""
+    """The cached state of one queue or job, which is known to be unchanged up to `revision`."""
 
     found: QueueCounts | JobStatus | ValueError
     read_at_s: float
@@ -47,13 +49,14 @@ class _Reading:
 
 @define(eq=False)
 class CatalogCounter:
-    """Keeps the gauges of queues and jobs."""
+    """Keeps the metrics about queues and jobs up to date."""
 
     metrics: Metrics
     node: Node
     _readings: dict[Entry, _Reading] = field(factory=dict)
     _uncounted: Metrics = field(factory=Metrics)
-    """These requests are no client's, so they are counted apart."""
+    """A throwaway `Metrics` object for the node's requests to itself, so that they are not counted as client
+    requests."""
 
     async def update(self) -> bool:
         """Set the gauges. Return False, and leave them as they are, if the cluster does not answer."""
@@ -82,7 +85,8 @@ class CatalogCounter:
         prefix = entry.prefix
         found = reading.found
         revision = reading.revision
-        # A compaction removes the traces of deleted keys.
+        # A compaction removes deleted keys from the index, so the index can no longer show whether anything changed
+        # since `revision`.
         if self.node.machine.compact_revision > revision:
             return False
         if not isinstance(found, QueueCounts):
@@ -93,7 +97,8 @@ class CatalogCounter:
             later = prefix + delayed_id(now_s), prefix + delayed_id(now_s + DELAY_S_MAX + 1)
             if index.keys.count(*later) != found.delayed:
                 return False
-        # Each step of an item creates or deletes a key.
+        # Every state change of a queue item creates or deletes a key, so the counts are unchanged if the set of keys
+        # is.
         return not index.may_have_other_keys(*prefix_interval(prefix), revision)
 
     async def _read(self, entries: list[Entry]) -> None:
@@ -123,7 +128,8 @@ class CatalogCounter:
         metrics.queue_items = {state: sum(getattr(one, state) for one, _ in queues) for state in metrics.queue_items}
         metrics.queue_oldest_item_age_seconds = round(max([0.0, *ages_s]))
         metrics.jobs = len(readings) - len(queues)
-        # A job with broken records fails, because its callers get the same error.
+        # A job whose records cannot be parsed counts as failing, because the programs that run it get the same parse
+        # error.
         metrics.jobs_failing = metrics.jobs - sum(not job.is_failing for job in jobs)
         metrics.jobs_overdue = sum(job.is_overdue(now_s * 1000) for job in jobs)
         metrics.queues_and_jobs_counted_at_seconds = int(now_s)

@@ -1,4 +1,7 @@
-"""Measures how much of its CPU time a node uses. It can have one CPU, or less if its cgroup has a quota."""
+"""Measures what fraction of its available CPU time a node uses.
+
+A node can use one CPU, or less if its cgroup has a quota.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ from typing import Final
 from attrs import define
 
 _PERIOD_S: Final = 1.0
-"""A quota is given out ten times a second, so a short period would see only bursts."""
+"""The minimum period over which CPU usage is measured. A cgroup's quota is refilled ten times a second, so a shorter
+period would see only bursts."""
 
 
 def quotas(root: Path = Path("/")) -> Iterator[float]:
@@ -31,10 +35,11 @@ def quotas(root: Path = Path("/")) -> Iterator[float]:
             files = ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
         else:
             continue
-        # A container may have its own cgroup at the top of the mount, whatever the path says.
+        # Check all ancestors up to the root. Inside a container, the process's own cgroup may be mounted at the root,
+        # whatever path `/proc` reports.
         own = Path(path.lstrip("/"))
         for group in (own, *own.parents):
-            # Without a quota, version 2 says "max" and version 1 says -1.
+            # Without a quota, cgroup v2 has "max", which raises `ValueError` here, and cgroup v1 has -1.
             with suppress(OSError, ValueError):
                 words = " ".join((root / mount / group / name).read_text() for name in files).split()
                 quota_us, period_us = map(int, words)
@@ -44,7 +49,11 @@ def quotas(root: Path = Path("/")) -> Iterator[float]:
 
 @define
 class CpuUsage:
-    """Time that the node waits for a CPU does not count. Then its host is full, and other members may be the reason."""
+    """Measures the CPU time that the process uses, as a fraction of what it is allowed to use.
+
+    Time spent waiting for a CPU does not count. That would mean that the host is overloaded, possibly by other members,
+    and not that this node is.
+    """
 
     clock: Callable[[], float] = time.monotonic
     cpu_clock: Callable[[], float] = time.process_time
@@ -53,7 +62,10 @@ class CpuUsage:
     _share: float = 0.0
 
     def measure(self) -> float:
-        """Return the share since an earlier call, at least a second ago. It is about 1 if the node is saturated."""
+        """Return the fraction of its available CPU time that the node used in the last measured period.
+
+        The value is updated at most once a second, and is about 1 if the node is saturated.
+        """
         now = self.clock()
         cpu_s = self.cpu_clock()
         if self._last is None:

@@ -1,4 +1,4 @@
-"""The thread that saves a node's log events. A disk that hangs holds up only this thread."""
+"""The thread that saves a node's log events to its data directory. A hung disk blocks only this thread."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from coord.observe.log import Log
 from coord.store.data_directory import EVENTS_NAME, DataDirectory
 
 _LAST_LINES_S: Final = 0.2
-"""The last lines tell why the process ends, and take microseconds. A disk that needs longer loses them."""
+"""How long an exiting process waits for its last log lines to be saved. They say why it exits, and normally take
+microseconds to write. On a disk that needs longer, they are lost."""
 _SINCE_BOOT: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class EventSaver:
-    """Saves new lines at once, and the time of last life each second."""
+    """Saves new log lines to disk promptly, and an "I am still alive" timestamp every second, on a thread."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
@@ -29,11 +30,14 @@ class EventSaver:
         self._busy_since = inf
 
     def start(self, disk: Disk, directory: DataDirectory) -> None:
-        """Begin to save in a directory that this process has locked. Raises `RuntimeError` for lack of threads."""
+        """Start saving to the data directory, which this process must have locked.
+
+        Raises `RuntimeError` if no thread can be started.
+        """
         path = directory.path / EVENTS_NAME
         boot = directory.identity.boot
         if self._file is not None:
-            self._file.boot = boot  # S49: a node whose cluster has stopped begins again in the same process
+            self._file.boot = boot  # S49: a node whose cluster was replaced restarts in the same process.
             return
         self._file = file = EventFile(
             disk, path, boot, self._log, time.monotonic, lambda: time.clock_gettime(_SINCE_BOOT)
@@ -50,7 +54,7 @@ class EventSaver:
         self._thread = thread
 
     def stop(self) -> None:
-        """Let the thread write the last lines, unless it waits for the disk."""
+        """Stop the thread, and wait briefly for it to write the last lines, unless it is stuck on the disk."""
         self._is_stopping.set()
         self._has_lines.set()
         if self._thread is not None:
@@ -66,6 +70,7 @@ class EventSaver:
             if is_last:
                 file.close()
                 return
-            # The pause comes only after lines, so that an idle node wakes once a second.
+            # Apply the rate-limiting pause only when there are new lines, so that an idle node wakes up just once a
+            # second.
             if self._has_lines.wait(ALIVE_S):
                 self._is_stopping.wait(pause_s)

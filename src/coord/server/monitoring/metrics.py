@@ -1,4 +1,4 @@
-"""Fills a node's gauges at each scrape, and those of queues and jobs in the background."""
+"""Sets a node's gauges at each scrape. The gauges of queues and jobs are updated by a background task."""
 
 from __future__ import annotations
 
@@ -22,20 +22,25 @@ from coord.types import Role
 
 _COUNT_PAUSE_S: Final = 5.0
 _COUNT_PAUSE_FACTOR: Final = 50
-"""A long count is followed by a pause that is so many times as long. So counting takes at most 2 % of the time."""
+"""After counting the queues and jobs, pause for this many times as long as the count took. That limits counting to 2 %
+of the node's time."""
 _COUNT_PAUSE_S_FRESH: Final = 30.0
 _COUNT_PAUSE_FACTOR_MIN: Final = 9
-"""Where 2 % would make a longer pause than that, counting may take 10 %. An alert needs fresh numbers."""
+"""The pause is cut to `_COUNT_PAUSE_S_FRESH`, because alerts need fresh numbers, but is always at least this many times
+as long as the count took. So counting never takes more than 10 % of the time."""
 
 
 async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
-    """Keep their gauges current. A node that has never had one makes no request, and loads no code of the client."""
+    """Keep the gauges of queues and jobs up to date, until cancelled.
+
+    Until the first queue or job exists, this makes no requests, and does not import the client code that counts them.
+    """
     while True:
         keys = node.machine.index.keys
         if keys.markers or keys.slice(*prefix_interval(JOB_INDEX), 1):
             break
         await trio.sleep(_COUNT_PAUSE_S)
-    # On the loop's own thread, the import would stall the node.
+    # Import on a thread, because the import would stall the event loop.
     gauges = await trio.to_thread.run_sync(import_module, "coord.server.monitoring.catalog_gauges")
     counter = gauges.CatalogCounter(metrics, node)
     before_s = 0.0
@@ -43,7 +48,8 @@ async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
         began_s = trio.current_time()
         is_counted = await counter.update()
         took_s = trio.current_time() - began_s if is_counted else 0.0
-        # One long count may only have waited for an election.
+        # Base the pause on the shorter of the last two counts, because a single slow one may merely have waited for an
+        # election.
         await trio.sleep(_pause_after(min(took_s, before_s)))
         before_s = took_s
 
@@ -120,7 +126,7 @@ def collect(metrics: Metrics, node: Node, log: Log) -> None:
 
 
 def _collect_quotas(metrics: Metrics, quotas: Quotas) -> None:
-    """Strangers may read the metrics, so these name no prefix."""
+    """Set the quota gauges from the fullest quota. They name no prefix, because anybody may read the metrics."""
     metrics.quotas = len(quotas.by_prefix)
     metrics.quota_refusals_total = quotas.refusals
     every = quotas.by_prefix.values()
@@ -131,7 +137,7 @@ def _collect_quotas(metrics: Metrics, quotas: Quotas) -> None:
 
 
 def _collect_limits(metrics: Metrics, node: Node) -> None:
-    """Anybody may read the metrics, so they name no user."""
+    """Set the metrics of the per-user limits. They name no user, because anybody may read the metrics."""
     nearest = node.user_limits.nearest()
     zeros = dict.fromkeys(Limits._fields, 0)
     metrics.user_limit = zeros | {name: one.limit for name, one in nearest.items()}

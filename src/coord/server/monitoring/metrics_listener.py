@@ -1,4 +1,4 @@
-"""The port of `--listen-metrics-urls`: health checks and metrics for callers that must not reach any key."""
+"""The port of `--listen-metrics-urls`, which serves health checks and metrics but gives no access to keys."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _HINT: Final = f"this port serves only /{' /'.join(_PAGES)}: clients are served 
 def answer_while_starting(
     request: HttpRequest, why: str = "its log says what it waits for", state: State = State.STARTING
 ) -> HttpResponse:
-    """A supervisor must not restart a node because it waits for the other members."""
+    """Answer a health check while the node is still starting: `/livez` passes, and everything else gets 503.
+
+    `/livez` must pass, so that a supervisor does not restart a node that is only waiting for the other members.
+    """
     if request.path.startswith("/livez"):
         return HttpResponse(200, b"ok\n")
     return HttpResponse(503, f"this node is {state}: {why}\n".encode())
@@ -34,7 +37,10 @@ def answer_while_starting(
 
 @define(eq=False)
 class MetricsListener:
-    """Serves pages: `listen`, then `serve` until cancelled, any number of times, and `close`."""
+    """Serves only the HTTP pages for health checks and metrics.
+
+    Call `listen`, then `serve`, which may be cancelled and called again, and finally `close`.
+    """
 
     log: Log
     tls: Callable[[], ssl.SSLContext] | None = None
@@ -43,7 +49,7 @@ class MetricsListener:
     allowed: AllowedNames = field(factory=AllowedNames)
     pages: Callable[[HttpRequest], HttpResponse] = answer_while_starting
     hint: str = _HINT
-    """For callers that ask for more than the pages."""
+    """The error text for callers that ask this port for anything other than its pages."""
     accepts_http2: bool = True
     check_key: CheckKey | None = None
     _listeners: ListenSockets = field(factory=ListenSockets)
@@ -78,7 +84,8 @@ class MetricsListener:
         return Router(
             subprotocol=SUBPROTOCOL,
             answer=self._answer,
-            # Monitors call a node by names that it does not know, and these pages hold no key.
+            # Accept any `Host` header. Monitoring systems address a node by names that it does not know, and these
+            # pages expose no stored data.
             hosts=("*",),
             on_refused=self._on_refused,
             on_answered=lambda peer, path, status: self.log("http.request.served", peer=peer, path=path, status=status),

@@ -1,4 +1,4 @@
-"""Logs when clients keep the main loop busy, and who they are."""
+"""Logs `node.load.high` when clients keep the main loop busy, and names the clients responsible."""
 
 from __future__ import annotations
 
@@ -15,20 +15,25 @@ from coord.node.core.client_times import ClientTime
 from coord.node.core.ports import Log
 
 PERIOD_S: Final = 2.0
-"""Long enough that one burst is no overload."""
+"""The period over which load is measured. It is long enough that a single burst does not count as overload."""
 _BUSY_SHARE: Final = 0.85
 _REQUESTS_PER_S_MIN: Final = 500
 _BYTES_PER_S_MIN: Final = 5_000_000
-"""With less traffic, and without costly requests, a busy loop is not the clients' doing."""
+"""A busy loop is blamed on clients only if their traffic reaches this rate or `_REQUESTS_PER_S_MIN`, or if they send
+expensive requests."""
 _CLIENTS_COUNTED: Final = 100
 _COSTLY_SHARE: Final = 0.5
-"""Costly requests have kept the node busy if they took so much of the time."""
+"""Expensive requests are blamed for an overload if they took at least this fraction of the measuring period."""
 _PROCESSOR_SHARE_MIN: Final = 0.25
-"""A node that gets less of a processor is starved by its host. Any request takes long then."""
+"""Expensive requests are blamed only if the node got at least this fraction of a CPU. With less, its host is starving
+it, and any request takes long."""
 
 
 class Totals(NamedTuple):
-    """`busy_s` is how long the loop has run or has waited for a processor, and `ran_s` how long it has run."""
+    """Cumulative counters of the main loop's thread at the time `at`.
+
+    `ran_s` is its CPU time, and `busy_s` is that plus the time that it spent waiting for a CPU.
+    """
 
     at: float
     busy_s: float
@@ -37,7 +42,7 @@ class Totals(NamedTuple):
 
 
 def read_totals(now: float, slow_requests: int) -> Totals:
-    """Return the totals of this thread. Only Linux says how long it has waited."""
+    """Return the current CPU counters of this thread. Only Linux reports the time spent waiting for a CPU."""
     ran_s = time.thread_time()
     try:
         busy_s = sum(map(int, Path("/proc/thread-self/schedstat").read_text().split()[:2])) / 1e9
@@ -48,14 +53,20 @@ def read_totals(now: float, slow_requests: int) -> Totals:
 
 @define
 class Overload:
-    """Logs each period with an overload. The log makes one condition of those that name the same client."""
+    """Logs `node.load.high` for each period in which clients overloaded the node.
+
+    The log collapses repeats that name the same client into one ongoing condition.
+    """
 
     busiest: Callable[[int], Sequence[Load]]
     log: Log
     _last: Totals | None = None
 
     def check(self, totals: Totals, times: Sequence[ClientTime]) -> None:
-        """Judge the time since the last call, in which the costly requests of clients took `times`."""
+        """Log an event if the node was overloaded since the last call.
+
+        `times` says how much time each client's expensive requests took in that period.
+        """
         last = self._last
         self._last = totals
         if last is None:

@@ -11,9 +11,12 @@ from coord.observe.log import Log
 
 
 def log_tasks(log: Log, root: Task) -> None:
-    """Log `root` and all below it, parents first. Equal tasks share a line, because connections can be thousands."""
+    """Log the tree of Trio tasks from `root` down, parents first.
+
+    Identical tasks share one line with a count, because there can be thousands of connection tasks.
+    """
     assert root.parent_nursery is not None
-    # A system task would be a second root. Trio's own have names in angle brackets.
+    # Also list the siblings of `root`, which are system tasks. Skip Trio's own, whose names are in angle brackets.
     roots = (task for task in root.parent_nursery.child_tasks if not task.name.startswith("<"))
     for (name, parent, waits), count in Counter(line for task in roots for line in _walk(task, "")).items():
         log("node.tasks.listed", name=name, parent=parent, waits=waits, count=count)

@@ -12,18 +12,21 @@ from coord.observe.stalls import StallCauses
 from coord.server.monitoring.overload import PERIOD_S, Overload, read_totals
 
 _SAMPLE_INTERVAL_S = 0.09
-"""Just below the usual heartbeat interval, so that no heartbeat is skipped."""
+"""The minimum interval between samples of resource usage. It is just below the default heartbeat interval, so that a
+sample is taken at every tick."""
 _STATUS_INTERVAL_S = 1.0
-"""People read the status, in `systemctl status`."""
+"""How often the status line that `systemctl status` shows is refreshed. Only people read it, so this is often
+enough."""
 _PAUSE_S = 0.4
-"""A longer pause can cost a leader its term, so it is logged."""
+"""A tick that is more than this late is logged, because such a pause can cost a leader its leadership."""
 _DISK_STALL_S = 5.0
-"""After this time in one write, systemd's `WatchdogSec` begins to run out. That setting decides."""
+"""If one write to the write-ahead log takes longer than this, the node may stop feeding systemd's watchdog.
+`WatchdogSec` then decides when the process is killed."""
 
 
 @define
 class Watchdog:
-    """Feeds systemd's watchdog while the loop turns, the disk answers and the ticks come."""
+    """Feeds systemd's watchdog for as long as the main loop is ticking and the disk is responding."""
 
     node: Node
     notifier: Notifier
@@ -43,7 +46,10 @@ class Watchdog:
         self.stalls.sample()
 
     def on_tick(self, now: float, late_s: float) -> None:
-        """Do what is due. A timer of its own would be a fifth of an idle node's cost."""
+        """Do the periodic monitoring work that is due: log pauses and overload, and notify systemd.
+
+        This runs on the node's tick, because a separate timer would add a fifth to the CPU usage of an idle node.
+        """
         if late_s > _PAUSE_S:
             self.log("loop.wake.delayed", **why_stalled(self.node, late_s))
         if now < self._next_sample:
@@ -64,14 +70,15 @@ class Watchdog:
     def _feed(self) -> None:
         node = self.node
         writing_s = node.log_writer.writing_for_s
-        # S48, S54: if the storage of all members stalls, they still renew leases. Killed, none could start again.
+        # Let systemd kill the node only if the other members are making progress without it (S48, S54). If the storage
+        # of all members stalls, they can still renew leases, but if they were killed, none could start again.
         if writing_s > _DISK_STALL_S and node.disk_health.is_stuck_alone:
             self.log("loop.watchdog.withheld", reason=f"the log has been writing for {writing_s:.1f} s")
         else:
             self.notifier.watchdog()
 
     def status(self) -> str:
-        """Return one line for `systemctl status`: what this member does, whom it misses, and its warnings."""
+        """Return the line for `systemctl status`: role, progress, unreachable members, and warnings."""
         node = self.node
         role = node.raft.role.name.lower() if node.leader_id else "no leader"
         missing = node.readiness.missing()

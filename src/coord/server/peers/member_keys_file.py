@@ -1,4 +1,7 @@
-"""Keeps `HostFiles.member_keys` current. It tells a node with an empty data directory whom to believe (S52)."""
+"""Keeps the file `HostFiles.member_keys`, which lists the members' public keys, up to date.
+
+A node with an empty data directory uses that file to decide which peers to trust (S52).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _WARNING: Final = "member keys file"
 
 
 def read_member_keys(config: ServeConfig) -> MemberKeys | None:
-    """Return what the host's file has, or None if there is none. Raises `ConfigError`."""
+    """Return the member keys from this host's file, or None if there is no such file. Raises `ConfigError`."""
     if config.host_files is None:
         return None
     path = config.host_files.member_keys
@@ -38,7 +41,10 @@ def read_member_keys(config: ServeConfig) -> MemberKeys | None:
 
 
 async def record_member_keys(path: Path, node: Node) -> None:
-    """Write the keys after each change, until cancelled. The file is absent while the cluster requires none."""
+    """Rewrite the file at `path` whenever the members' keys change, until cancelled.
+
+    The file is removed while the cluster does not require registered keys.
+    """
     written = MemberKeys()
     changed = trio.lowlevel.ParkingLot()
 

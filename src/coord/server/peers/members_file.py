@@ -19,7 +19,10 @@ _WARNING: Final = "members file"
 
 
 def initial_cluster_of(config: ServeConfig) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """Return the name and the peer URLs of each member. A given `--initial-cluster` wins. Raises `ConfigError`."""
+    """Return the name and the peer URLs of each initial member. Raises `ConfigError`.
+
+    They come from `--members-file`, unless `--initial-cluster` was given explicitly.
+    """
     members = {name: tuple(map(str, urls)) for name, urls in config.initial_cluster}
     if config.members_file and "initial-cluster" not in config.sources:
         try:
@@ -33,7 +36,7 @@ def initial_cluster_of(config: ServeConfig) -> tuple[tuple[str, tuple[str, ...]]
 
 
 async def record_members(path: Path, node: Node) -> None:
-    """Write the members after each change, until cancelled."""
+    """Rewrite the members file at `path` whenever the membership changes, until cancelled."""
     written: dict[str, MemberUrls] = {}
     changed = trio.lowlevel.ParkingLot()
 
@@ -42,7 +45,7 @@ async def record_members(path: Path, node: Node) -> None:
         return {one.name: MemberUrls(one.peer_urls, one.client_urls) for one in members if one.name}
 
     def check() -> None:
-        # A new member replays the memberships of long ago.
+        # Do not write the file during a replay of the log, in which a new member passes through outdated memberships.
         if not node.replay.is_active and current() != written:
             changed.unpark()
 

@@ -1,6 +1,7 @@
-"""Remembers the IP addresses of members' host names, so that a cluster outlasts its name server.
+"""Caches the IP addresses of the members' host names on disk, so that a cluster survives a DNS outage.
 
-An old address may belong to another host by now. That is safe: the certificate and the hello say who answers (S2).
+A cached address may belong to another host by now. That is safe, because the certificate and the hello message identify
+whoever answers (S2).
 """
 
 from __future__ import annotations
@@ -23,32 +24,35 @@ from coord.transport.tcp import result_of
 NAMES_MAX: Final = 256
 _ADDRESSES_MAX: Final = 16
 _LOOKUP_S: Final = 0.25
-"""How long a dial waits for the name server, if it knows an address. A later answer serves the next dial."""
+"""How long a dial waits for DNS if it has a cached address to fall back on. An answer that arrives later is kept for
+the next dial."""
 _SAVE_S: Final = 0.25
-"""How long a dial waits for the disk. The write goes on after that."""
+"""How long a dial waits for the address cache to be saved to disk. After that, the write continues in the
+background."""
 
 
 @define(eq=False)
 class PeerAddresses:
-    """Looks up the names of members, and keeps the answers in the data directory.
+    """Resolves the host names of members, and caches the results in a file in the data directory.
 
-    A command has no `log`. It only reads the file, which belongs to the node.
+    Command line tools pass no `log`. They only read the file and never write it, because it belongs to the node.
     """
 
     directory: Path
     log: Log | None = None
     _known: dict[str, list[str]] = field(init=False)
-    """By name, with the last one used at the end. It is replaced and never changed, because a thread reads it."""
+    """The cached IP addresses by host name, with the most recently resolved name last. The dict is replaced instead of
+    mutated, because the saving thread reads it."""
     _saved: dict[str, list[str]] = field(init=False)
     _saving: threading.Lock = field(init=False, factory=threading.Lock)
     _lookups: dict[str, Lookup] = field(init=False, factory=dict)
-    """Those whose answer no dial has seen yet."""
+    """The DNS lookups, by host name, whose result no dial has used yet, typically because the dial stopped waiting."""
 
     def __attrs_post_init__(self) -> None:
         self._known = self._saved = _read(self.directory / ADDRESSES_NAME)
 
     async def resolve(self, host: str, port: int) -> Addresses:
-        """Return the addresses of a name, or else those that it had last. Raises `OSError`."""
+        """Resolve `host`, and fall back on its cached addresses if DNS fails or is slow. Raises `OSError`."""
         if (late := self._lookups.pop(host, None)) is not None and isinstance(late.result, list):
             await self._remember(host, late.result)
         known = [one for address in self._known.get(host, ()) for one in address_of(address, port)]
@@ -61,7 +65,8 @@ class PeerAddresses:
                 found = await result_of(lookup)
         except OSError as error:
             self._lookups.pop(host, None)
-            # "No such name" counts too: a name server that has lost its data says so.
+            # Use the cached addresses even after "no such name", because a DNS server that has lost its data gives that
+            # answer too.
             if not known:
                 raise
             why = error.strerror or str(error)
@@ -84,7 +89,8 @@ class PeerAddresses:
                 self.log("peer.addresses.unsaved", reason=str(error))
 
     def _save(self) -> None:
-        # A disk that hangs holds only one thread. That one also writes what has changed meanwhile.
+        # Only one thread saves at a time, and the others return at once, so a hung disk ties up just one thread. That
+        # thread loops to save any changes made in the meantime.
         while self._known != self._saved and self._saving.acquire(blocking=False):
             try:
                 known = self._known
@@ -95,7 +101,10 @@ class PeerAddresses:
 
 
 def _read(path: Path) -> dict[str, list[str]]:
-    """The file has only hints, so a node starts without it."""
+    """Return the cached addresses from `path`, or an empty dict if the file is missing or damaged.
+
+    The file is only a cache, so it must not prevent the node from starting.
+    """
     try:
         with path.open("rb") as file:
             found = json.loads(file.read(MIB))

@@ -34,7 +34,7 @@ _HINT: Final = "this is the port for members of the cluster, clients are served 
 
 
 class Acceptor(Protocol):
-    """Serves links that members dial. `Peers` does this."""
+    """Serves the links that other members open to this node. `Peers` implements this."""
 
     async def accept(self, link: Link) -> None:
         """Serve one link until it ends."""
@@ -42,15 +42,16 @@ class Acceptor(Protocol):
 
 @frozen
 class PeerTls:
-    """How members use TLS with each other. Each shows its certificate, and checks the other's."""
+    """The TLS configuration for links between members. Each side presents a certificate and verifies the other's."""
 
     accepting: ReloadingContext
     dialing: ReloadingContext
     mode: str
-    """`accept` and `prefer` allow plain links too, and dial without TLS, or with TLS first. `require`: only TLS."""
+    """The value of `--peer-tls`. With `accept`, the node dials without TLS, and with `prefer`, it tries TLS first. Both
+    accept incoming links with or without TLS. `require` allows only TLS."""
     allowed: AllowedNames = field(factory=AllowedNames)
     _links: list[Link] = field(factory=list)
-    """Those with TLS, in both directions."""
+    """The tracked peer links, both dialed and accepted, so that they can be closed if a certificate is revoked."""
 
     def track(self, link: Link) -> None:
         """Remember a link, and forget those that have ended."""
@@ -58,7 +59,7 @@ class PeerTls:
         self._links.append(link)
 
     async def disconnect(self, is_affected: Callable[[Link], bool], reason: str) -> None:
-        """End links. Members connect again at once, if their certificates are still valid."""
+        """Close the peer links that `is_affected` selects. Members whose certificates are still valid reconnect."""
         for link in self._links:
             if link.closed is None and is_affected(link):
                 link.close(CLOSE_RESTART, reason)
@@ -90,7 +91,8 @@ class SocketNetwork:
                 tls.track(link)
                 return link
             except LinkFailed as error:
-                # If nobody listens there, this is no matter of TLS (S10).
+                # If the connection was refused, nobody is listening, so a retry without TLS is pointless. Raise at
+                # once, because a refused connection is the sign of a dead process (S10).
                 if tls.mode == "require" or error.is_refused:
                     raise
         return await _open(where, None, self.timeouts, self.addresses)
@@ -103,7 +105,8 @@ async def _open(
         where.host,
         where.port,
         subprotocol=PEER_SUBPROTOCOL,
-        # The caller's own timeout must come second, because only this one knows how far the dial came.
+        # Time out slightly before the caller's own timeout does, because only this error can say how far the connection
+        # attempt got.
         timeout=timeouts.dial_s - 0.1,
         connect_timeout=timeouts.connect_s,
         max_message_bytes=PEER_FRAME_BYTES_MAX,
@@ -117,9 +120,9 @@ async def _open(
 
 @define(eq=False)
 class PeerListener:
-    """Listens for members: `listen`, then `serve` until cancelled.
+    """Accepts connections from other members. Call `listen`, and then `serve`, which runs until cancelled.
 
-    `hosts` are the names, besides those in the URLs, by which members call this node.
+    `hosts` are the host names, besides those in the URLs, by which members may address this node.
     """
 
     acceptor: Acceptor

@@ -1,7 +1,7 @@
-"""The process of a node that waits before it reads its data.
+"""Runs a node's process during the time in which it has to wait before it may read its data.
 
-An empty one waits until it is decided how it enters its cluster (S1). One whose cluster has stopped waits until that is
-chosen again (S49).
+A node with an empty data directory waits until it is clear whether it founds or joins a cluster (S1). A node whose
+cluster was replaced by another waits until its own cluster is chosen again (S49).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def peer_timeouts_of(config: ServeConfig) -> PeerTimeouts:
 
 @define(eq=False)
 class WaitingProcess:
-    """Gives the first step of a start its ports and signals, and answers health checks meanwhile."""
+    """Runs the waiting phase of a node's start, in which it opens the ports, handles signals and health checks."""
 
     start: Start
     config: ServeConfig
@@ -76,7 +76,7 @@ class WaitingProcess:
 
     @asynccontextmanager
     async def _listen(self, member: Waiting) -> AsyncIterator[None]:
-        """Answer at all ports until the block ends."""
+        """Listen on the peer and client ports while the node waits, and tell callers why it is not serving yet."""
         empty = f"{self.config.name} has an empty data directory"
         hint = f"{empty}, and serves no clients yet: /readyz says why"
         if isinstance(member, StoppedMember):
@@ -92,13 +92,16 @@ class WaitingProcess:
         monitors = self.metrics_listener
         hosts = (*(url.host for url in config.initial_advertise_peer_urls), *config.host_whitelist)
         peers = PeerListener(member, self.log, peer_timeouts_of(config), hosts, tls=tls.members)
-        # The wait can be long, and a probe that finds the client port closed would have the process restarted.
+        # Open the client port too, for health checks only. The wait can be long, and a liveness probe that found the
+        # port closed would get the process restarted.
         context = None if tls.metrics is None else tls.metrics.context
-        # Clients with passwords must hear of the stop, and not of a missing certificate. /readyz tells anybody as much.
+        # If clients may log in without a certificate, require none here, so that they learn that the cluster has
+        # stopped instead of getting a certificate error. That reveals no more than `/readyz` does.
         tells_all = isinstance(member, StoppedMember) and config.client_cert_optional
         requires_certificate = monitors.requires_certificate and not tells_all
         clients = MetricsListener(self.log, context, requires_certificate, monitors.allowed, pages, hint)
-        # etcd's clients spread their calls over all addresses that shake hands, and repeat no write that is refused.
+        # Reject HTTP/2 at the handshake. etcd's gRPC clients balance their calls over all addresses that complete a
+        # handshake, and do not retry a write that is then refused.
         clients.accepts_http2 = False
         with closing(clients):
             clients.listen(config.listen_client_urls)

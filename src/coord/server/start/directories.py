@@ -1,6 +1,7 @@
-"""Checks at a node's start that its data, backups and archive can be written, and that they will stay.
+"""Checks at startup that the data, backup and archive directories are writable and persistent.
 
-The first backup may be a day away, and files in a private /var/tmp look good until the unit stops.
+Otherwise a problem would show much later: the first backup may be a day away, and files in a private /var/tmp look fine
+until the systemd unit stops.
 """
 
 from __future__ import annotations
@@ -23,21 +24,25 @@ from coord.server.start.mounts import missing_mount
 from coord.store.data_directory import IDENTITY_NAME
 
 RETRY_S: Final = 10.0
-"""The pause between checks of a directory that has a fault. A good one is checked once."""
+"""The pause between checks of a directory that has a problem. A directory that is fine is checked only once."""
 _TEMPORARY: Final = ("/tmp", "/var/tmp", "/run", "/dev/shm")
-"""`PrivateTmp=`, `RuntimeDirectory=` and `RemoveIPC=` empty these when a unit stops. Else a boot or a timer does."""
+"""Directories whose content does not last. `PrivateTmp=`, `RuntimeDirectory=` and `RemoveIPC=` empty them when a
+systemd unit stops, and otherwise a reboot or a cleanup timer does."""
 
 
 @frozen
 class Host:
-    """What a node knows of its host's directories. Only a service is judged: by hand, /tmp is good for a trial."""
+    """Checks whether a directory on this host is on an unmounted disk, or in a temporary location.
+
+    Problems are reported only if the node runs as a systemd service. For a trial run by hand, /tmp is fine.
+    """
 
     is_service: bool
     fstab: Path = Path("/etc/fstab")
     mountinfo: Path = Path("/proc/self/mountinfo")
 
     def bare_mount_point(self, path: Path) -> PurePath | None:
-        """Return where the disk of `path` should be mounted, if it is not."""
+        """Return the mount point from fstab under which `path` lies, if its disk is not mounted, or else None."""
         try:
             tables = [os.fsdecode(file.read_bytes()) for file in (self.fstab, self.mountinfo)]
         except OSError:
@@ -45,7 +50,7 @@ class Host:
         return missing_mount(Path(os.path.realpath(path)), *tables)
 
     def why_unmounted(self, path: Path) -> str:
-        """Return what to do if the disk of `path` is not mounted, or else nothing."""
+        """Return an error text with advice if the disk of `path` is not mounted, or else an empty string."""
         if self.is_service and (point := self.bare_mount_point(path)):
             return (
                 f"{self.fstab} has a disk for {point}, which is not mounted: mount it, add RequiresMountsFor={point} "
@@ -54,7 +59,7 @@ class Host:
         return ""
 
     def why_temporary(self, path: Path) -> str:
-        """Return what to do if systemd will delete what is in `path`, or else nothing."""
+        """Return an error text with advice if systemd will delete the content of `path`, or else an empty string."""
         real = Path(os.path.realpath(path))
         for place in _TEMPORARY if self.is_service else ():
             if real.is_relative_to(place) and not real.is_relative_to("/run/media"):
@@ -65,9 +70,10 @@ class Host:
         return ""
 
     def check_data_is_mounted(self, path: Path) -> None:
-        """Raise `DataDirError` if a node would begin anew on a bare mount point (S1).
+        """Raise `DataDirError` if the data directory is empty and its disk is not mounted (S1).
 
-        The node ends instead of waiting, because the unit's view of the mounts is made at its start.
+        The node would otherwise start afresh as an empty member. It exits instead of waiting for the mount, because a
+        systemd unit's view of the mounts is set up when the unit starts.
         """
         if not os.path.lexists(path / IDENTITY_NAME) and (why := self.why_unmounted(path)):
             raise DataDirError(f"{path} has no data, and {why}")
@@ -83,7 +89,10 @@ class DirectoryCheck:
     log: Log
 
     async def run(self, setting: str, path: Path, worker: Worker) -> None:
-        """Check the directory of a setting until it is good. Its disk may hang, so its own `worker` touches it."""
+        """Check the directory of a setting repeatedly, and report its problems, until it has none.
+
+        The checks run on the `worker` thread that uses this directory, because its disk may hang.
+        """
         reported = ""
         while why := await run_on_worker(worker, lambda: self._find_fault(setting, path)):
             if why != reported:
@@ -98,7 +107,8 @@ class DirectoryCheck:
 
     def _find_fault(self, setting: str, path: Path) -> str:
         faults = [self.host.why_unmounted(path), self.host.why_temporary(path)]
-        # The node has just written its data directory, and a full disk there has an alarm of its own.
+        # Skip the write test for the data directory. The node has just written to it, and a full disk there raises its
+        # own alarm.
         if setting != "data-dir":
             faults.insert(1, _why_unwritable(path, may_create=setting == "archive-dir"))
         return "; ".join(filter(None, faults))

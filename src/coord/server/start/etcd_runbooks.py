@@ -1,7 +1,8 @@
-"""What etcd's runbooks expect of a start: it serves a restored directory, and obeys `--force-new-cluster`.
+"""Makes etcd's recovery procedures work: starting on a directory restored by etcd, and `--force-new-cluster`.
 
-Each member converts its own copy of a backup to the same store, which has no cluster id yet. The members then found a
-cluster as empty ones do (S1). Their ids follow from the backup's content, so members with other data stay out.
+Each member converts its own copy of the restored backup into an identical store, which has no cluster id yet. The
+members then found a cluster in the same way as empty members do (S1). Their ids are derived from the backup's content,
+so a member that restored different data cannot join.
 """
 
 from __future__ import annotations
@@ -33,16 +34,17 @@ if TYPE_CHECKING:
     from coord.store.offline.restore import NewCluster
 
 _CONVERTED: Final = "coord-converted"
-"""Says which database of etcd was converted."""
+"""The name of a marker file that identifies the etcd database which has already been converted to coord's format."""
 _CONVERTED_LINK: Final = "coord-converted.db"
-"""A hard link to it, which release 0.5 made."""
+"""The name of a hard link to the converted etcd database, which release 0.5 created."""
 _FORCED: Final = "coord-forced"
-"""Exists while `--force-new-cluster` stays after it was obeyed."""
+"""The name of a marker file that records that `--force-new-cluster` has been carried out. It prevents a repeat at each
+restart, and is removed at the first start without the flag."""
 _REPORT_INTERVAL_S: Final = 10.0
 
 
 def why_refused(config: ServeConfig) -> list[str]:
-    """Return the lines that say why etcd's files keep this node from starting, and what to do; or none."""
+    """Return the lines of an error message if etcd's files in the data directory prevent a start, or else []."""
     data_dir = Path(config.data_dir).absolute()
     path = data_path(data_dir)
     try:
@@ -52,7 +54,8 @@ def why_refused(config: ServeConfig) -> list[str]:
             return [] if may_start else how_to_move(config)
         database = data_dir / ETCD_DATABASE
         if path != data_dir:
-            # A restored `member` was copied over this one, and did not replace it.
+            # Detect a restored `member` directory that was copied into the existing one instead of replacing it, so
+            # that both kinds of data are present.
             if database.exists() and not _is_converted(database, path):
                 return how_to_choose(data_dir, [path], database.parent)
         elif os.path.lexists(path / MEMBER_DATA / IDENTITY_NAME) or (has_other and not _is_converted(database, path)):
@@ -65,9 +68,9 @@ def why_refused(config: ServeConfig) -> list[str]:
 
 
 def prepare(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
-    """Make, convert or recover the data, if that is due. `path` is its `data_path`. Raises `NodeError`.
+    """Prepare the data directory: create it, convert restored etcd data, or apply `--force-new-cluster`.
 
-    After a crash at any step, the next start finishes the job.
+    `path` is the result of `data_path`. After a crash at any step, the next start finishes the job. Raises `NodeError`.
     """
     data_dir = Path(config.data_dir).absolute()
     if path == data_dir:
@@ -101,7 +104,7 @@ def _etcd_log(config: ServeConfig) -> Path:
 
 
 def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress: Callable[[], None]) -> None:
-    # Every node loads this file, and few ever convert or recover their data.
+    # Import late, because every node loads this module, but few ever convert or recover their data.
     from coord.store.offline.restore import restore
 
     data_dir = Path(config.data_dir).absolute()
@@ -125,7 +128,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
 
         digest = snapshot.view.sha256()
         cluster = _cluster_of(config, restored, digest)
-        # Before the identity: a crash must not leave both kinds of data without these.
+        # Write the guard file and the marker before `restore` creates the identity file. Otherwise a crash could leave
+        # both etcd's and coord's data, with nothing to show that one was converted from the other.
         guard_log(disk, _etcd_log(config))
         _write(disk, path / _CONVERTED, _stamp(database, path))
         contents = restore(disk, read, str(database), path, cluster, _random64, ignores_others=True)
@@ -140,11 +144,15 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
 
 
 def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> NewCluster:
-    """Return the new cluster. As in etcd, the restore has named its members, whatever `--initial-cluster` says now."""
+    """Return the members of the cluster that is founded on the converted data.
+
+    As in etcd, they are the members that were named at the restore, whatever `--initial-cluster` says now.
+    """
     from coord.store.offline.restore import NewCluster
 
     if len(restored.members) == 1 or config.force_new_cluster:
-        # Many runbooks give the restore no flags, and so name a member `default` at localhost.
+        # For a single member, use the node's current name and URLs. Many runbooks run the restore without flags, which
+        # names the member `default` and puts it at localhost.
         name = config.name
         id_seed = secrets.token_bytes(32)
         listed = [(name, config.initial_advertise_peer_urls)]
@@ -174,7 +182,10 @@ def _force(disk: Disk, path: Path, log: Log) -> None:
 
 
 def _stamp(database: Path, path: Path) -> bytes:
-    """Return what tells etcd's database from that of another restore. It survives `chown -R`, `cp -a` and `tar`."""
+    """Return a fingerprint that distinguishes this etcd database file from that of another restore.
+
+    It is based on the size and modification time, so it survives `chown -R`, `cp -a` and `tar`.
+    """
     link = path / _CONVERTED_LINK
     found = database.stat()
     return f"{found.st_size} {int(found.st_mtime)} {link.exists() and link.samefile(database)}\n".encode()

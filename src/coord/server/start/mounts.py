@@ -1,4 +1,4 @@
-"""Tells from the text of /etc/fstab and /proc/self/mountinfo whether the disk of a directory is mounted. Pure."""
+"""Determines from /etc/fstab and /proc/self/mountinfo whether the disk of a directory is mounted. Pure."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import NamedTuple
 class _Mount(NamedTuple):
     device: str
     root: PurePath
-    """The directory of the device that is seen at `point`."""
+    """The directory within the device's file system that is mounted at `point`."""
     point: PurePath
 
 
 def missing_mount(path: PurePath, fstab: str, mountinfo: str) -> PurePath | None:
-    """Return a mount point at or above `path` that the host mounts at boot, and that is bare now."""
+    """Return a mount point at or above `path` that fstab mounts at boot, but that has no disk mounted now."""
     mounts = [_Mount(row[2], PurePath(row[3]), PurePath(row[4])) for row in _rows(mountinfo, 5)]
     if not mounts:
         return None
@@ -23,14 +23,19 @@ def missing_mount(path: PurePath, fstab: str, mountinfo: str) -> PurePath | None
         point = PurePath(target)
         if target in ("/", source) or "noauto" in options.split(",") or not path.is_relative_to(point):
             continue
-        # A nested subvolume of btrfs is mounted where it lies, and so looks as if it were bound to itself.
+        # A nested btrfs subvolume that is mounted at its own path looks like a directory bind-mounted onto itself, but
+        # is a real mount. So skip that check for subvolumes.
         if all("subvol" not in options and _is_bound_to_itself(one, mounts) for one in mounts if one.point == point):
             return point
     return None
 
 
 def _is_bound_to_itself(mount: _Mount, mounts: list[_Mount]) -> bool:
-    """`ReadWritePaths=` and `StateDirectory=` make a mount of a bare directory, so that it looks like a disk."""
+    """Return whether `mount` is merely a directory that is bind-mounted onto itself.
+
+    systemd's `ReadWritePaths=` and `StateDirectory=` create such mounts, which make a mount point look as if its disk
+    were mounted.
+    """
     return any(
         above.device == mount.device and above.root / mount.point.relative_to(above.point) == mount.root
         for above in mounts

@@ -1,4 +1,7 @@
-"""Keeps the CA of a rotation beside the members file, because the node cannot write its settings' directory."""
+"""Stores the cluster's CA on this host during and after `coord ca rotate`.
+
+The files are kept beside the members file, because the node may not write to its configuration directory.
+"""
 
 from __future__ import annotations
 
@@ -23,19 +26,19 @@ Result = TypeVar("Result")
 
 
 def read_ca_state(config: ServeConfig) -> CaState:
-    """Return the state of a node with `ca_key_file`. Raises `OSError` and `ValueError`."""
+    """Read the CA's rotation state on a node that has `ca_key_file`. Raises `OSError` and `ValueError`."""
     ca, key = config.ca_files
     return parse_ca_state(_text(key), _text(ca))
 
 
 @define(eq=False)
 class HostCaFiles:
-    """Implements `CaFiles`."""
+    """Implements `CaFiles`, the storage for a CA rotation, with files on this host."""
 
     host: HostFiles
     certificate: SelfSignedCertificate
     reload: Callable[[], None]
-    """Has the node use its present certificate."""
+    """A callback that makes the node load its current certificate files for new connections."""
     _hint: Latest[str] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -43,7 +46,7 @@ class HostCaFiles:
 
     @property
     def hint(self) -> str:
-        """The commands that make the files of the settings current, if they are not."""
+        """The `cp` commands that would bring the configured CA files up to date, or "" if they already are."""
         return self._hint.get()
 
     def _read_hint(self) -> str:
@@ -58,11 +61,11 @@ class HostCaFiles:
         return await _in_thread(lambda: read_ca_state(self.certificate.config))
 
     async def save(self, state: CaState) -> None:
-        """Write a state, and then the node's certificate by it."""
+        """Save the CA's state, and then reissue the node's own certificate according to it."""
         await _in_thread(lambda: self._save(state))
 
     async def new_successor(self, state: CaState) -> tuple[str, str, str]:
-        """Return the arguments of `CaState.begun`."""
+        """Create the next CA, and return its certificate, key and cross-certificate for `CaState.begun`."""
         return await _in_thread(lambda: self.certificate.make_successor(state))
 
     @property
@@ -73,11 +76,12 @@ class HostCaFiles:
     def _save(self, state: CaState) -> None:
         _write(self.host.ca, self.host.ca_key, state)
         self.certificate.sign()
-        # Clients on this host trust only the new CA now. A handshake waits only briefly for new files, so on a busy
-        # host the command after this step would still meet the old certificate.
+        # Reload synchronously, because clients on this host may now trust only the new CA. A handshake waits only
+        # briefly for changed files, so on a busy host the next command could otherwise still get the old certificate.
         self.reload()
-        if {path.parent for path in self._given} == {self.host.ca.parent}:  # as with `coord init --dir`
-            with suppress(OSError):  # `hint` says so
+        # If the configured CA files are in the same directory, as after `coord init --dir`, update them too.
+        if {path.parent for path in self._given} == {self.host.ca.parent}:
+            with suppress(OSError):  # If this fails, the `hint` property tells the operator which files to copy.
                 _write(*self._given, state)
 
 

@@ -1,4 +1,4 @@
-"""Warns before the certificates of programs expire. A node knows only those that were shown to it."""
+"""Warns before the certificates of clients expire. A node knows only those that clients have presented."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from coord.observe.metrics import Metrics
 from coord.transport.tls.expiry import DAY_S, Expiry, expiry_of
 
 REMEMBER_S: Final = 8 * DAY_S
-"""A weekly job stays in the warning between its runs."""
+"""How long a certificate that expires soon is remembered after its last connection closed. This is over a week, so that
+the warning for a weekly job does not disappear between its runs."""
 _POLL_S: Final = 2.0
 _LABEL: Final = "programs"
 
 
 @define(eq=False)
 class _Use:
-    """The connections that have one certificate."""
+    """Tracks the use of one client certificate: its open connections, and when it was last used and logged."""
 
     name: str
     expiry: Expiry
@@ -41,11 +42,12 @@ class ClientCertificates:
     clock: Callable[[], float] = time.time
     _open: dict[tuple[str, Expiry], _Use] = field(factory=dict)
     _closed: dict[str, _Use] = field(factory=dict)
-    """By name. A later certificate of that name counts as the renewal."""
+    """The certificates that expire soon but have no open connection, by common name. An entry is removed when a
+    certificate with that name and a later expiry is seen, which is taken to be its renewal."""
 
     @contextmanager
     def in_use(self, certificate: bytes, name: str, peer: str) -> Iterator[None]:
-        """Note a connection while it is open. `certificate` is in DER, or empty."""
+        """Track a client's certificate while its connection is open. `certificate` is in DER, or empty if none."""
         if (expiry := expiry_of(certificate)) is None:
             yield
             return
@@ -72,17 +74,20 @@ class ClientCertificates:
                 del self._closed[max(self._closed.values(), key=_expires_at).name]
 
     async def run(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
-        """Report until cancelled."""
+        """Call `report` periodically, until cancelled."""
         while True:
             await trio.sleep(_POLL_S)
             self.report(metrics, warnings, log)
 
     def report(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
-        """Update the metric and the warning of `endpoint status`. Log each certificate once a day."""
+        """Update the metric and the `endpoint status` warning for client certificates that expire soon.
+
+        Each such certificate is also logged once a day.
+        """
         now = self.clock()
         self._closed = {name: use for name, use in self._closed.items() if now - use.left_at < REMEMBER_S}
         ending = [use for use in (*self._open.values(), *self._closed.values()) if now >= use.expiry.warn_at]
-        # One at a time, because the log drops the events of a burst.
+        # Log only one certificate per call, because a burst of events could be dropped from the log.
         if due := [use for use in ending if now - use.logged_at >= DAY_S]:
             use = min(due, key=_expires_at)
             use.logged_at = now
@@ -90,12 +95,13 @@ class ClientCertificates:
         if ending:
             first = min(ending, key=_expires_at).expiry
             metrics.server_certificate_ends_at_seconds[_LABEL] = int(first.expires_at)
-            # Every team can read the status, so it names no user.
+            # The warning names no user, because every user can read the endpoint status.
             warnings[_LABEL] = f"the certificate of a program {first.describe(now)}: 'coord explain' names it"
         else:
             metrics.server_certificate_ends_at_seconds.pop(_LABEL, None)
             warnings.pop(_LABEL, None)
-        # In a rolling deploy, the renewed certificate comes before the last connection with the old one ends.
+        # Forget a closed certificate if its renewal is in use. In a rolling deployment, the renewed one appears before
+        # the last connection with the old one closes, so `in_use` does not catch this case.
         for use in self._open.values():
             closed = self._closed.get(use.name)
             if closed is not None and closed not in due and _expires_at(closed) < _expires_at(use):

@@ -22,29 +22,30 @@ from coord.transport.tls.revocation import Trust, crl_expires_at, read_trust
 
 WARN_DAYS: Final = (30, 7, 1)
 _CRL_WARN_DAYS: Final = (1,)
-"""A CRL often lasts only a week."""
+"""Warn only one day before a certificate revocation list expires, because a CRL is often valid for just a week."""
 POLL_S: Final = 5.0
-"""Certificates are renewed days before they expire, so seconds do not matter."""
+"""How often the certificate files are checked for changes. Certificates are renewed days before they expire, so a few
+seconds of delay do not matter."""
 REVOKED: Final = "certificates were revoked: connect again"
 _INVALID: Final = "is not valid now: 'coord cert show' says why"
 _DAY_S: Final = 86_400.0
 _EXPIRY_CHECK_S: Final = 600.0
-"""The warning comes days ahead."""
+"""How often expiry dates are checked. This can be infrequent, because the warnings begin days in advance."""
 
 Disconnect = Callable[[Callable[[Link], bool], str], Awaitable[None]]
-"""Ends the links for which the first argument returns True, and gives the second as the reason."""
+"""A function `disconnect(is_affected, reason)` that closes each link for which `is_affected` returns True."""
 
 
 @define(eq=False)
 class MonitoredFiles:
-    """The files for clients or for members, and what is known of them."""
+    """Monitors one set of TLS files, such as those for clients or for members, for changes and expiry."""
 
     used_for: str
     settings: ServerTls
     reloading: ReloadingContext
     disconnect: Disconnect
     as_client: bool = False
-    """True for a certificate with which this node only calls."""
+    """True for a certificate that this node uses only as a TLS client, when it dials other members."""
     _trust: Trust = field(init=False)
     _context: object = field(init=False)
     _checked_at: float = -_EXPIRY_CHECK_S
@@ -70,7 +71,9 @@ class MonitoredFiles:
             before = self._trust
             now = await off_loop(self._read_trust)
             if self.settings.ca_file == self.settings.rotated_ca_file and not self.settings.keeps_trusted_ca:
-                now = evolve(now, cas=before.cas)  # S52: an open connection counts by its key, whoever has signed it
+                # Ignore the change of the CA during a rotation. An open connection stays valid as long as its key is
+                # registered, whichever CA signed its certificate (S52).
+                now = evolve(now, cas=before.cas)
             self._context = context
             self._trust = now
             if now != before:
@@ -85,11 +88,11 @@ class MonitoredFiles:
         self, context: ssl.SSLContext, metrics: Metrics, warnings: dict[str, str], log: Log
     ) -> None:
         if self.reloading.error:
-            return  # the certificate in the file is not the one in use
+            return  # The certificate in the file is not the one in use.
         try:
             expiries = await off_loop(lambda: list(self._expiries(context)))
         except OSError:
-            return  # `ReloadingContext` reports invalid files
+            return  # `ReloadingContext` already reports invalid files.
         for label, what, file, expires_at, warn_days in expiries:
             metrics.server_certificate_ends_at_seconds[label] = int(expires_at)
             left_days = max(expires_at - time.time(), 0.0) / _DAY_S
@@ -104,9 +107,9 @@ class MonitoredFiles:
                 log("tls.certificate.ending", file=file, used_for=label, days=int(left_days))
 
     def _expiries(self, context: ssl.SSLContext) -> Iterator[tuple[str, str, str, float, tuple[int, ...]]]:
-        """Yield the label, kind, file, expiry and days of warning of the certificate, the CA and the CRL.
+        """Yield (label, kind, file, expiry time, warning days) for the certificate, the CA and the CRL.
 
-        Alerts match the labels, so these keep their words.
+        Users' alerts match on the labels, so do not change their wording.
         """
         settings = self.settings
         found = read_certificate(settings.cert_file, settings.key_file, as_client=self.as_client)
@@ -114,7 +117,7 @@ class MonitoredFiles:
         if self.as_client:
             return
         if cas := context.get_ca_certs():
-            # The last one counts. A file may well keep an old CA beside its successor.
+            # Use the CA that expires last, because the file may keep an old CA beside its successor.
             last = max(ssl.cert_time_to_seconds(str(one["notAfter"])) for one in cas)
             yield f"authority of {self.used_for}", "CA", settings.ca_file, last, WARN_DAYS
         if not settings.reads_serials_only and (expires_at := crl_expires_at(_content(settings.crl_file))):
@@ -129,17 +132,21 @@ async def monitor_certificates(
     log: Log,
     reloads: trio.MemoryReceiveChannel[None],
 ) -> None:
-    """Poll the files, also at a reload, and renew the self-signed certificate. `warnings` are for `endpoint status`."""
+    """Check the TLS files periodically and after each SIGHUP, and renew the self-signed certificate when due.
+
+    Problems are recorded in `warnings`, which `endpoint status` shows.
+    """
     if not monitored:
         return
     renewed_at = -_EXPIRY_CHECK_S, 0.0
     while True:
         now = trio.current_time(), time.time()
-        # A wall clock that is corrected can make the certificate expire at once.
+        # Also check when the wall clock has jumped, because a corrected clock can make the certificate invalid at once.
         if self_signed.is_used and max(now[0] - renewed_at[0], abs(now[1] - renewed_at[1])) >= _EXPIRY_CHECK_S:
             renewed_at = now
             try:
-                # To load what makes certificates takes some tenths of a second.
+                # Renew on a thread, because importing the library that creates certificates takes some tenths of a
+                # second.
                 await trio.to_thread.run_sync(self_signed.renew)
             except (ConfigError, RuntimeError) as error:
                 log("tls.files.refused", reason=str(error))

@@ -19,25 +19,31 @@ from coord.transport.tls.certificate import normalize_host, read_certificate
 
 RENEW_DAYS: Final = 30
 _RENEW_DAYS_WITH_CA: Final = 90
-"""Well before the first warning, so that an alert means a renewal that fails."""
+"""A certificate signed by the cluster's CA is renewed this many days before it expires. That is well before the first
+expiry warning, so such a warning means that renewal is failing."""
 _DAY_S: Final = 86_400.0
 _NAME: Final = re.compile(r"(?:(?!-)[a-z0-9_-]{1,63}(?<!-)\.)*(?![0-9]+\.?\Z|-)[a-z0-9_-]{1,63}(?<!-)\.?")
 _NAME_MAX: Final = 253
 
 MakeCertificate = Callable[[Path, Iterable[str], int], None]
-"""Makes a certificate for these hosts and days, and writes it into the directory. Raises `ConfigError`."""
+"""A function `make(directory, hosts, days)` that creates a certificate for `hosts`, valid for `days`, and writes it to
+`directory`. Raises `ConfigError`."""
 MakeSuccessor = Callable[[CaState], tuple[str, str, str]]
-"""Returns the arguments of `CaState.begun`. Raises `ConfigError`."""
+"""A function that creates the next CA for a rotation, and returns its certificate, key and cross-certificate for
+`CaState.begun`. Raises `ConfigError`."""
 
 
 def make_none(*_: object) -> NoReturn:
-    """Stand in for these two in programs that run a node without `coord serve`."""
+    """Raise `ConfigError`, as the default `MakeCertificate` and `MakeSuccessor` outside of `coord serve`."""
     raise ConfigError("only `coord serve` makes certificates: give --cert-file and --key-file")
 
 
 @frozen
 class SelfSignedCertificate:
-    """A certificate in the node's data directory. Its CA stays, so clients trust later ones too."""
+    """The certificate that a node issues for itself, and keeps in its data directory.
+
+    Renewals are signed by the same CA, so clients continue to trust them.
+    """
 
     config: ServeConfig
     make: MakeCertificate
@@ -46,34 +52,36 @@ class SelfSignedCertificate:
 
     @property
     def files(self) -> tuple[str, str]:
-        """The certificate, and its key."""
+        """The paths of the certificate file and of its private key file."""
         return str(self._directory / "node.crt"), str(self._directory / "node.key")
 
     @property
     def is_used(self) -> bool:
-        """True if the node needs it."""
+        """True if the node is configured to use a certificate of its own making, for clients or for members."""
         return self.config.has_own_client_certificate or self.config.has_own_peer_certificate
 
     @property
     def can_serve(self) -> bool:
-        """True if there is one that is valid now, so that a full disk need not prevent a start."""
+        """True if a valid certificate exists, so that the node can start even if it cannot write a new one."""
         return self._is_valid(self._hosts(), 0)
 
     def prepare(self) -> None:
-        """Make one for the start of the node, unless there is one for its hosts. Raises `ConfigError`."""
+        """Make sure at startup that there is a valid certificate for the node's hosts. Raises `ConfigError`."""
         if self.is_used and self.config.ca_key_file:
-            self.sign()  # the CA may have been replaced
+            self.sign()  # Always reissue the certificate, because the CA may have been replaced.
         else:
             self.renew(self._hosts())
 
     def renew(self, hosts: frozenset[str] = frozenset()) -> None:
-        """Make another if it is used, and expires soon or lacks one of these hosts. Raises `ConfigError`."""
+        """Issue a new certificate if the one in use expires soon, or lacks one of `hosts`. Raises `ConfigError`."""
         if self.is_used and not self._is_valid(hosts, _RENEW_DAYS_WITH_CA if self.config.ca_key_file else RENEW_DAYS):
             self.sign()
 
     def sign(self) -> None:
-        """Make another now. Raises `ConfigError`."""
-        with self._lock:  # a renewal by the old CA must not overwrite the certificate of a rotation
+        """Issue a new certificate unconditionally. Raises `ConfigError`."""
+        # The lock keeps a renewal that still uses the old CA from overwriting the certificate that a CA rotation has
+        # just issued.
+        with self._lock:
             self.make(self._directory, sorted(self._hosts()), 365 * self.config.self_signed_cert_validity_years)
 
     @property
@@ -88,17 +96,21 @@ class SelfSignedCertificate:
         return found is not None and found.expires_at > time.time() + days * _DAY_S and hosts <= found.hosts
 
     def _hosts(self) -> frozenset[str]:
-        """Return by which hosts clients and members call this node, also through a balancer."""
+        """Return the host names and addresses that the certificate must cover, including load balancers' names."""
         config = self.config
         urls = (*config.listen_client_urls, *config.advertise_client_urls, *config.initial_advertise_peer_urls)
-        # A host with a name or behind NAT listens on all interfaces, and its own commands call it at 127.0.0.1.
+        # Add 127.0.0.1 if the node listens on all interfaces, as it does on a host with a DNS name or behind NAT.
+        # Commands on the same host connect to it at that address.
         local = ["127.0.0.1"] if config.ca_key_file and any(url.is_unspecified for url in urls) else []
         hosts = {*local, *(url.host for url in urls if not url.is_unspecified)}
         return frozenset(map(normalize_host, hosts | set(filter(_fits_certificate, config.host_whitelist))))
 
 
 def _fits_certificate(host: str) -> bool:
-    """`host-whitelist` has the names of balancers. Another word there, such as *, must not prevent a start."""
+    """Return whether an entry of `host-whitelist` is a name or address that a certificate can contain.
+
+    That setting lists the names of load balancers, but other entries, such as `*`, must not prevent a start.
+    """
     try:
         return not ip_address(host).is_unspecified and "%" not in host
     except ValueError:

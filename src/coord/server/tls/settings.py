@@ -1,4 +1,4 @@
-"""What a node needs for TLS, made from its settings."""
+"""Builds a node's TLS contexts from its configuration."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from coord.transport.tls.context import ReloadingContext, ServerTls, Tls, load_c
 
 @frozen
 class NodeTls:
-    """The settings for clients, and for other members; None where there is no TLS."""
+    """A node's TLS contexts for clients, for other members, and for metrics. Each is None if it has no TLS."""
 
     clients: ReloadingContext | None
     members: PeerTls | None
@@ -31,7 +31,7 @@ class NodeTls:
     metrics: ReloadingContext | None = None
 
     def reload(self) -> None:
-        """Return when each new connection gets the present files. This waits for the disk."""
+        """Reload the TLS files now, so that every new connection uses the current ones. This blocks on the disk."""
         of_members = (self.members.accepting, self.members.dialing) if self.members else ()
         for context in (self.clients, self.metrics, *of_members):
             if isinstance(context, _ReloadingOffLoop):
@@ -55,7 +55,10 @@ class NodeTls:
 
 @define(eq=False)
 class _ReloadingOffLoop(ReloadingContext):
-    """Looks at its files on a thread. While they do not answer, connections get the context that it has (S54)."""
+    """A TLS context that checks its files for changes on another thread (S54).
+
+    While the disk does not respond, new connections get the context that was loaded last.
+    """
 
     latest: Latest[ssl.SSLContext] = field(init=False)
 
@@ -68,9 +71,10 @@ class _ReloadingOffLoop(ReloadingContext):
 
 
 def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) -> NodeTls:
-    """Read all files for TLS, and make those that the node has to make.
+    """Load all TLS files, after creating the node's own certificate if it needs one.
 
-    Raises `ConfigError` if a file is invalid. If one becomes so later, the node logs it and goes on with what it has.
+    Raises `ConfigError` if a file is invalid. If a file becomes invalid later, the node logs that, and keeps using what
+    it loaded before.
     """
 
     def on_error(why: str) -> None:
@@ -94,7 +98,10 @@ def open_tls(config: ServeConfig, self_signed: SelfSignedCertificate, log: Log) 
 
 
 def read_peer_tls(config: ServeConfig) -> PeerTls | None:
-    """Return what a command needs to call other members, or None if it cannot be read. Nothing is written."""
+    """Load the peer TLS configuration for a command that contacts other members, without writing any file.
+
+    Return None if there is none, or if it cannot be read.
+    """
     try:
         return _for_members(_settings(config, SelfSignedCertificate(config, make_none)), config, lambda _: None)
     except ValueError:
@@ -102,7 +109,11 @@ def read_peer_tls(config: ServeConfig) -> PeerTls | None:
 
 
 def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[str, ServerTls]:
-    """Return the settings for clients, for members who call, and for this node's calls, where there is TLS."""
+    """Return the TLS settings that are configured, under the keys `clients`, `members` and `calls`.
+
+    `members` is for the peer port. `calls` is present only if the node has a separate certificate for dialing other
+    members.
+    """
     requires_tls_1_3 = config.tls_min_version == "tls1.3"
     rotated = str(config.host_files.ca_key) if config.host_files else ""
     found = {}
@@ -127,7 +138,8 @@ def _settings(config: ServeConfig, self_signed: SelfSignedCertificate) -> dict[s
         found["members"] = ServerTls(
             cert_file=cert_file,
             key_file=key_file,
-            # With --peer-auto-tls, each member has a CA of its own: there is nothing to check the others against.
+            # With --peer-auto-tls, each member has its own CA, so there is no common CA to verify the other members
+            # against.
             trusted_ca_file="" if is_own and not config.ca_key_file else config.peer_trusted_ca_file,
             rotated_ca_file=rotated,
             requires_certificate=True,
@@ -149,7 +161,7 @@ def _for_metrics(clients: ServerTls) -> ReloadingContext:
         context.set_alpn_protocols(["http/1.1"])
         return context
 
-    # The context for clients reports what is wrong with these files.
+    # Ignore errors here, because the context for clients uses the same files and already reports them.
     return _reloading(make, clients, lambda _: None)
 
 
@@ -178,7 +190,10 @@ def _for_members(
 def _reloading(
     make: Callable[[], ssl.SSLContext], settings: ServerTls, on_error: Callable[[str], None], *, as_client: bool = False
 ) -> ReloadingContext:
-    """Return a context that follows its files. A valid certificate is never replaced by an invalid one."""
+    """Return a TLS context that is reloaded when its files change.
+
+    A valid certificate is never replaced by an invalid one.
+    """
     expires_at = 0.0
     hosts = frozenset[str]()
 

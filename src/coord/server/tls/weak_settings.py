@@ -1,4 +1,4 @@
-"""Warns of settings that weaken TLS, or do not fit it. Most are left over from a migration."""
+"""Warns about settings that weaken TLS or conflict with it. Most are left over from a migration to TLS."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from coord.server.off_loop import off_loop
 from coord.transport.tls.certificate import read_certificate
 
 WARN_INTERVAL_S: Final = 3_600.0
-"""Often enough to be in any log that is kept."""
+"""How often the warnings are repeated, so that they appear in any reasonably long piece of the log."""
 
 
 async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
-    """Log what is weak. It is checked again every hour, because certificates and members change."""
+    """Log warnings about weak TLS settings, and check again every hour, as certificates and members change."""
     found = None
-    with suppress(OSError):  # invalid files have an event of their own
+    with suppress(OSError):  # Invalid files are reported by another log event.
         if config.cert_file:
             found = await off_loop(partial(read_certificate, config.cert_file, config.key_file))
         if found is not None and found.slow_key:
@@ -46,7 +46,7 @@ def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[st
         return
     if config.peer_tls != "require":
         yield f"with --peer-tls={config.peer_tls}, a man in the middle can force links without TLS: go on to 'require'"
-    with suppress(OSError):  # invalid files have an event of their own
+    with suppress(OSError):  # Invalid files are reported by another log event.
         found = read_certificate(config.peer_cert_file, config.peer_key_file)
         for name in shared_wildcards(found.hosts if found else (), members):
             yield f"a certificate for {name} passes for several members: give each one a certificate for its own host"
