@@ -1,4 +1,4 @@
-"""`coord completion`."""
+"""`coord completion`: prints a script that enables tab completion in bash, zsh or fish."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`coord help`."""
+"""`coord help`: shows the help of a command or a command group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`coord version`."""
+"""`coord version`: prints the version of coord and of its client protocol."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from coord.cli.global_flags import Settings
 from coord.cli.stdio import show
 
 API_VERSION: Final = "1.0"
-"""Of the client protocol: `coord.v1`."""
+"""The version of the client protocol, `coord.v1`, as `coord version` prints it."""
 
 
 def _version(line: Parsed, settings: Settings) -> None:

@@ -33,7 +33,8 @@ from coord.tools.mirror.preflight import starting_checkpoint
 Kind = TypeVar("Kind", bound=Mirror)
 
 _JUST_NOW_S: Final = 5.0
-"""The source is polled once a second, so the target is never seen to be equal right now."""
+"""A lag of up to this many seconds is still reported as "up to date". The source is polled only once a second, so the
+measured lag is above zero even when the target has everything."""
 
 
 def _mirror(line: Parsed, settings: Settings) -> None:
@@ -44,7 +45,8 @@ def _mirror(line: Parsed, settings: Settings) -> None:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
     here = _source_settings(line)
     there = settings_with("dest-", line, settings)
-    # Its checkpoint lies outside any namespace, and --replace must not reach further than the line shows.
+    # Namespaces are refused for two reasons: the mirror's checkpoint key lies outside any namespace, and the range that
+    # --replace overwrites must be exactly the one that the command line shows.
     here.refuse_namespace("a mirror copies whole keys", f"give --namespace= and --prefix={here.namespace}")
     there.refuse_namespace("a mirror copies whole keys", "give a --dest-profile without one, and --dest-prefix")
     source = cluster_of("source", line.words[0], here)
@@ -53,7 +55,7 @@ def _mirror(line: Parsed, settings: Settings) -> None:
     prefix = line.text("prefix").encode("utf-8", "surrogateescape")
     other = line.text("dest-prefix").encode("utf-8", "surrogateescape")
     mapping = KeyMapping(prefix, other if "dest-prefix" in line.given else prefix)
-    # One operation is the checkpoint.
+    # Reserve one operation of each transaction for writing the mirror's checkpoint key.
     txn_limits = TxnLimits(line.number("max-txn-ops") - 1, MIB)
     make = partial(Mirror, source, target, mapping, txn_limits, partial(resolve_batch_in, there))
     with closing(source), closing(target), started_mirror(make, line, printer) as mirror:
@@ -65,12 +67,19 @@ def _mirror(line: Parsed, settings: Settings) -> None:
 
 
 def _source_settings(line: Parsed) -> Settings:
-    """The source can be any cluster, so its endpoints decide whether this host's profile counts."""
+    """Return the settings for the source cluster.
+
+    The source can be any cluster. Its endpoints are treated as if given with `--endpoints`, so that this host's
+    profile, with its credentials, is used only if they belong to this host's cluster.
+    """
     return settings_of(evolve(line, given={**line.given, "endpoints": tuple(line.words[0].split(","))}))
 
 
 def resolve_batch_in(target: Settings, lease: int) -> None:
-    """Resolve a batch in the target. Only an import leaves one, so the target is coord."""
+    """Resolve an interrupted import batch, identified by `lease`: await it if committed, or else discard it.
+
+    Only `coord import` leaves such a batch, so the target is coord and not etcd, and coord's own client can be used.
+    """
     with target.client(exactly_once=True) as client, batch_errors():
         resolve_batch(client, lease)
 
@@ -79,7 +88,10 @@ def resolve_batch_in(target: Settings, lease: int) -> None:
 def started_mirror(
     make: Callable[[str, Callable[[str], None]], Kind], line: Parsed, printer: Printer
 ) -> Iterator[Kind]:
-    """Yield a mirror that has taken over from the one before. `line` has `--replace` and `--interval`."""
+    """Create a mirror, let it take over the checkpoint of any earlier run, and yield it.
+
+    `line` supplies the flags `--replace` and `--interval`.
+    """
     owner = secrets.token_hex(8)
     progress = _Progress(printer, line.seconds("interval"))
     mirror = make(owner, progress.update)
@@ -94,7 +106,7 @@ def started_mirror(
         )
 
     try:
-        # The first calls are not repeated, because their failure is most often a wrong address.
+        # Call each cluster once without retries, because a failure at this point usually means a wrong address.
         mirror.target.get(mirror.mapping.checkpoint_key)
         mirror.source.revision(mirror.mapping.source)
         mirror.retries.run(begin)
@@ -104,7 +116,10 @@ def started_mirror(
 
 
 def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
-    """Return the settings of the other side, whose flags are the global ones with a prefix. Timeouts are shared."""
+    """Return the settings for the second cluster, from flags such as `--dest-user`: a global flag with `prefix`.
+
+    The timeouts are copied from `settings`.
+    """
     given = {name.removeprefix(prefix): value for name, value in line.given.items() if name.startswith(prefix)}
     other = settings_of(evolve(line, given=given), {}, has_profile="profile" in given)
     return evolve(
@@ -116,7 +131,7 @@ def settings_with(prefix: str, line: Parsed, settings: Settings) -> Settings:
 
 
 def cluster_of(role: str, endpoints: str, settings: Settings, flag_prefix: str = "") -> Cluster:
-    """Return one side of a mirror."""
+    """Return the connection to one of the mirror's two clusters. `role` is "source" or "target"."""
     try:
         parsed = parse_endpoints(endpoints)
     except ValueError as error:
@@ -145,7 +160,7 @@ def _finish(mirror: Mirror, printer: Printer) -> None:
 
 @define(eq=False)
 class _Progress:
-    """Shows how far the mirror is: when that changes, but only once in `interval_s`."""
+    """Prints the mirror's progress when it changes or lags behind, at most once every `interval_s` seconds."""
 
     printer: Printer
     interval_s: float
@@ -155,7 +170,10 @@ class _Progress:
     _error: str = ""
 
     def update(self, error: str) -> None:
-        """Show a new error or its end once, and the lag."""
+        """Print the current lag if a report is due.
+
+        Also print a message whenever `error` appears, changes or clears.
+        """
         if error != self._error:
             show_message(f"{error}; trying again" if error else "both sides answer again")
             self._error = error

@@ -93,19 +93,20 @@ def _random64() -> int:
 
 
 def _is_on_host(line: Parsed) -> bool:
-    """Return whether the line means the node of `coord init` or `coord join`."""
+    """Return True if the command targets the node that `coord init` or `coord join` set up on this host."""
     named = [name for name in _PLACES if name in line.given]
     if "dir" in line.given:
         if named:
             raise bad_arguments(f"--dir and --{named[0]} exclude each other", "leave out one")
         return True
-    # Without flags, the command has always taken what `coord serve` would.
+    # For compatibility, without flags the command uses the data directory that `coord serve` would use. It targets the
+    # node from `coord init` only if no flag, variable or default directory points elsewhere.
     is_default = not named and not any(map(os.environ.get, _VARIABLES)) and not Path(ServeConfig().data_dir).exists()
     return is_default and layout_of(line).progress.exists()
 
 
 def _recover_host(line: Parsed) -> None:
-    from coord.tools.setup.recovery import Recovery  # only here: it loads `cryptography`
+    from coord.tools.setup.recovery import Recovery  # imported lazily: it loads `cryptography`
 
     def check(survivor: OfflineMember) -> None:
         check_recovery(survivor, host.config, RECOVER_HOST, is_forced=line.on("force"))
@@ -162,12 +163,13 @@ def _config(line: Parsed) -> ServeConfig:
 
 
 def _confirm(survivor: OfflineMember, line: Parsed) -> None:
-    """Say what may be missing, and end the command unless the user is sure."""
+    """Print which data the recovery may lose, and ask for confirmation. Raises `CommandError` if the user declines."""
     assert survivor.member is not None
     show_message(f"{survivor.member.name} will be a cluster of its own, with what {survivor.path} holds:")
     for text in (_describe(survivor), *_possible_losses(survivor)):
         show_message(f"- {text}")
-    # S55: a recovery changes the directory itself, so this must come before the question.
+    # S55: the warning about --long-revisions must come before the confirmation prompt. A recovery changes the data
+    # directory in place, so afterwards it would be too late to choose that flag.
     has_long_revisions = line.on("long-revisions") or survivor.machine.revision >= LONG_REVISION_MIN
     if not has_long_revisions and not RESTORE_TIMES.is_on(survivor.machine.version):
         show_message(
@@ -257,7 +259,7 @@ def _inspect(path: Path, survivor: OfflineMember) -> _Directory:
 
 
 def _recommend(found: Sequence[_Directory]) -> list[str]:
-    """Say which directory is the best one."""
+    """Return advice on which data directory to recover from: the one with the highest last term and log index."""
     if len({each.cluster_id for each in found}) > 1:
         return ["These are of several clusters, and cannot be compared."]
     best = max(each.place for each in found)

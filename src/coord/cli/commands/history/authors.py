@@ -1,4 +1,4 @@
-"""The authors that `coord history` shows, and what it says of those that are unknown."""
+"""Looks up and formats the author of each revision (the client that wrote it) for `coord history`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from coord.helpers.printable import printable
 
 
 class Authors:
-    """Looks up the authors of one page after the other. Unless they are wanted, it asks nobody and adds nothing."""
+    """Looks up who wrote the revisions of a history listing, one page at a time.
+
+    If `is_wanted` is false, it sends no requests and adds nothing to the output.
+    """
 
     def __init__(self, client: BlockingClient, *, is_wanted: bool) -> None:
         self._client = client
@@ -25,26 +28,29 @@ class Authors:
         self._has_unknown = False
 
     def load(self, writes: Sequence[tuple[bytes, int]]) -> None:
-        """Look up the writes of the next page, each given as a key and a revision."""
+        """Look up the authors of the next page of `writes`, each given as a key and a revision."""
         if self._is_wanted:
             self._known = find_authors(self._client, self._search, writes)
             self._has_unknown |= len(self._known) < len(writes)
 
     def text(self, revision: int) -> str:
-        """Return the end of a revision's line. A client chooses its own name, so that may hold any character."""
+        """Return the suffix "by AUTHOR" or "author unknown" for a revision's line.
+
+        The author is escaped, because a client chooses its own name and may put any character in it.
+        """
         if not self._is_wanted:
             return ""
         return f"  by {printable(str(self._known[revision]))}" if revision in self._known else "  author unknown"
 
     def fields(self, revision: int) -> dict[str, Any]:
-        """Return the same for JSON."""
+        """Return the `author` field for a revision's JSON object, or an empty dict if authors are not wanted."""
         author = self._known.get(revision)
         return {"author": author and asdict(author)} if self._is_wanted else {}
 
     def notes(self) -> list[str]:
-        """Return the sentence that explains unknown authors, if there are any."""
+        """Return a sentence that explains why some authors are unknown, or an empty list if all were found."""
         return [printable(f"Where the author is unknown, {self._search.why_unknown}.")] if self._has_unknown else []
 
     def summary(self) -> dict[str, Any]:
-        """Return the same for JSON."""
+        """Return the JSON field `silent`: the members that did not answer the author lookup, and why."""
         return {"silent": {one.name: one.reason for one in self._search.silent}} if self._is_wanted else {}

@@ -1,4 +1,4 @@
-"""`coord compaction`."""
+"""`coord compaction`: removes the history before a revision."""
 
 from __future__ import annotations
 

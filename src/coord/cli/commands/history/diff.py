@@ -1,4 +1,4 @@
-"""`coord diff`."""
+"""`coord diff`: shows the keys that differ between two revisions or points in time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`coord history`."""
+"""`coord history`: lists the past versions of a key, or the writes below a prefix, and who made them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _USAGE: Final = "coord history <key>"
 _WRITES_SHOWN: Final = 100
 _KEYS_SHOWN: Final = 3
 _KEYS_LISTED: Final = 100
-"""In JSON."""
+"""The most keys that JSON output lists for one write. Text output shows only `_KEYS_SHOWN`."""
 
 
 def _history(line: Parsed, settings: Settings) -> None:
@@ -41,7 +41,8 @@ def _history(line: Parsed, settings: Settings) -> None:
     if line.number("limit") < 0 or line.number("rev") < 0:
         raise bad_arguments("--limit and --rev cannot be negative")
     output = Output(settings, "changes" if is_prefix else "versions")
-    # Scripts cut the columns of a key's history, so piped text has authors only on request.
+    # Scripts parse the columns of a single key's history, so when that is piped as text, the author is shown only with
+    # `--authors`. In every other case it is shown by default.
     by_default = is_prefix or output.is_on_screen or not output.is_text
     while True:
         with settings.client() as client:
@@ -51,7 +52,8 @@ def _history(line: Parsed, settings: Settings) -> None:
                 (_of_prefix if is_prefix else _of_key)(client, line, after, authors, output)
                 return
             except Unimplemented:
-                # During an upgrade, another endpoint may already know how to search a prefix.
+                # This node is too old for the request, such as a history by prefix. During a rolling upgrade another
+                # endpoint may already support it, so try the others, unless rows were already printed.
                 others = _other_endpoints(client, settings)
                 if not others or output.has_rows:
                     raise
@@ -59,21 +61,22 @@ def _history(line: Parsed, settings: Settings) -> None:
 
 
 def _other_endpoints(client: BlockingClient, settings: Settings) -> tuple[str, ...]:
-    """Return the endpoints but the one that the client uses, or none if that one is not known."""
+    """Return the configured endpoints except the one that `client` is using, or none if that cannot be identified."""
     active = active_endpoint(client)
     others = tuple(one for one in settings.endpoints if active and active.given not in parse_endpoints(one))
     return others if len(others) < len(settings.endpoints) else ()
 
 
 def _revision_before(client: BlockingClient, line: Parsed) -> int:
-    """Return the newest revision that `--since` leaves out. Revisions without a known time are not left out."""
+    """Return the newest revision that `--since` excludes, or 0. Revisions whose time is unknown are not excluded."""
     moment: Moment | None = line.given.get("since")
     if moment is None:
         return 0
     if moment.revision:
         return moment.revision - 1
     show_message(understood("since", moment.time_ms, time.time_ns() // 1_000_000))
-    # The flag names the end of a second. The store dates a whole second by its first write, so all of it is included.
+    # `--since` was parsed to the end of its second, but the store dates all writes of a second by the first one. So
+    # look up the revision just before that second begins, which includes the whole second in the listing.
     return client.revision_at(moment.time_ms // 1000 * 1000 - 1).low
 
 
@@ -173,7 +176,7 @@ def _add_write(output: Output, write: Write, authors: Authors) -> None:
 
 
 def _key_object(one: WrittenKey) -> dict[str, Any]:
-    """For a delete, `lease` is the one that the key had, if that is known."""
+    """Return the JSON object for one key of a write. For a delete, `lease` is the key's previous lease, if known."""
     pair = one.after or one.before
     change = _change_of(0 if one.after is None else one.after.version)
     return {"key": one.key, "change": change, "lease": 0 if pair is None else pair.lease}

@@ -1,4 +1,7 @@
-"""Versions and changes of keys as lines and as JSON. A line holds no raw byte, and only the start of a long value."""
+"""Formats versions and changes of keys as text lines and as JSON.
+
+In text lines, unprintable bytes are escaped and long values are shortened.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,14 @@ _CONTEXT_BYTES: Final = 20
 
 
 class Output:
-    """Prints rows as they come, or with `-w json` one document at the end."""
+    """Prints each row as it is added. With `-w json`, it collects the rows and prints one document at the end."""
 
     def __init__(self, settings: Settings, name: str) -> None:
         self._printer = settings.printer("report")
         self._is_json = settings.format == "json"
         self.is_text = settings.format in ("simple", "table")
         self.is_on_screen = self.is_text and sys.stdout.isatty()
-        """True if the user has seen the rows."""
+        """True if the rows are printed as text to a terminal, so that the user can be assumed to have seen them."""
         self.has_rows = False
         self._name = name
         self._objects: list[dict[str, Any]] = []
@@ -36,7 +39,7 @@ class Output:
             report_ignored(["--hex has no effect here: bytes that are no text are always escaped"])
 
     def row(self, line: str, fields: dict[str, Any]) -> None:
-        """Add a row. Keys and values in `fields` are bytes."""
+        """Add one row: `line` is its text form and `fields` its JSON form, in which keys and values are still bytes."""
         self.has_rows = True
         if self.is_text:
             show(text_lines([line]))
@@ -46,14 +49,14 @@ class Output:
             self._show(fields, [])
 
     def end(self, words: list[str], **summary: Any) -> None:
-        """Print the last sentences, or the document."""
+        """Finish the output with the sentences `words`, or in JSON with `summary` and any buffered rows."""
         self._show({self._name: self._objects, **summary} if self._is_json else summary, words)
 
     def _show(self, fields: dict[str, Any], words: list[str]) -> None:
         show(self._printer.report(Report(self._name, (), (), self._encoded(fields), words)))
 
     def _encoded(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """Return an object with its bytes as `coord get` has them in this format."""
+        """Return `fields` with bytes encoded as in `coord get`: base64 for `json`, else text if possible."""
         encoded: dict[str, Any] = {}
         for name, value in fields.items():
             if isinstance(value, bytes):
@@ -66,7 +69,7 @@ class Output:
 
 
 def value_text(value: bytes, other: bytes = b"") -> str:
-    """Return a value in quotes. Of a long one, return the part where it begins to differ from `other`."""
+    """Return a value in quotes. A long value is cut to an excerpt around its first difference from `other`."""
     if len(value) <= _SHOWN_BYTES:
         return quote(value)
     begin = max(0, len(commonprefix([value, other])) - _CONTEXT_BYTES)  # noqa: RUF071
@@ -75,12 +78,12 @@ def value_text(value: bytes, other: bytes = b"") -> str:
 
 
 def kind_of(change: KeyChange) -> str:
-    """Return what has happened to a key."""
+    """Return whether the key was "added", "removed" or "changed"."""
     return "added" if change.before is None else "removed" if change.after is None else "changed"
 
 
 def change_line(change: KeyChange) -> str:
-    """Return a change for people."""
+    """Return a change as one line of text: its kind, the key, and the old and new value."""
     pairs = [pair for pair in (change.before, change.after) if pair is not None]
     others = [pair.value for pair in reversed(pairs)] if len(pairs) == 2 else [b""]
     texts = [value_text(pair.value, other) + lease_text(pair.lease) for pair, other in zip(pairs, others, strict=True)]
@@ -88,12 +91,12 @@ def change_line(change: KeyChange) -> str:
 
 
 def lease_text(lease: int) -> str:
-    """Return what follows the value of a key with a lease."""
+    """Return the suffix " (lease ID)" that is printed after a value, or an empty string if there is no lease."""
     return f" (lease {lease:016x})" if lease else ""
 
 
 def change_object(change: KeyChange) -> dict[str, Any]:
-    """Return a change for programs."""
+    """Return a change as an object for JSON output."""
     before = _pair_object(change.before)
     after = _pair_object(change.after)
     return {"change": kind_of(change), "key": change.key, "before": before, "after": after}

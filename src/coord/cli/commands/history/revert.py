@@ -1,4 +1,4 @@
-"""`coord revert`."""
+"""`coord revert`: sets keys back to the values that they had at an earlier revision or time."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
     known = spared(client, line)
     while True:
         plan = make_plan(client, prefix, target, known, is_one_key=line.on("one-key"))
-        # A queue or a job may have begun between the two reads.
+        # A queue or a job may have been created after they were listed and before the plan was made. List them again,
+        # and make a new plan if this one would change any of their keys.
         known = spared(client, line)
         if not any(map(known.owner_of, plan.changes)):
             return plan

@@ -1,4 +1,4 @@
-"""The plan of a revert: what differs from the target, and whether later writes alter that."""
+"""Plans a revert: finds the keys that differ from the target revision, and checks if later writes spoil the plan."""
 
 from __future__ import annotations
 
@@ -23,7 +23,11 @@ _NEWER_KEYS_READ: Final = 1000
 
 @define
 class Plan:
-    """The changes from the revision `seen` back to `target`, without leased keys and those of `spared`."""
+    """The changes that would take the keys from their state at revision `seen` back to revision `target`.
+
+    Keys with a lease are skipped and listed in `leased`. The keys of the queues and jobs in `spared` are skipped too,
+    and those queues and jobs are listed in `left_alone`.
+    """
 
     prefix: bytes
     target: int
@@ -35,7 +39,7 @@ class Plan:
     left_alone: set[Entry] = field(factory=set)
 
     def add(self, change: KeyChange, *, with_leases: bool = False) -> None:
-        """Take in how a key would go back."""
+        """Add the change that reverts one key, or record that a lease, queue or job makes it skip the key."""
         self.leased.pop(change.key, None)
         if _content(change.before) == _content(change.after):
             return
@@ -47,7 +51,10 @@ class Plan:
             (self.leased if is_left else self.changes)[change.key] = change
 
     def advance(self, client: BlockingClient, revision: int = 0) -> bytes | None:
-        """Move `seen` to a revision, or to the newest. If a key's change alters the plan, return that key instead."""
+        """Check the writes since the plan was made, up to `revision` (0 for the newest), and move `seen` forward.
+
+        Returns the first key whose write invalidates the plan, or None if the plan is still valid.
+        """
         if self.is_one_key:
             is_same = _content(client.get(self.prefix)) == _content(self.changes[self.prefix].before)
             return None if is_same else self.prefix
@@ -63,12 +70,18 @@ class Plan:
 
 
 def is_of_lock(change: KeyChange) -> bool:
-    """Return True if the key is or was a contender. Only its owner may create or delete that (S56)."""
+    """Return True if the key is or was a client's entry in the queue of a lock or election.
+
+    A revert must leave such a key alone, because only its owner may create or delete it (S56).
+    """
     return any(pair and is_named_after(pair.key, pair.lease) for pair in (change.before, change.after))
 
 
 def make_plan(client: BlockingClient, prefix: bytes, target: int, spared: Catalog, *, is_one_key: bool) -> Plan:
-    """Return the plan for a prefix, or for one key that may have a lease. Raises `CommandError`."""
+    """Plan how to revert the keys below `prefix` to revision `target`. Raises `CommandError`.
+
+    With `is_one_key`, `prefix` is a single key, which is reverted even if it has a lease.
+    """
     plan = Plan(prefix, target, spared, is_one_key)
     with revision_errors(target):
         try:
@@ -118,7 +131,11 @@ def _of_key(client: BlockingClient, plan: Plan, then: KeyValue | None) -> Plan:
 
 
 def _before_compaction(client: BlockingClient, plan: Plan, oldest: int) -> Plan:
-    """A compaction keeps the last version of each key, however old. It keeps no trace of a deleted key."""
+    """Make a plan although the target revision is compacted, if what is left allows it. Raises `CommandError`.
+
+    Compaction keeps the latest version of each key, however old, so a key that was not changed between the target and
+    the `oldest` remaining revision can still be reverted. Keys that were deleted in between leave no trace.
+    """
     prefix = plan.prefix
     target = plan.target
     is_one_key = plan.is_one_key

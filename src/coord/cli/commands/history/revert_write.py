@@ -1,7 +1,8 @@
-"""Writes the plan of a revert in one revision, while others go on writing below its prefix.
+"""Applies the plan of a revert in a single revision, while other clients may keep writing below its prefix.
 
-The write `revert` guards the whole prefix, so one busy lock there defeats it every time. Then a read shows whether the
-plan still stands, and a transaction guards just the keys that it changes.
+It first tries the `revert` request, which fails if any key below the prefix has changed, so a single busy lock there
+makes it fail every time. After a failure, a read checks that the plan is still valid. The fallback is a transaction
+that compares only the keys that the plan changes.
 """
 
 from __future__ import annotations
@@ -23,13 +24,14 @@ from coord.tools.quoting import quote
 
 _ROUNDS: Final = 5
 _GROUP: Final = 8
-"""Only the longest list of each level counts against --max-txn-ops. So the largest plan counts as 43 operations."""
+"""The changes are split into nested transactions with at most this many entries each. Only the longest list at each
+level of nesting counts against --max-txn-ops, so even the largest plan counts as just 43 operations."""
 _Guard = Callable[[KeyChange], list[Compare]]
 _Item = TypeVar("_Item")
 
 
 def write_plan(client: BlockingClient, plan: Plan) -> int:
-    """Make the changes, and return their revision. Raises `CommandError` if the plan no longer stands."""
+    """Apply the plan and return the new revision. Raises `CommandError` if other writes have invalidated the plan."""
     by_keys = [partial(_guarding_keys, guard) for guard in (_same_revision, _same_value)]
     attempts: list[Callable[[BlockingClient, Plan], int | None]]
     attempts = [*by_keys] if plan.is_one_key else [_guarding_prefix, _guarding_prefix, *by_keys]
@@ -85,7 +87,8 @@ def _guarded(guard: _Guard, changes: list[KeyChange]) -> Operation:
             op.put(one.key, one.after.value, lease=one.after.lease) if one.after else op.delete(one.key)
             for one in changes
         ],
-        # A false compare stops only its own group. This read fails, and an error undoes the whole transaction.
+        # A failed compare would skip only this nested transaction, and leave the revert half done. So the else branch
+        # reads an impossible revision, and that error aborts the whole outer transaction.
         orelse=[op.get(changes[0].key, revision=INT64_MAX)],
     )
 
@@ -95,14 +98,20 @@ def _same_revision(change: KeyChange) -> list[Compare]:
 
 
 def _same_value(change: KeyChange) -> list[Compare]:
-    """This takes more bytes, but holds for a key that is put again and again with one value."""
+    """Return compares that check a key's value and lease, instead of its mod revision.
+
+    They make the request larger, but still succeed if a client keeps rewriting the key with the same value.
+    """
     if change.before is None:
         return _same_revision(change)
     return [value(change.key) == change.before.value, lease_of(change.key) == change.before.lease]
 
 
 def _report_late_write(client: BlockingClient, plan: Plan, revision: int) -> None:
-    """No compare covers the keys outside the plan. The revert is made, so nothing here may fail the command."""
+    """Warn if a key outside the plan was written just before the revert, which its compares could not detect.
+
+    The revert has already been committed, so an error here is only a warning and must not fail the command.
+    """
     try:
         if key := plan.advance(client, revision - 1):
             show_message(f"Warning: somebody wrote {quote(key)} during the revert. That change stays")

@@ -1,4 +1,4 @@
-"""Finds the revisions that a command line names, and reads what differs between them."""
+"""Turns the revisions and times on a command line into revisions, and reads the diff between two of them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from coord.tools.errors import CommandError, bad_arguments
 
 
 class Moment(NamedTuple):
-    """A revision, or else a Unix time."""
+    """A point in history as the user typed it (`text`): either a `revision`, or a Unix time in `time_ms`."""
 
     text: str
     revision: int = 0
@@ -26,7 +26,7 @@ class Moment(NamedTuple):
 
 
 def moment_value(text: str) -> Moment:
-    """Read the value of a flag. Raises `ValueError`."""
+    """Parse a flag's value as a revision or a time. Raises `ValueError`."""
     if text.isascii() and text.isdigit() and len(text) <= 18 and int(text):
         return Moment(text, int(text))
     try:
@@ -37,21 +37,24 @@ def moment_value(text: str) -> Moment:
 
 
 def prefix_of(line: Parsed, usage: str) -> bytes:
-    """Return the only argument, or the empty prefix."""
+    """Return the key prefix given as the command's only argument, or the empty prefix if there is no argument."""
     if len(line.words) > 1:
         raise bad_arguments("this command takes one prefix at most", usage)
     return os.fsencode(line.words[0]) if line.words else b""
 
 
 def revision_of(client: BlockingClient, line: Parsed, flag: str) -> int:
-    """Return the revision that a flag names, and say how a time was read. Raises `CommandError` if it is not known."""
+    """Return the revision that `flag` names. If the flag gives a time, print how it was interpreted.
+
+    Raises `CommandError` if that time is compacted or cannot be mapped to one revision.
+    """
     moment: Moment = line.given[flag]
     if moment.revision:
         return moment.revision
     show_message(understood(flag, moment.time_ms, int(time.time() * 1000)))
     found = client.revision_at(moment.time_ms)
     if moment.text.strip().lower() == "now":
-        return found.header.revision  # whatever the clocks say
+        return found.header.revision  # the newest revision, even if the clocks disagree
     if found.high < found.compact_revision:
         raise _compacted(moment.text, found.compact_revision)
     if found.low != found.high:
@@ -73,7 +76,7 @@ def diff_pages(client: BlockingClient, prefix: bytes, before: int, after: int = 
 
 @contextmanager
 def revision_errors(before: int, after: int = 0) -> Iterator[None]:
-    """Raise `CommandError` if the block cannot read these revisions."""
+    """Turn the block's "compacted" and "future revision" errors for `before` or `after` into `CommandError`."""
     try:
         yield
     except Compacted as error:

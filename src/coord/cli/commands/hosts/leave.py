@@ -19,7 +19,7 @@ from coord.tools.setup.progress import LEAVE, read_progress
 
 def _leave(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
-    from coord.tools.setup.leaving import Leaving, remove_files, report_kept  # only here: it loads `cryptography`
+    from coord.tools.setup.leaving import Leaving, remove_files, report_kept  # lazy: it loads `cryptography`
 
     layout = setup.layout_of(line)
     if "dir" not in line.given:
@@ -29,7 +29,8 @@ def _leave(line: Parsed, settings: Settings) -> None:
         if progress is None and layout.settings.exists():
             hint = "run 'coord member remove NAME' on another member, and disable this node's service"
             raise CommandError(f"{layout.settings} is not from 'coord init' or 'coord join'", hint=hint)
-        # Settings that were there before the CA are somebody else's.
+        # `init` and `join` write the CA before the settings. So a settings file without a CA was not written by them,
+        # and must be kept, unless an interrupted `leave` has already deleted the CA.
         if progress is not None and layout.settings.exists() and (progress.command == LEAVE or layout.ca.exists()):
             host = setup.host_of(line, Leaving, read_file(str(layout.settings)))
             if host.systemd and not line.on("force"):
@@ -49,7 +50,7 @@ def _leave(line: Parsed, settings: Settings) -> None:
 
 
 def _has_left(data: Path) -> bool:
-    """Return whether a data directory is as this command leaves it, so that a repetition is no mistake."""
+    """Return True if the data directory looks as it does after `coord leave`, so that a rerun is not an error."""
     return (data / LEFT_NAME).is_dir() or (data.is_dir() and all(one.name == LOST_AND_FOUND for one in data.iterdir()))
 
 

@@ -21,7 +21,11 @@ IDS_HINT = "'coord member list' prints the names and ids"
 
 
 def member_id(members: Sequence[Member], word: str, refusal: str = _BAD_ID) -> int:
-    """Return the id that a word means. The cluster judges an id that is not listed. `refusal` is etcdctl's text."""
+    """Return the id of the member that `word` names, by name or by hexadecimal id.
+
+    An id that is not in `members` is returned anyway, for the cluster to accept or reject. `refusal` is the template of
+    etcdctl's error message for a word that is neither.
+    """
     if members_called(members, word):
         return find_member(members, word).id
     try:
@@ -74,7 +78,8 @@ def _remove(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         members = client.member_list().members
         ids = [member_id(members, word) for word in line.words]
-        # Afterwards, this command's own certificate may have ended.
+        # Query this before the removal. If this host's own member is removed, the command's certificate may no longer
+        # be accepted afterwards.
         stays_open = requires_keys(client) is False
         response = client.member_remove(*ids)
     show(printer.member_remove(ids, response))

@@ -17,7 +17,7 @@ def _move_leader(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         to = member_id(client.member_list().members, line.words[0], refusal="{}")
         if not to:
-            # For the cluster 0 is any member; on a command line it is more likely a mistake.
+            # The server takes the id 0 to mean "any member", but on a command line it is more likely a mistake.
             raise CommandError("etcdserver: bad leader transferee", hint=IDS_HINT)
         before = client.status().leader_id
         response = client.move_leader(to)

@@ -1,4 +1,4 @@
-"""`coord renumber`."""
+"""`coord renumber`: moves this host's node to a new network address."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from coord.tools.setup import checks
 
 
 def _renumber(line: Parsed, settings: Settings) -> None:
-    from coord.tools.setup.host import Host  # only here: they load `cryptography`
+    from coord.tools.setup.host import Host  # imported lazily: these modules load `cryptography`
     from coord.tools.setup.renumber import Renumbering, moved_urls
 
     refuse_extra_arguments(line)
@@ -35,7 +35,11 @@ def _renumber(line: Parsed, settings: Settings) -> None:
 
 
 def _found_address(old: Url, seeds: list[Url]) -> str:
-    """A host keeps its name. Release 0.4 listened only at the IP address that the name had at first."""
+    """Return the node's new address when `--address` is not given: the detected IP, or the old host name.
+
+    A node that is known by a host name keeps that name. Renumbering it is still useful, because release 0.4 listened
+    only on the IP address that the name had at setup.
+    """
     return checks.own_address(seeds) if old.is_bindable else old.host
 
 

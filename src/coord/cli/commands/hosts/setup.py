@@ -40,7 +40,8 @@ _FIXED: Final = frozenset((
     "auto-rejoin", "ca-key-file", "cert-file", "client-cert-auth", "client-cert-optional", "initial-cluster",
     "initial-cluster-state", "insecure", "peer-cert-file", "peer-tls", "peer-trusted-ca-file", "trusted-ca-file",
 ))  # fmt: skip
-"""The commands' promises rest on these settings."""
+"""The settings that `--set` may not change, because the security and the joining procedure that `coord init` and `coord
+join` set up depend on them."""
 
 
 def _init(line: Parsed, settings: Settings) -> None:
@@ -52,7 +53,7 @@ def _init(line: Parsed, settings: Settings) -> None:
         if line.on("dry-run"):
             _show_files(setup)
             return
-        from coord.cli.commands.backups.snapshot.founding import backup_of  # only here: these load `cryptography`
+        from coord.cli.commands.backups.snapshot.founding import backup_of  # lazy: loads `cryptography`
         from coord.tools.setup.saved import read_saved_ca
 
         ca = read_saved_ca(Path(line.text("ca")).expanduser()) if "ca" in line.given else None
@@ -88,7 +89,7 @@ def _invite(line: Parsed, settings: Settings) -> None:
 
 
 def show_tokens(tokens: Sequence[Token]) -> None:
-    """Print the line by which each token is used."""
+    """Print a `coord join TOKEN` command line for each token."""
     show("".join(f"coord join {token.text()}\n" for token in tokens).encode())
 
 
@@ -105,14 +106,15 @@ def _show_files(setup: Setup) -> None:
 
 
 def _token(line: Parsed) -> Token | None:
-    """Return the token of the line or of standard input. A host that has joined needs none."""
+    """Return the join token from the arguments or standard input, or None for a host that has already joined."""
     layout = layout_of(line)
     has_joined = not line.words and _has_joined(layout)
     if has_joined and _has_data(layout):
         show_message("This host has joined before, so no token is read. 'coord join -' reads one.")
         return None
     token = read_token(line.words, "Token, or Enter to start this member again:" if has_joined else "Token:")
-    # After a restore on another member, a host that has joined gets its data from there.
+    # A host that has joined before needs no token, even with an empty data directory. That is the case after a backup
+    # was restored on another member, from which this host then gets its data.
     if token is None and not has_joined:
         raise bad_arguments("coord join needs a token, as its argument or on standard input", HINT)
     return token
@@ -131,7 +133,7 @@ def _has_data(layout: Layout) -> bool:
 
 
 def layout_of(line: Parsed) -> Layout:
-    """Return the places of `--dir`, or else those of the service."""
+    """Return the paths of this host's files: below `--dir` if given, and otherwise those of the systemd service."""
     if "dir" not in line.given:
         return Layout.of_system(SYSTEMD.root)
     if not line.text("dir"):
@@ -149,7 +151,7 @@ def _load(layout: Layout, text: str, flags: dict[str, str] | None = None) -> Ser
 
 
 def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
-    from coord.tools.setup.steps import Setup  # only here: it loads `cryptography`
+    from coord.tools.setup.steps import Setup  # imported lazily: it loads `cryptography`
 
     layout = layout_of(line)
     text = _kept_settings(line, layout) if _has_settings(layout) else _new_settings(line, layout, name, members)
@@ -165,7 +167,10 @@ def _setup(line: Parsed, name: str, members: Sequence[Url]) -> Setup:
 
 
 def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
-    """Return the host that `coord init` or `coord join` has set up. The command has `HOST_FLAGS`."""
+    """Load the host that `coord init` or `coord join` has set up, as an instance of `kind`.
+
+    The calling command must accept `HOST_FLAGS`. Raises `CommandError` if no node is set up here.
+    """
     layout = layout_of(line)
     if not _has_settings(layout):
         hint = "if they had --dir, give the same here; for a lone volume, see the manual's 'A volume on a new host'"
@@ -179,7 +184,10 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
 
 
 def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
-    """Return the host with the settings `text`. It only checks that these are its own."""
+    """Return an instance of `kind` for this host, with `text` as the content of its settings file.
+
+    Unlike `existing_host`, this only checks that the directory is not a copy of another node's directory.
+    """
     layout = layout_of(line)
     systemd = None if "dir" in line.given else SYSTEMD
 
@@ -234,7 +242,7 @@ def address_of(line: Parsed) -> str:
 
 
 def _more(line: Parsed) -> dict[str, str]:
-    """Return the settings of `--set`. A comma may also be part of a value."""
+    """Parse the `NAME=VALUE` pairs of `--set`. A comma separates pairs only if another `NAME=` follows it."""
     found = {}
     for item in filter(None, re.split(r",(?=[a-z-]+=)", ",".join(line.texts("set")))):
         name, equals, value = item.partition("=")
@@ -254,7 +262,7 @@ _WAIT: Final = Flag(
     "DURATION",
 )
 HOST_FLAGS: Final = (Flag("dir", "The --dir that 'coord init' or 'coord join' had.", "", text_value, "DIR"), _WAIT)
-"""The flags of each command for a host that is set up."""
+"""The flags shared by all commands that act on a host that `coord init` or `coord join` has set up."""
 _FLAGS: Final = (
     Flag("address", "Where the other hosts reach this one. Needed if that is not clear.", "", text_value, "HOST"),
     Flag("port", "The port for clients.", CLIENT_URL_DEFAULT.port, int_value, "PORT"),

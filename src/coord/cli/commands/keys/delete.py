@@ -1,4 +1,4 @@
-"""`coord del`. `parse_delete` also reads the deletes of `coord txn`."""
+"""`coord del`: deletes a key or a range. `coord txn` reuses `parse_delete` for its delete operations."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DELETE_FLAGS: Final = (
 
 
 class DeleteArguments(TypedDict):
-    """What a `del` asks for; without `range_end` one key."""
+    """The parsed arguments of a `del`. If `range_end` is None, only the single `key` is deleted."""
 
     key: bytes
     range_end: bytes | None
@@ -27,7 +27,7 @@ class DeleteArguments(TypedDict):
 
 
 def parse_delete(line: Parsed) -> DeleteArguments:
-    """Read a `del`. Raises `CommandError` if the arguments are wrong."""
+    """Parse the arguments and flags of a `del`. Raises `CommandError` if they are wrong."""
     if not 1 <= len(line.words) <= 2:
         raise bad_arguments("del command needs one argument as key and an optional argument as range_end")
     if line.on("prefix") and line.on("from-key"):

@@ -1,4 +1,4 @@
-"""`coord get`. `parse_get` also reads the gets of `coord txn`."""
+"""`coord get`: prints a key or a range. `coord txn` reuses `parse_get` for its get operations."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 PREFIX_OR_FROM: Final = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
 _ONE_KEY: Final = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
 _TO_THE_END: Final = b"\0"
-"""As an end of a range: the end of the keyspace; as its start: the beginning."""
+"""As in etcd, a zero byte as a range's end means "up to the last key", and as its start "from the first key"."""
 
 GET_FLAGS: Final = (
     Flag("prefix", "Get all keys that begin with <key>; an empty <key> means every key."),
@@ -59,14 +59,14 @@ _SORT_ORDERS: Final = {"": SortOrder.NONE, "ASCEND": SortOrder.ASCEND, "DESCEND"
 
 @frozen
 class GetArguments:
-    """What a `get` asks for."""
+    """The parsed arguments of a `get`."""
 
     key: bytes
     options: RangeOptions
 
 
 def parse_get(line: Parsed) -> GetArguments:
-    """Read a `get`. Raises `CommandError` if the arguments are wrong."""
+    """Parse the arguments and flags of a `get`. Raises `CommandError` if they are wrong."""
     if not line.words:
         raise bad_arguments(
             "get command needs one argument as key and an optional argument as range_end",
@@ -119,7 +119,7 @@ def key_range(line: Parsed) -> tuple[bytes, bytes | None]:
 
 
 def pages_of(client: BlockingClient, key: bytes, options: RangeOptions) -> Iterator[RangeResponse]:
-    """Read a range as `range_pages` does. After a page that takes too long, smaller ones follow."""
+    """Read a range page by page, like the client's `range_pages`, but ask for smaller pages after a timeout."""
     cursor = Cursor.of(key, options)
     cursor.shrinks_on_timeout = True
     return pages(cursor, lambda first, some: client._page(first, some, None))

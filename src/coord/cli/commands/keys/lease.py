@@ -28,7 +28,8 @@ from coord.types import LeaseId
 
 _RENEWALS_PER_TTL: Final = 3
 _PAUSE_S: Final = 0.2
-"""After a renewal has failed. Several more tries fit in the shortest TTL."""
+"""The longest pause before a failed lease renewal is retried. It is short enough for several attempts to fit into the
+shortest TTL."""
 
 
 def _lease_of(line: Parsed, usage: str) -> LeaseId:
@@ -61,7 +62,8 @@ def _revoke_all(line: Parsed, settings: Settings) -> None:
     printer = settings.printer("report")
     revoked = 0
     with settings.client() as client, cluster_errors(template="failed to revoke lease ({})"):
-        # A program that still leaks must not keep this going for ever.
+        # Revoke only about as many leases as the user has now. Otherwise a program that keeps leaking new leases would
+        # keep the loop below running forever.
         found = client.user_leases(user)
         asked = found.count
         while found.leases and asked > 0:
@@ -94,7 +96,8 @@ def _time_to_live(line: Parsed, settings: Settings) -> None:
     with settings.client() as client, cluster_errors(EXIT_CONNECTION):
         response = client.lease_time_to_live(lease, keys=line.on("keys"))
     show(printer.time_to_live(response, line.on("keys")))
-    # Scripts that were written for etcdctl read this output, so they get the holder only if they ask.
+    # The line about the lease's holder would break scripts that parse etcdctl's output, so it is printed only with
+    # `--holder` or on a terminal.
     if settings.format == "simple" and response.granted_ttl_s and (line.on("holder") or sys.stdout.isatty()):
         holder = response.holder
         text = (
@@ -110,7 +113,8 @@ def _list(line: Parsed, settings: Settings) -> None:
         try:
             response = client.leases_response()
         except PermissionDenied as refusal:
-            # etcd's rule refuses the whole list while another team holds a lock.
+            # Under etcd's permission rule, listing leases is denied if any lease has a key that this user may not read,
+            # such as another team's lock. Fall back to listing only the user's own leases.
             try:
                 own = client.user_leases(settings.user)
             except ApiError:
@@ -135,7 +139,7 @@ def _keep_alive(line: Parsed, settings: Settings) -> None:
 
 
 def _renew_until_gone(client: BlockingClient, lease: LeaseId, printer: Printer) -> None:
-    """Renew a lease until it is gone; what fails is tried again for as long as the lease can still live."""
+    """Renew a lease until it expires or is revoked. A failed renewal is retried while the lease may still be alive."""
     ttl_s = 0
     wait = Wait(0)
     while True:

@@ -1,4 +1,4 @@
-"""`coord put`. `parse_put` also reads the puts of `coord txn`."""
+"""`coord put`: writes a key. `coord txn` reuses `parse_put` for its put operations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PUT_FLAGS: Final = (
 
 
 class PutArguments(TypedDict):
-    """What a `put` asks for."""
+    """The parsed arguments of a `put`."""
 
     key: bytes
     value: bytes
@@ -33,9 +33,9 @@ class PutArguments(TypedDict):
 
 
 def parse_put(line: Parsed, *, may_read_stdin: bool) -> PutArguments:
-    """Read a `put`; the value comes from standard input if it may and none is given.
+    """Parse the arguments and flags of a `put`. Raises `CommandError` if they are wrong.
 
-    Raises `CommandError` if the arguments are wrong.
+    If no value is given and `may_read_stdin` is set, the value is read from standard input.
     """
     words = [os.fsencode(word) for word in line.words]
     usage = "put command needs 1 argument and input from stdin or 2 arguments"

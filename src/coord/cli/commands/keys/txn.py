@@ -25,14 +25,15 @@ from coord.types import CompareResult, CompareTarget
 T = TypeVar("T")
 
 _BLANKS: Final = " \t\r\n\f\v"
-"""Other spaces of Unicode belong to a word."""
+"""Only ASCII whitespace separates words. Other Unicode spaces count as part of a word."""
 _WORD: Final = re.compile(r"""(?:"(?:[^"\\]++|\\.)*+"|'[^']*+')(?!\S)|([^'"\s]\S*+)|(\S++)""", re.ASCII)
-"""The first group is a word without quotes. The second is one whose quotes do not close, or not at its end."""
+"""Matches one word of a line. A correctly quoted word sets no group. Group 1 is an unquoted word. Group 2 is a
+malformed word, whose quote is never closed or closes before the word ends."""
 _QUOTED: Final = re.compile(r'\s*+("(?:[^"\\]++|\\.)*+"|`[^`]*+`)')
 _RELATION: Final = re.compile(r"\)\s*(\S+)")
 _WORDS_MAX: Final = 1_000
 _LINES_MAX: Final = 10_000
-"""No node takes more in a part of a transaction."""
+"""The most lines in one part of a transaction (compares, success or failure operations). No node accepts more."""
 _TARGETS: Final = {
     "ver": CompareTarget.VERSION,
     "version": CompareTarget.VERSION,
@@ -55,9 +56,9 @@ _OPERATION_HINT: Final = "an operation reads: put <key> <value>, get <key> or de
 
 
 def split_words(line: str) -> list[str]:
-    """Return the words of a line; quotes keep spaces inside one word, and double quotes know escapes.
+    """Split a line into words. Quotes keep spaces inside a word, and double quotes also allow backslash escapes.
 
-    Raises `CommandError` for an escape that does not exist, and for quotes that do not enclose a whole word.
+    Raises `CommandError` for an unknown escape, and for quotes that do not enclose a whole word.
     """
     words: list[str] = []
     for match in _WORD.finditer(line):
@@ -81,7 +82,7 @@ def split_words(line: str) -> list[str]:
 
 
 def parse_words(words: list[str], flags: Sequence[Flag]) -> Parsed:
-    """Read the words of a line as `parse` does, and report what is ignored. Raises `CommandError`."""
+    """Parse the words of one input line with `flags`, and warn about ignored flags. Raises `CommandError`."""
     parsed = parse(words, flags)
     if "help" in parsed.given:
         raise CommandError("a line takes no -h or --help")
@@ -95,7 +96,7 @@ def parse_compare(line: str) -> Compare:
     if not parenthesis:
         raise _bad_input(f"malformed comparison: {line}", _COMPARE_HINT)
     key, relation, operand, rest = _compare_parts(text)
-    if rest:  # S42
+    if rest:  # S42: reject trailing text instead of silently ignoring it
         raise _bad_input(f"the line goes on after its comparison: {rest}", "each compare has a line of its own")
     if rest is None:
         got = f"{name}({quote(key[:SHOWN_MAX])}) {relation} {quote(operand)}"
@@ -115,7 +116,10 @@ def parse_compare(line: str) -> Compare:
 
 
 def _compare_parts(text: str) -> tuple[bytes, str, bytes, str | None]:
-    """Return key, relation and operand of `"key") = "value"` as far as they can be read, and the rest if all could."""
+    """Split text such as `"key") = "value"` into key, relation, operand and any trailing text.
+
+    If the text is malformed, the last item is None, and the parts that could not be parsed are empty.
+    """
     key = b""
     relation = ""
     operand = b""
@@ -157,7 +161,7 @@ def _bad_input(text: str, hint: str) -> CommandError:
 
 
 def _read_part(source: Lines, read: Callable[[str], T]) -> list[T]:
-    """Read lines up to an empty one."""
+    """Read one part of the transaction, which ends at an empty line, and parse each of its lines with `read`."""
     found: list[T] = []
     while True:
         raw = source.next()
@@ -172,7 +176,7 @@ def _read_part(source: Lines, read: Callable[[str], T]) -> list[T]:
 
 
 def _check_end(source: Lines) -> None:
-    """S42: what follows the transaction would be lost."""
+    """Raise `CommandError` if more input follows the transaction, because it would be silently lost (S42)."""
     has_more = source.has_more()
     if has_more:
         raise _bad_input(
@@ -184,7 +188,7 @@ def _check_end(source: Lines) -> None:
 
 
 def read_transaction(prompt: Callable[[bytes], None]) -> tuple[list[Compare], list[Operation], list[Operation]]:
-    """Read the three parts from standard input. Raises `CommandError`."""
+    """Read the compares, the success operations and the failure operations from stdin. Raises `CommandError`."""
     source = Lines()
     prompt(b"compares:\n")
     when = _read_part(source, parse_compare)

@@ -1,4 +1,7 @@
-"""`coord watch`: one watch of the command line, or many from standard input (`-i`), each with a command to run."""
+"""`coord watch`: prints changes of keys, and can run a command for each event.
+
+The watch is given on the command line. With `-i`, any number of watches are read from standard input instead.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +43,12 @@ _BAD_NUMBER: Final = "bad number of arguments"
 _NO_COMMAND: Final = "bad number of arguments (found separator --, but no commands)"
 _CONFLICT: Final = "bad number of arguments (found conflicting environment key)"
 _POLL_S: Final = 0.1
-"""How long an interactive watch may take to notice that progress is asked for."""
+"""With `-i`, each watch's thread checks this often whether the user has typed `progress`."""
 
 
 @frozen
 class WatchArguments:
-    """What a `watch` asks for. `command` is run for each event."""
+    """The parsed arguments of a `watch`. `command`, if not empty, is run for each event."""
 
     key: bytes
     range_end: bytes | None
@@ -57,7 +60,10 @@ class WatchArguments:
 
 
 def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
-    """Read what to watch; the environment may name the key. Raises `CommandError` if the arguments are wrong."""
+    """Parse the arguments of a watch. Raises `CommandError` if they are wrong.
+
+    The key and the range end may also come from the variables COORD_WATCH_KEY and COORD_WATCH_RANGE_END.
+    """
     words = list(line.words)
     command: list[str] = []
     if line.after_dashes is not None:
@@ -94,13 +100,14 @@ def _keys_in(environ: Mapping[str, str]) -> tuple[str, str]:
     """Return the key and the range end that the environment asks to watch."""
     key = environ.get(_KEY_VARIABLE, "")
     if _TYPE_VARIABLE in environ and key.startswith('"'):
-        # An outer watch runs this command, and tells it the key that has changed.
+        # This process was started by another `coord watch`, which put the key of its event into the same variable. That
+        # is not a request to watch the key, so ignore it.
         return "", ""
     return key, environ.get(_END_VARIABLE, "")
 
 
 class _WatchPrinter:
-    """Prints one watch as it goes on, and runs its command."""
+    """Prints the events of one watch as they arrive, and runs the user's command for each of them."""
 
     def __init__(
         self, client: BlockingClient, arguments: WatchArguments, printer: Printer, lock: threading.Lock
@@ -122,9 +129,9 @@ class _WatchPrinter:
             self._report_canceled(error, client.status().header)
 
     def follow(self, poll_s: float | None = None) -> None:
-        """Print until the node ends the watch, which raises `CommandError`.
+        """Print events until the node cancels the watch, and then raise `CommandError`.
 
-        With `poll_s`, check that often for a progress request.
+        With `poll_s`, also check at that interval whether the user has asked for a progress notification.
         """
         while True:
             try:
@@ -201,7 +208,7 @@ def _watch(line: Parsed, settings: Settings) -> None:
 
 
 class _InteractiveWatches:
-    """Watches named on standard input; each has a thread that prints it."""
+    """Runs `coord watch -i`: reads watch requests from standard input, and prints each watch from its own thread."""
 
     def __init__(self, client: BlockingClient, printer: Printer) -> None:
         self._client = client
@@ -210,7 +217,7 @@ class _InteractiveWatches:
         self._watchers: list[_WatchPrinter] = []
 
     def run(self) -> None:
-        """Read lines until there are no more, which is an error as in etcdctl; Ctrl-C is the normal end."""
+        """Handle lines from standard input until Ctrl-C. As in etcdctl, reaching end of file is an error."""
         while (raw := read_line(TEXT_BYTES_MAX)).endswith(b"\n"):
             self._handle_line(os.fsdecode(raw).rstrip("\r\n"))
         raise CommandError("Error reading watch request line: EOF", status=EXIT_INPUT)
@@ -249,7 +256,8 @@ class _InteractiveWatches:
         except CommandError as failure:
             self._watchers.remove(watcher)
             if not failure.text:
-                # A command failed: that ends all, as it does without -i.
+                # An error without text means that the command run for an event failed. Exit the whole process, as
+                # `coord watch` does without -i.
                 os._exit(failure.status)
 
     def _refuse(self, text: str) -> None:

@@ -39,7 +39,8 @@ def _lock(line: Parsed, settings: Settings) -> None:
             with holding(client, ttl_s, lambda one, left_s: one.lock(key, wait=left_s), wait_s) as (session, lock):
                 is_held = True
                 if command:
-                    # As under etcdctl, the command does not take the input of a `while read` loop.
+                    # By default, stdin is passed on only if it is a terminal. So, as with etcdctl, the child cannot
+                    # consume the input of a `while read` loop in the calling script.
                     run_guarded(command, session, lock, has_stdin=line.given.get("stdin", os.isatty(0)))
                 else:
                     _hold(client, lock, printer)
@@ -48,7 +49,9 @@ def _lock(line: Parsed, settings: Settings) -> None:
                 raise
             raise CommandError("", status=conflict_status) from error
         except Interrupted:
-            # Once the command runs nothing interrupts: it gets the signal, and its end is awaited.
+            # While a child command runs, signals are forwarded to it and do not raise `Interrupted`. So with a command,
+            # this interrupt came while still waiting, and is an error. Without one, Ctrl-C is the normal way to release
+            # a held lock.
             if command or not is_held:
                 raise interrupted_waiting() from None
 

@@ -1,4 +1,4 @@
-"""`coord locks`: who holds which lock, who waits for it, and how to take it away."""
+"""`coord locks`: lists the holders and waiters of locks. `coord locks break` takes a lock from its holder."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.wait import may_pass
 
 _POLL_S: Final = 0.5
-"""Between two lists: often enough for a person, and little work for the node."""
+"""With `--watch`, the locks are listed again at this interval: often enough for a person, and cheap for the node."""
 _KEYS_SHOWN: Final = 20
 
 
@@ -103,7 +103,7 @@ def _break(client: BlockingClient, name: bytes, line: Parsed, settings: Settings
         *(f"  {one}" for one in others),
     ]
     _show_plan(plan, is_for_program=settings.is_json)
-    confirm(line, "End the session?", takes_pipe=True)  # releases have let scripts answer so
+    confirm(line, "End the session?", takes_pipe=True)  # earlier releases accepted a piped answer
     try:
         client.break_lock(holder)
     except FenceLost:

@@ -1,4 +1,4 @@
-"""`coord once` runs a command on one host of many."""
+"""`coord once`: many hosts call it, but only one runs the command, once for each period or id."""
 
 from __future__ import annotations
 
@@ -28,11 +28,14 @@ from coord.tools.guardian.launcher import check_executable
 
 _USAGE: Final = "<name> (--cron EXPRESSION | --every PERIOD | --id ID) -- command [arguments]"
 _TIMED_OUT: Final = 124
-"""The status of timeout(1)."""
+"""The exit status when the command exceeds `--time-limit`. It is the same as that of timeout(1)."""
 
 
 class _Stopped(CommandError):
-    """Many programs exit with 0 when they are told to stop, and leave their work half done."""
+    """The run failed because a stop signal was forwarded to the command, whatever its exit status.
+
+    Many programs exit with 0 when they are told to stop, although their work is only half done.
+    """
 
     def __init__(self, number: int) -> None:
         self.signal_name = signal.Signals(number).name
@@ -65,7 +68,8 @@ def _once(line: Parsed, settings: Settings) -> None:
     def begin(session: BlockingSession, left_s: float | None) -> BlockingWorkContext[BlockingRun]:
         return BlockingWorkContext(session, BlockingRun, caller_of(session.lease_deadline, job, _describe), left_s)
 
-    # A signal that comes after the command's end must not undo its success.
+    # The `signals` stack keeps the signal forwarding in place until the client has closed. Otherwise a signal just
+    # after the command's exit could prevent its success from being recorded.
     with interruptible(), ExitStack() as signals, settings.client(exactly_once=True, is_lasting=True) as client:
         try:
             with holding(client, ttl_s, begin, wait_s) as (session, run), _time_limit(run, limit_s) as stop_timer:
@@ -73,16 +77,17 @@ def _once(line: Parsed, settings: Settings) -> None:
                 if number := run_guarded(command, session, run, signals=signals, on_exit=stop_timer).stop_signal:
                     raise _Stopped(number)
         except AlreadyDone:
-            pass  # in silence, because cron mails all output
+            pass  # another caller did the run; print nothing, because cron mails all output
         except Interrupted:
             raise interrupted_waiting() from None
 
 
 @contextmanager
 def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[int], None]]:
-    """End a run at its limit. The guardian then ends the command, as after any loss.
+    """Fail the run once `limit_s` has passed. The guardian process then kills the command, as for a lost lock.
 
-    Yields what to call at the command's exit, because the processes that it leaves behind have limits of their own.
+    Yields a callback that cancels the timer, to be called when the command exits. Processes that the command leaves
+    behind have their own timeouts, and do not count against this limit.
     """
     if limit_s is None:
         yield lambda _: None

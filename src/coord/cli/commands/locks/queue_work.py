@@ -1,4 +1,4 @@
-"""`coord queue put` and `coord queue work` give queues to scripts."""
+"""`coord queue put` and `coord queue work`, with which shell scripts produce and consume the items of a queue."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.guardian.launcher import check_executable
 
 _CONCURRENCY_MAX: Final = 100
-"""Each command takes several files, and `select` in its guardian takes none above 1023."""
+"""The upper limit of `--concurrency`. Each running command needs several file descriptors, and its guardian process
+uses `select`, which cannot handle descriptors above 1023."""
 _PUT_USAGE: Final = "<queue> [<item>] [flags]     (without <item> it is read from standard input)"
 _WORK_USAGE: Final = "<queue> [flags] -- command [arguments]"
 
@@ -53,7 +54,7 @@ def _put(line: Parsed, settings: Settings) -> None:
 
 
 def _put_back_as_in_0_5(line: Parsed, settings: Settings) -> None:
-    """There `put` was short for `put-back`, and scripts may rely on that."""
+    """Run `queue put` as `queue put-back`. In 0.5, `put` was an abbreviation of that, and scripts may rely on it."""
     try:
         if "delay" in line.given:
             raise bad_arguments("put-back takes no --delay")
@@ -80,7 +81,8 @@ def _work(line: Parsed, settings: Settings) -> None:
     if limit_s is not None and limit_s <= 0:
         raise bad_arguments("--time-limit takes more than 0s", "without this flag there is no limit")
     check_executable(line.words[1:])
-    # Otherwise the supervisor would log a traceback for each exit status.
+    # Print log records as one-line warnings. By default, the supervisor's log would show a traceback for every command
+    # that exits with a non-zero status.
     logging.basicConfig(handlers=[Warnings()])
     with settings.client(exactly_once=True, is_lasting=True) as client:
         supervisor = client.supervisor(ttl=ttl_of(line), grace=line.seconds("grace"))

@@ -1,4 +1,8 @@
-"""`coord queues` counts the items of queues, and `coord queue` handles those that were set aside."""
+"""`coord queues` counts the items of queues, and `coord queue` groups the commands that act on one queue.
+
+Its subcommands `set-aside` and `put-back` are defined here. They list and requeue the items that were set aside after
+failing all their attempts.
+"""
 
 from __future__ import annotations
 

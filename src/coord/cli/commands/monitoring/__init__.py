@@ -1,1 +1,6 @@
-"""The commands that show how a cluster is doing."""
+"""The commands that show how a cluster is doing.
+
+Read `endpoint.py` first, for the status and health of single nodes. `top.py` shows a live overview, and `explain.py`
+reports past incidents. `clients.py` lists connections, `du.py` shows the space used by prefix, `alarm.py` lists and
+disarms alarms, and `check.py` runs a load test.
+"""

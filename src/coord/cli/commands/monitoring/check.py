@@ -20,16 +20,17 @@ if TYPE_CHECKING:
     from coord.tools.perf_load import Report
 
 _LOADS: Final = {"s": (150, 50), "m": (1000, 200), "l": (8000, 500), "xl": (15_000, 1000)}
-"""Puts a second, and callers at once."""
+"""For each size of `--load`: the number of puts per second, and the number of concurrent callers."""
 _ALIASES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 _CALLERS_PER_CONNECTION: Final = 10
 _SLOWEST_S: Final = 0.5
-"""The pass mark of etcdctl's check. It ends no request."""
+"""As in `etcdctl check perf`, the check fails if any request takes longer than this. It is not a timeout."""
 _DEVIATION_S: Final = 0.1
-"""Also a pass mark of etcdctl's check."""
+"""As in `etcdctl check perf`, the check fails if the standard deviation of the latencies exceeds this."""
 _RATE_SHARE: Final = 0.9
 _CLEANING_TIMEOUT_S: Final = 30.0
-"""Enough to delete some million keys. --command-timeout can allow more."""
+"""The timeout for deleting the test's keys afterwards. It is enough for a few million keys. A longer --command-timeout
+overrides it."""
 
 
 def _perf(line: Parsed, settings: Settings) -> None:
@@ -63,7 +64,7 @@ def _perf(line: Parsed, settings: Settings) -> None:
 
 def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration_s: float) -> Report:
     """Run the load, with ten callers to a connection."""
-    # Only here: no other client command waits for Trio to be loaded.
+    # Imported lazily, so that other client commands do not pay for loading Trio.
     import trio
 
     import coord
@@ -88,7 +89,7 @@ def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration
 
 
 def verdict(report: Report, rate: int) -> tuple[str, bool]:
-    """Return what to print about a load, and whether the cluster kept up."""
+    """Return the PASS and FAIL lines for a load test's `report`, and whether the cluster passed."""
     lines = []
     if report.errors:
         lines.append("FAIL: too many errors")

@@ -1,4 +1,4 @@
-"""`coord clients`: the connections of all nodes."""
+"""`coord clients`: lists or closes the client connections of all nodes."""
 
 from __future__ import annotations
 

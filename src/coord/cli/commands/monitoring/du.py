@@ -1,4 +1,4 @@
-"""`coord du`: what fills the store."""
+"""`coord du`: shows how many keys and bytes the store holds under each prefix."""
 
 from __future__ import annotations
 

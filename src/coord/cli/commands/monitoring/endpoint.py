@@ -32,7 +32,10 @@ _NO_MEMBERS: Final = "failed to fetch endpoints from cluster member list: {}"
 
 
 def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], CommandError | None]:
-    """Return the endpoints to ask. If they may not be all that are meant, also return the error to end with."""
+    """Return the endpoints to query, and an error to raise after the output if that list may be incomplete.
+
+    That happens when `--cluster` cannot list the members because there is no login.
+    """
     refuse_extra_arguments(line, 0, "name the nodes with --endpoints")
     if not line.on("cluster"):
         return [one for endpoint in settings.endpoints for one in _by_address(endpoint, settings)], None
@@ -50,9 +53,10 @@ def _endpoints(line: Parsed, settings: Settings) -> tuple[Sequence[str], Command
 
 
 def _by_address(endpoint: str, settings: Settings) -> list[str]:
-    """Return an endpoint for each address of a name that stands for several members, or else `endpoint` alone.
+    """Expand `endpoint` into one endpoint per IP address, if its host name leads to several members.
 
-    The name of one machine may have addresses at which its node does not listen. Those are no failure.
+    Otherwise return just `endpoint`. A single machine's name may also resolve to addresses on which its node does not
+    listen, and those must not be reported as failures.
     """
     each = [f"{endpoint} at {address}" for address in _addresses(endpoint, settings.dial_timeout_s)]
     members = set()
@@ -65,14 +69,17 @@ def _by_address(endpoint: str, settings: Settings) -> list[str]:
 
 
 def _addresses(endpoint: str, timeout_s: float) -> list[str]:
-    """Return the addresses of an endpoint in one family, because each member may have one in both."""
+    """Resolve an endpoint's host name to its IPv4 addresses, or to its IPv6 addresses if it has no others.
+
+    Only one family is used, because a member with an address in both would be listed twice.
+    """
     try:
         where = parse_endpoint(endpoint)
         if where.address or address_of(where.host, where.port):
             return []
         lookup = look_up(where.host, where.port, may_block=True)
     except (OSError, ValueError):
-        # The call to this endpoint says what is wrong.
+        # Ignore the error here: the later request to this endpoint will report it.
         return []
     select.select([lookup], [], [], timeout_s)
     found = {numeric(row)[0] for row in lookup.result} if isinstance(lookup.result, list) else set()
@@ -80,7 +87,7 @@ def _addresses(endpoint: str, timeout_s: float) -> list[str]:
 
 
 def _members(client: BlockingClient, timeout_s: float) -> Sequence[Member]:
-    """Return the members as a quorum knows them, or else as the node that answers does."""
+    """Return the member list from a linearizable read, or, without a quorum, from the answering node's own state."""
     known = client.member_list(linearizable=False).members
     try:
         return client.member_list(timeout=timeout_s).members
@@ -151,7 +158,10 @@ def _health_of(client: BlockingClient, settings: Settings, endpoint: str) -> Hea
 
 
 def _beside(health: Health, clusters: Iterable[int]) -> Health:
-    """S49: a cluster is not healthy while its predecessor or its successor serves too."""
+    """Mark `health` as unhealthy if one of the other `clusters` is its predecessor or successor (S49).
+
+    A restore or a recovery creates a successor of a cluster. If both serve at the same time, that is a split brain.
+    """
     rivals = sorted(f"{other:x}" for other in set(clusters) if is_related(health.cluster_id, other))
     if not rivals or not health.is_healthy:
         return health
@@ -166,7 +176,7 @@ def _health(line: Parsed, settings: Settings) -> None:
     clusters = {health.endpoint: health.cluster_id for health in healths}
     healths = [_beside(health, clusters.values()) for health in healths]
     if settings.format == "simple":
-        # etcdctl 3.4 prints this format, and only this, to stderr.
+        # Like etcdctl 3.4, print the `simple` format to stderr, and all other formats to stdout.
         sys.stderr.buffer.write(printer.health(healths))
     else:
         show(printer.health(healths))

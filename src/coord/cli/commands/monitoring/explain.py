@@ -34,7 +34,8 @@ from coord.tools.logs.lines import LineReader
 from coord.tools.logs.text import folded, folded_changes, report
 
 _PIPE_WAIT_S: Final = 2.0
-"""A script may leave standard input open, and never write to it."""
+"""How long to wait for piped logs on standard input before querying the nodes instead. A script may leave standard
+input open and never write to it."""
 _KEY_FILE_BYTES: Final = 65_536
 _FLAGS: Final = {"lock": "lock", "service": "service", "key": "prefix"}
 _HOW_TO_LIST: Final = {
@@ -43,12 +44,16 @@ _HOW_TO_LIST: Final = {
     "key": "a prefix works too",
 }
 _Times = tuple[float | None, float | None]
-"""`--since` and `--until`."""
+"""The values of `--since` and `--until` in Unix seconds, each None if it was not given."""
 
 
 @define
 class _Report:
-    """`now` says how the cluster is, and `holders` who holds the name that was asked for."""
+    """Everything that `coord explain` has found and will print.
+
+    `now` describes the cluster's present state, `holders` says who holds the lock, service or key that the user asked
+    about, and `unseen` says what the logs do not cover.
+    """
 
     explainer: Explainer
     reader: LineReader
@@ -57,9 +62,10 @@ class _Report:
     now: list[str] = field(factory=list)
     holders: list[str] = field(factory=list)
     history: dict[str, Any] | None = None
-    """What the store has answered, for JSON."""
+    """What the store's history says about the lock, service or key in question, for JSON output. None if it was not
+    read."""
     is_own: bool = False
-    """True for a user that may read no events."""
+    """True if the user may not read the nodes' events, so that the report has only that user's own incidents."""
 
 
 def _explain(line: Parsed, settings: Settings) -> None:
@@ -139,7 +145,7 @@ def _asked(line: Parsed) -> dict[str, str]:
 
 
 def _with_key_as_question(line: Parsed) -> Parsed:
-    """Take `--key` for `--prefix`, unless it is the global flag that names the key of a TLS certificate."""
+    """Treat `--key` as an alias of `--prefix`, unless it is meant as the global flag for a TLS key file."""
     if "key" not in line.given or "prefix" in line.given or _is_for_tls(line):
         return line
     given = dict(line.given)
@@ -150,7 +156,8 @@ def _with_key_as_question(line: Parsed) -> Parsed:
 def _is_for_tls(line: Parsed) -> bool:
     if "cert" in line.given or (os.environ.get("COORD_CERT") and not os.environ.get("COORD_KEY")):
         return True
-    # The certificate may come from a profile.
+    # Without --cert, the certificate may still come from a profile. So --key counts as a TLS key if it names a file
+    # that contains a private key.
     with suppress(OSError, ValueError):
         if (path := Path(line.given["key"])).is_file():
             with path.open("rb") as file:
@@ -163,7 +170,7 @@ def _time_value(text: str) -> float:
 
 
 def _logs_named(line: Parsed) -> list[str] | None:
-    """Return the files to read, or None if the nodes are to be asked."""
+    """Return the log files to read, or None if the events should be fetched from the running nodes."""
     if line.words:
         if "endpoints" in line.given:
             show_message("Warning: --endpoints has no effect, because logs were named")
@@ -172,7 +179,10 @@ def _logs_named(line: Parsed) -> list[str] | None:
 
 
 def _has_input() -> bool:
-    """Return True if something was piped in. Programs and ssh also leave a pipe open in which nothing ever comes."""
+    """Return True if standard input is a file or a pipe that has data.
+
+    Being a pipe is not enough: ssh and other programs leave a pipe open on which nothing ever arrives.
+    """
     try:
         mode = os.fstat(sys.stdin.fileno()).st_mode
     except (OSError, ValueError):
@@ -186,7 +196,7 @@ def _has_input() -> bool:
 
 
 def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Question | None) -> _Report:
-    import trio  # only here: reading files needs no event loop
+    import trio  # imported lazily, because explaining log files needs no event loop
 
     import coord
     from coord.tools.blame.answer import Logged, answer, leases_of

@@ -26,20 +26,23 @@ from coord.tools.errors import CommandError, describe_error
 from coord.tools.mixed_clusters import why_mixed
 
 _INTERVAL_S: Final = 1.0
-"""Nodes sample their load once a second."""
+"""How often most sections of the screen are refreshed. Nodes sample their load only once a second."""
 _INCIDENTS_INTERVAL_S: Final = 5.0
-"""For incidents, the node reads the events of all members."""
+"""Incidents are refreshed less often, because for each request the node must read the events of all members."""
 _TIMEOUT_S_MIN: Final = 2.0
-"""After this time, or three round trips, the screen says that a part is missing, and the client leaves its node."""
+"""The minimum timeout of the screen's requests. On a slow network, three round trips are allowed instead. After a
+timeout, the screen shows that section as missing, and the client fails over to another node."""
 _INCIDENTS_MAX: Final = 5
 _PIPE_COLUMNS: Final = 160
 _ENTER: Final = b"\x1b[?1049h\x1b[?25l\x1b[?7l"
-"""The alternate screen, no cursor, and no wrapping: terminals disagree on the width of some characters."""
+"""Escape codes that switch to the alternate screen, hide the cursor and turn off line wrapping. Wrapping is off because
+terminals disagree on the width of some characters."""
 _LEAVE: Final = b"\x1b[?7h\x1b[?25h\x1b[?1049l"
 _SIGNALS: Final = (signal.SIGWINCH, signal.SIGTSTP, signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 _Question = tuple[Part[Any], Callable[..., Awaitable[Any]], float]
-"""Where the answer goes, the call, and the seconds between two calls."""
+"""One recurring request: the section of the screen that stores its response, the function that makes the request, and
+the interval in seconds."""
 
 
 def _top(line: Parsed, settings: Settings) -> None:
@@ -62,7 +65,8 @@ async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: 
     async with coord.connect(
         settings.endpoints, timeout=settings.dial_timeout_s, exactly_once=False, **access
     ) as client:
-        # A wrong address or password ends the command. Later failures are only shown.
+        # An error in this first request ends the command, since it usually means a wrong address or password. Errors of
+        # later requests are only shown on the screen.
         began = trio.current_time()
         view.overview.answer = await client.overview(timeout=settings.command_timeout_s)
         timeout_s = max(_TIMEOUT_S_MIN, min(round(3 * (trio.current_time() - began)), settings.command_timeout_s))
@@ -85,7 +89,10 @@ async def _run(settings: Settings, access: dict[str, Any], view: View, is_live: 
 
 
 async def _compare_clusters(client: coord.Client, endpoints: Sequence[str], timeout: float) -> str:
-    """S49: the client keeps to one cluster, so only a call to each endpoint shows another."""
+    """Query each endpoint's cluster id, and return a warning if they differ, or else an empty string (S49).
+
+    The client sticks to one cluster, so its ordinary requests would never reveal a second one.
+    """
     clusters: dict[str, int] = {}
 
     async def ask(endpoint: str) -> None:
@@ -108,10 +115,11 @@ async def _ask(part: Part[Any], call: Callable[..., Awaitable[Any]], timeout_s: 
 
 
 async def _follow(view: View, questions: list[_Question], timeout_s: float) -> int:
-    """Keep the screen current. Return the signal that ended this, or 0 for the key q."""
+    """Keep refreshing the screen. Return the number of the signal that stopped it, or 0 if the user pressed q."""
 
     async def poll(part: Part[Any], call: Callable[..., Awaitable[Any]], interval_s: float) -> None:
-        # Each part has its own task. Locks wait for a quorum, and must not hold up the news that there is none.
+        # Each section of the screen is polled by its own task. Listing locks blocks without a quorum, and must not
+        # delay the overview, which reports that the quorum is lost.
         while True:
             began = trio.current_time()
             await _ask(part, call, timeout_s)
@@ -144,7 +152,7 @@ async def _cancel_at_q(scope: trio.CancelScope) -> None:
 
 
 def _draw(view: View) -> None:
-    # A terminal that has gone sends SIGHUP, which ends the command.
+    # Ignore write errors. If the terminal has closed, a SIGHUP follows and ends the command.
     with suppress(OSError, CommandError):
         size = os.get_terminal_size(1)
         columns = size.columns or 80
@@ -152,7 +160,7 @@ def _draw(view: View) -> None:
         lines = layout(view, columns, rows - 1)
         lines += [("", "")] * (rows - 1 - len(lines)) + [("q quits"[:columns], "2")]
         is_plain = bool(os.environ.get("NO_COLOR"))
-        # Each line is overwritten. To clear the whole screen first would flicker on a slow link.
+        # Overwrite the screen line by line. Clearing all of it first would flicker on a slow connection.
         texts = (f"\x1b[K{text}" if is_plain else f"\x1b[K\x1b[{style}m{text}\x1b[m" for text, style in lines)
         show(("\x1b[H" + "\r\n".join(texts)).encode())
 

@@ -1,4 +1,4 @@
-"""`coord dev`: a cluster in one terminal, with keys that kill, pause, cut off and bring back its nodes."""
+"""`coord dev`: runs a local cluster in one terminal, where key presses kill, pause, isolate and restart its nodes."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _dev(line: Parsed, settings: Settings) -> None:
 
 
 def _certificates(directory: Path) -> LocalFiles:
-    from coord.tools.certs.files import local_files  # only here: it needs `cryptography`
+    from coord.tools.certs.files import local_files  # imported lazily: it needs `cryptography`
 
     return local_files(directory / "certificates")
 
@@ -103,7 +103,7 @@ async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_fla
 
 
 async def _greet(nodes: Sequence[DevNode], cluster: DevCluster, screen: Screen) -> None:
-    """Show what to try, once the cluster is stable."""
+    """Once the cluster is ready, print its endpoints and some example commands to try."""
     await cluster.is_ready.wait()
     screen.write_line(
         _GREETING.format(
@@ -119,7 +119,7 @@ async def _greet(nodes: Sequence[DevNode], cluster: DevCluster, screen: Screen) 
 
 
 def _own_command() -> str:
-    """Return how this command was called, from here."""
+    """Return the shell command by which the user started coord, such as `python -m coord`, for use in examples."""
     path = Path(sys.argv[0])
     if path.name == "__main__.py":
         return f"{shlex.quote(Path(sys.executable).name)} -m coord"
@@ -136,7 +136,7 @@ async def _handle_keys(cluster: DevCluster, screen: Screen, nursery: trio.Nurser
         if cluster.board.notice:
             screen.write_line(cluster.board.notice)
         screen.refresh()
-    # The terminal is gone.
+    # The stream of keys ends when the terminal, or the reader of the output, has closed. Shut the cluster down.
     quitting.set()
 
 

@@ -1,4 +1,4 @@
-"""`coord etcd`: a node that is started like etcd. A link named `etcd` to the program `coord` runs it too."""
+"""`coord etcd`: runs a node with etcd's flags. Calling `coord` through a symlink named `etcd` does the same."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ _HINT = "Run 'coord etcd --help' for usage."
 
 
 class _GoCommand(Command):
-    """Leaves its line unread. In Go's syntax `-name` is one flag, and not four."""
+    """A command that passes its arguments on unparsed, because they use Go's flag syntax.
+
+    In that syntax, `-name` is one long flag, whereas coord's parser would read it as four short ones.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.obj = Parsed(tuple(args), {}, {})
@@ -47,7 +50,10 @@ def _etcd(line: Parsed, settings: Settings) -> None:
 
 
 def _make_parents(path: Path) -> None:
-    """Make the directories above the data directory, as etcd does. A crash must not lose them with what is below."""
+    """Create the missing parents of the data directory, as etcd does.
+
+    Each new directory entry is synced, or a crash could lose it together with all the data below it.
+    """
     disk = RealDisk()
     try:
         for parent in reversed(path.parents):
@@ -62,7 +68,7 @@ def _show_version() -> None:
     import coord
     from coord.etcd.status import ETCD_RELEASE
 
-    # Scripts read the first line.
+    # The first line has etcd's format, because scripts that were written for etcd parse it.
     show(f"etcd Version: {ETCD_RELEASE}\ncoord Version: {coord.__version__}\n".encode())
 
 

@@ -59,7 +59,8 @@ def _member(line: Parsed, settings: Settings) -> None:
 
 
 def _delay_stop(line: Parsed, settings: Settings) -> None:
-    # A member runs from this file too, and would keep the client in memory for good.
+    # Imported lazily: a member's node is started from this module too, and would otherwise keep the client library in
+    # memory for its whole life.
     from coord.tools.kubernetes.members import Members, connect
     from coord.tools.kubernetes.rollout import Rollout
 
@@ -70,7 +71,7 @@ def _delay_stop(line: Parsed, settings: Settings) -> None:
 
 
 def _restore(values: LiveValues, config: ServeConfig, file: Path, path: Path) -> Contents:
-    # Few members ever restore a backup.
+    # Imported lazily to save memory, because few members ever restore a backup.
     from coord.cli.commands.backups.snapshot.files import compare, open_snapshot
     from coord.cli.commands.backups.snapshot.restore import founders_of
     from coord.store.offline.policy import IN_POD
@@ -100,7 +101,10 @@ def _settings_value(text: str) -> dict[str, str]:
 
 
 def _check_settings(release: Release, settings: Mapping[str, str]) -> ServeConfig:
-    """Otherwise a pod would fail at each start, while Helm reports a success."""
+    """Validate the chart's `settings` as a node would, and return the config. Raises `CommandError`.
+
+    Without this check, Helm would report success while the pods fail at every start.
+    """
     of_pod = settings_of_pod(release, release.pods(1)[0], 1, Path())
     try:
         return load_settings({**of_pod, **settings}, {})
@@ -109,15 +113,17 @@ def _check_settings(release: Release, settings: Mapping[str, str]) -> ServeConfi
 
 
 def _run_job(name: str, line: Parsed, settings: Settings) -> None:
-    # The Jobs use the client, which a member does not load.
+    # Imported lazily: the Jobs need the client library, which a member's node should not load.
     from coord.tools.kubernetes.jobs import Job, Values
 
     release = _release(line)
     config = _check_settings(release, line.given.get("settings", {}))
     if line.given.get("teams") and not config.client_cert_optional:
-        # The profiles are saved before the members run with these settings, so a try would not tell.
+        # Warn based on the settings alone. The profiles are saved before the members run with the new settings, so a
+        # test connection could not show that they will be refused.
         show_message("Warning: the teams' profiles have no certificate, and would be refused: set client-cert-optional")
-    # These are no flags, because an upgrade with --reuse-values keeps the image of 0.6.
+    # The chart passes these values as environment variables, because `helm upgrade --reuse-values` may keep the 0.6
+    # image, which would reject unknown flags.
     of_chart = os.environ.get("VALUES_DIGEST", ""), os.environ.get("HELM_RELEASE", "")
     texts = line.text("ca-secret"), line.text("template"), line.text("storage")
     values = Values(line.number("size"), line.given.get("teams", {}), *texts, *of_chart)
@@ -128,7 +134,8 @@ def _run_job(name: str, line: Parsed, settings: Settings) -> None:
 
 _COMMON: Final = (
     Flag("release", "The namespace and the name of the Helm release.", "", text_value, "NAMESPACE/NAME"),
-    # Each pod has its own. An emptyDir would make `kubectl drain` refuse the host.
+    # The default is /dev/shm, which is private to each pod. An emptyDir volume is not used, because it would make
+    # `kubectl drain` refuse to drain the host.
     Flag("run-dir", "A directory in memory, for keys.", "/dev/shm", text_value, "DIR"),
 )
 

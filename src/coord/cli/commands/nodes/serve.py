@@ -42,7 +42,7 @@ _FALLBACK = Flag(
 
 
 class _ServeCommand(Command):
-    """Under systemd, whatever is refused before the node starts is a wrong setting."""
+    """The `serve` command. Under systemd, it reports any error before the node starts as a configuration error."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         with _reported_to_systemd():
@@ -72,7 +72,7 @@ def _serve(line: Parsed, settings: Settings) -> None:
         config = load_settings(line.given, os.environ)
     except ConfigError as error:
         raise CommandError(str(error), hint="Run 'coord serve --help' for all options.") from None
-    # A pipe can be read only once.
+    # Allow reloading the config only from a regular file. It may also come from a pipe, which can be read only once.
     is_file = Path(config.config_file).is_file()
     run_node(config, line.ignored, (lambda: load_settings(line.given, os.environ)) if is_file else None)
 
@@ -95,8 +95,12 @@ def run_node(
     load_again: Callable[[], ServeConfig] | None = None,
     platform: Platform | None = None,
 ) -> None:
-    """Run a node until it stops. `ignored` says what on the command line has no effect. Raises `CommandError`."""
-    # A reload must not end a node that starts, waits or stops. The import takes most of a second.
+    """Run a node until it stops. Raises `CommandError` if it fails.
+
+    `ignored` holds warnings about parts of the command line that have no effect, which the node logs.
+    """
+    # SIGHUP asks for a reload, but its default action would kill a node that is starting, waiting or stopping. Ignore
+    # it before the import below, which takes most of a second.
     signal.signal(signal.SIGHUP, lambda *_: None)
     with _saving_memory():
         from coord.server.main import run
@@ -108,14 +112,15 @@ def run_node(
     make = partial(make_certificate, ca=ca, host=config.host_files)
     status = run(config, make, ignored, load_again, make_successor, platform)
     if status:
-        # The log has the reason.
+        # Exit without a message, because the node has already logged why it failed.
         raise CommandError("", status=status)
 
 
 @contextmanager
 def _saving_memory() -> Iterator[None]:
-    """Import without what a node would keep for good, and never use."""
-    # structlog loads rich wherever that is installed, for tracebacks that a node does not render.
+    """Wrap the import of the server, so that modules and caches that a node never uses do not stay in memory."""
+    # structlog imports rich if it is installed, for fancy tracebacks that a node never prints. A None entry in
+    # `sys.modules` makes that import fail.
     is_loaded = "rich" in sys.modules
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
     try:
@@ -123,14 +128,17 @@ def _saving_memory() -> Iterator[None]:
     finally:
         if not is_loaded:
             del sys.modules["rich"]
-    # attrs keeps the source of each method that it generates, for debuggers.
+    # attrs stores the source of every method that it generates in `linecache`, only for debuggers. Free that memory.
     linecache.clearcache()
 
 
 def make_certificate(
     directory: Path, hosts: Iterable[str], days: int, ca: tuple[Path, Path] | None = None, host: HostFiles | None = None
 ) -> None:
-    """Make the node's own certificate. `ca` has the files of the cluster's CA. Raises `ConfigError`."""
+    """Create the node's own certificate. Raises `ConfigError`.
+
+    `ca` holds the certificate file and the key file of the cluster's CA. Without it, the certificate is self-signed.
+    """
     try:
         from coord.tools.certs.cluster_ca import sign_node
         from coord.tools.certs.files import make_self_signed
@@ -145,7 +153,7 @@ def make_certificate(
 
 
 def make_successor(state: CaState) -> tuple[str, str, str]:
-    """Make the cluster's next CA. Raises `ConfigError`."""
+    """Create the CA that replaces the cluster's current CA in a rotation. Raises `ConfigError`."""
     try:
         from coord.tools.certs.cluster_ca import new_successor
 

@@ -17,7 +17,8 @@ from coord.client.recipes.views.discovery.sync import BlockingDiscovery
 from coord.tools.errors import bad_arguments
 
 _POLL_S: Final = 0.2
-"""A person does not notice this delay. The poll sends no request."""
+"""With `--watch`, the locally cached instances are checked for changes this often. The check sends no request, and the
+delay is too short for a person to notice."""
 _UNREACHABLE: Final = "the cluster cannot be reached: these are the last known instances"
 _REACHABLE: Final = "the cluster can be reached again"
 

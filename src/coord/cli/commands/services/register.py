@@ -22,7 +22,8 @@ from coord.tools.errors import bad_arguments
 from coord.tools.quoting import quote
 
 _POLL_S: Final = 0.2
-"""A person does not notice this delay. The poll sends no request."""
+"""The registration's local state is checked this often for changes to print. The check sends no request, and the delay
+is too short for a person to notice."""
 
 
 def _register(line: Parsed, settings: Settings) -> None:
@@ -52,7 +53,8 @@ def _register(line: Parsed, settings: Settings) -> None:
             with holding(client, ttl_s, registering) as (session, registration):
                 follow = partial(_show_registration, service, registration, ended)
                 if command:
-                    # Standard output belongs to the command. S28: no loss of the session ends it.
+                    # Registration updates go to stderr, because stdout belongs to the child command. The child runs
+                    # without a lock, so losing the session does not terminate it (S28).
                     reporter = threading.Thread(target=follow, args=(show_as_message,), daemon=True)
                     reporter.start()
                     try:
@@ -70,7 +72,11 @@ def _register(line: Parsed, settings: Settings) -> None:
 
 
 def _drain(registration: BlockingRegistration, drain_s: float) -> float:
-    """Remove the instance, and return the time for its users to notice. A server that stops first resets them."""
+    """Deregister the instance, and return how long to wait before SIGTERM is passed to the server.
+
+    The wait lets clients notice that the instance is gone. If the server stopped first, their connections would be
+    reset.
+    """
     was_registered = registration.is_registered
     registration.__exit__()
     return drain_s if was_registered else 0
@@ -100,7 +106,7 @@ def _show_registration(
     ended: threading.Event,
     show_update: Callable[[RegistrationUpdate], None],
 ) -> None:
-    """Show each change of the registration or of its reason, until `ended` is set."""
+    """Call `show_update` whenever the instance is registered or withdrawn, or the reason changes, until `ended`."""
     known = False, registration.why_not
     while not ended.is_set():
         now = registration.is_registered, "" if registration.is_registered else registration.why_not

@@ -1,4 +1,4 @@
-"""`coord render`: keep a file current with keys and services."""
+"""`coord render`: renders a template from keys and service instances to a file, and keeps that file up to date."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ _USAGE: Final = "<template> <file> [flags] [-- command [arguments]]"
 
 
 def _render(line: Parsed, settings: Settings) -> None:
-    # Otherwise a forgotten file would make the command's script the file to replace.
+    # Require exactly two arguments before `--`. Otherwise, if the user forgot the output file, the script named after
+    # `--` would be taken as the output file and overwritten.
     if len(line.words) - (line.after_dashes or 0) != 2:
         raise bad_arguments("render takes a template and a file", f"coord render {_USAGE}")
     words, command = split_command(line, 2)

@@ -1,1 +1,6 @@
-"""The commands for users, their limits and their certificates."""
+"""The commands for users, roles, authentication, quotas, profiles and certificates.
+
+Read `user.py` first, and then `role.py` and `auth.py`, which follow etcdctl. `apply.py` sets up users from a TOML file.
+`quota.py` and `user_limit.py` limit what a prefix or a user may consume. `cert.py`, `cert_keys.py` and `ca.py` handle
+TLS certificates, and `profile.py` refreshes a client's profile.
+"""

@@ -22,7 +22,8 @@ from coord.tools.users.plan import Change, plan
 from coord.tools.users.state import State, read_state
 
 EXIT_DIFFERENT: Final = 6
-"""No failure of a command has this status."""
+"""The exit status of `apply --check` if the cluster differs from the file. No error uses this status, so scripts can
+tell a difference from a failure."""
 
 
 def _apply(line: Parsed, settings: Settings) -> None:
@@ -45,7 +46,7 @@ def _apply(line: Parsed, settings: Settings) -> None:
         if changes or profiles:
             raise CommandError("", status=EXIT_DIFFERENT)
         return
-    # The profiles come last, because a program must not read a password before it is valid.
+    # Profile files are written last, so that no program reads a new password before the cluster accepts it.
     _make(changes + profiles, settings, printer)
     if declared.authentication is None and not state.authentication:
         show_message("Warning: authentication is off, so everybody may do everything: write authentication = true")
@@ -75,9 +76,10 @@ def _read(path: Path) -> bytes:
 
 
 def _log_in(settings: Settings, declared: Declaration) -> tuple[Settings, State]:
-    """Return the settings that let this command in, and the cluster's state.
+    """Read the cluster's state, and return it together with the settings whose login worked.
 
-    An earlier run may have enabled authentication, or changed root's password. The same line must work again.
+    If the given login is refused, this retries with root's password from the file. An earlier run may have enabled
+    authentication or changed root's password, and the same command line must still work afterwards.
     """
     try:
         return settings, _state(settings)

@@ -19,7 +19,8 @@ from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.wait import Wait
 
 _RESET_TIMEOUT_S: Final = 30.0
-"""Enough for an election and a write on a slow network. The file must not stay for a later start."""
+"""How long `reset-root` waits for the node to pick up the file with the new password: enough for an election and a
+write on a slow network. After that the file is deleted, so that it cannot take effect at a later start."""
 
 
 def _enable(line: Parsed, settings: Settings) -> None:
@@ -94,7 +95,8 @@ def _reset_root(line: Parsed, settings: Settings) -> None:
     try:
         draft.unlink(missing_ok=True)
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            # After sudo, the node could not read a file of root's.
+            # Give the file to the owner of the data directory. Under sudo it would belong to root, and the node could
+            # not read it.
             os.fchown(file.fileno(), identity.stat().st_uid, -1)
             file.write(hashed)
         draft.replace(reset_file)

@@ -58,7 +58,10 @@ def _begin(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
 
 
 def _end(client: BlockingClient, status: CaStatus, wait_s: float) -> None:
-    """It never begins a rotation, so a repeated call does no harm."""
+    """Finish a CA rotation that is in progress, which retires the old CA.
+
+    This never starts a new rotation, so running `coord ca rotate --yes` twice is harmless.
+    """
     if not status.rank[0]:
         raise CommandError("no rotation has begun, so --yes has nothing to end", hint="run 'coord ca rotate' first")
     had_both = status.phase is Phase.TRUSTED
@@ -91,7 +94,8 @@ def _dependents(client: BlockingClient, settings: Settings, status: CaStatus) ->
     seen = dict[str, str]()
     for caller in recent_logins(settings)[1]:
         who = caller.client
-        # The profile of root on a member follows by itself.
+        # Skip root and anonymous clients on a member's own host, because the profile there picks up the new CA
+        # automatically.
         if who.user not in ("root", "") or who.address.strip("[]") not in hosts:
             user = f"user {who.user}" if who.user else "no user"
             seen[f"{user}: {who.program or 'a program'} from {who.address}"] = who.user

@@ -75,7 +75,7 @@ def _client(line: Parsed, settings: Settings) -> None:
 
 
 def _write(line: Parsed, pairs: dict[str, KeyPair], current_ca: Path | None = None) -> None:
-    """Write the files of all `pairs`, by their names, and list them."""
+    """Write each certificate and key in `pairs` to NAME.crt and NAME.key, and print the list of files."""
     from coord.tools.certs.describe import names
     from coord.tools.certs.files import CA, pair_paths, write_all
 
@@ -112,7 +112,7 @@ def _show(line: Parsed, settings: Settings) -> None:
         try:
             found = list(describe(load_with_key_and_ca(path, ca), datetime.now(UTC)))
         except CommandError as failure:
-            # The other files are still checked.
+            # Record an unreadable file as a problem, and go on to check the other files.
             found = [({}, [redact(failure.text)])]
         for facts, problems in found:
             items.append({"file": redact(str(path)), **facts, "wrong": problems})

@@ -28,7 +28,7 @@ _NOT_FROM_INIT: Final = "this is for clusters from 'coord init', with coord 0.5 
 
 
 def _read(line: Parsed) -> tuple[str, bytes]:
-    """Return the user and the key of the certificate that the line names."""
+    """Read the certificate named on the command line. Return its user (common name) and its public key's hash."""
     if len(line.words) != 1:
         raise bad_arguments("this command takes the file of one certificate", "for example: certs/alice.crt")
     from coord.tools.certs.describe import common_name
@@ -53,7 +53,7 @@ def _register(line: Parsed, settings: Settings) -> None:
         if key_status(client) is None:
             raise CommandError(_NOT_FROM_INIT, hint="other clusters accept each certificate of their CA")
         for member in client.member_list().members:
-            if member.key == key:  # as a user's key, it would outlast the removal
+            if member.key == key:  # if registered for a user, it would stay valid after the member's removal
                 raise CommandError(f"this is the key of the member {member.name}", hint="it counts until its removal")
         try:
             return set_user_key(client, user, key, is_registered=True)
@@ -108,7 +108,10 @@ def _require(line: Parsed, settings: Settings) -> None:
 
 
 def _ask(settings: Settings, member: Member) -> KeyStatus:
-    """Return what a member says. Raises `CommandError` if the cluster would lock it out."""
+    """Ask one member for its key status.
+
+    Raises `CommandError` if it does not answer, or if it would be locked out once only registered keys are accepted.
+    """
     from coord.tools.setup.keys import key_status
 
     try:
@@ -132,7 +135,7 @@ def _ask(settings: Settings, member: Member) -> KeyStatus:
 
 
 def addresses_of(members: Iterable[Member]) -> set[str]:
-    """Return the addresses from which the hosts of members call."""
+    """Return the IP addresses of the members' hosts, resolved from their URLs, plus the loopback addresses."""
     import socket
     from urllib.parse import urlsplit
 
@@ -145,7 +148,8 @@ def addresses_of(members: Iterable[Member]) -> set[str]:
 
 def _callers(member: Member, status: KeyStatus, hosts: set[str]) -> Iterator[str]:
     for name, address, ago_s in status.unregistered:
-        # Such commands ran before their host was upgraded. Its profile has the host's key by now.
+        # Skip root's past connections from a member's host. They were made by commands that ran before that host was
+        # upgraded, and its profile now uses the host's registered key.
         if name == "root" and ago_s and address.strip("[]") in hosts:
             continue
         yield printable(f"{name} from {address} at {member.name}" + f", {ago_s} s ago" * bool(ago_s))

@@ -1,4 +1,4 @@
-"""`coord profile refresh`."""
+"""`coord profile refresh`: writes the cluster's current endpoints and CAs into a profile file."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ def _refresh(line: Parsed, settings: Settings) -> None:
         saved = read_profile(file)
     given = Profile(settings.given.endpoints, settings.given.cacert)
     known = (*given.endpoints, *saved.endpoints) if settings.follows_members else given.endpoints or saved.endpoints
-    # The environment may name another user, whose password this command must neither ask for nor send.
+    # Log in with the profile's own credentials only. Environment variables may name another user, whose password this
+    # command must neither prompt for nor send.
     own = settings_for(saved.overridden_by(given), settings)
     try:
         current = current_profile(own, known)

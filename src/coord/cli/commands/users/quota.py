@@ -24,7 +24,10 @@ from coord.tools.wait import Wait
 
 
 def limit_of(line: Parsed, flag: str) -> int | None:
-    """Return the value of `--keys`, or of a flag with a size. Raises `CommandError`."""
+    """Return the limit that `flag` gives, or None if it is absent. Raises `CommandError` if it is invalid.
+
+    `--keys` takes a plain count, and the other flags take a size such as 100Mi.
+    """
     if flag not in line.given:
         return None
     text = line.text(flag)
@@ -36,7 +39,7 @@ def limit_of(line: Parsed, flag: str) -> int | None:
 
 
 def known_quotas(client: BlockingClient) -> list[Quota]:
-    """Return the quotas that the user may see. A node of an earlier release has none."""
+    """Return the quotas that the user may see, or an empty list if the node is too old to support quotas."""
     try:
         return client.quota_list().quotas
     except Unimplemented:
@@ -44,7 +47,10 @@ def known_quotas(client: BlockingClient) -> list[Quota]:
 
 
 def add_quota(client: BlockingClient, prefix: str, bytes_max: int) -> None:
-    """Set the quota of a new user's prefix. Others may depend on one that exists, so that stays."""
+    """Set a byte quota on a new user's prefix, unless the prefix already has a quota.
+
+    An existing quota is never changed, because other users may depend on it. Raises `CommandError` if its size differs.
+    """
     found = next((one for one in known_quotas(client) if one.prefix == os.fsencode(prefix)), None)
     if found is None:
         client.quota_set(os.fsencode(prefix), bytes_max=bytes_max)
@@ -53,7 +59,7 @@ def add_quota(client: BlockingClient, prefix: str, bytes_max: int) -> None:
 
 
 def command_of(one: Quota) -> str:
-    """Return the command that sets a quota."""
+    """Return the `coord quota set` command line that would recreate this quota."""
     flags = [f"--bytes {size_text(one.bytes_max)}"] if one.bytes_max else []
     flags += [f"--keys {one.keys_max}"] if one.keys_max else []
     return " ".join(("coord quota set", *flags, "--", shlex.quote(os.fsdecode(one.prefix))))

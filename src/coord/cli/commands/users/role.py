@@ -20,7 +20,7 @@ def _name(line: Parsed, command: str) -> str:
 
 
 def _keys(line: Parsed, words: tuple[str, ...]) -> tuple[bytes, bool, bytes | None]:
-    """Return the arguments of the client for the keys that `words` and flags name."""
+    """Return `(key, prefix, range_end)` for a permission, from `words` and the flags `--prefix` and `--from-key`."""
     prefix = line.on("prefix")
     from_key = line.on("from-key")
     if prefix and from_key:

@@ -55,7 +55,8 @@ def _add(line: Parsed, settings: Settings) -> None:
     if bool(password) + bool(line.text("new-user-password")) + line.on("no-password") > 1:
         raise bad_arguments("<name>:<password>, --new-user-password and --no-password exclude each other")
     file = line.text("save-profile")
-    # The flag names the new user's namespace. This command itself takes whole keys.
+    # Here `--namespace` sets the new user's namespace. It must not be applied to this command's own requests, which use
+    # full key names.
     namespace = line.text("namespace")
     settings = settings.whole_cluster
     if namespace[-1:].isalnum():
@@ -135,7 +136,8 @@ def _password_with_profile(line: Parsed, settings: Settings, name: str) -> None:
     printer = settings.printer("auth_change")
     namespace = line.text("namespace")
     settings = settings.whole_cluster
-    # Only a profile knows its namespace, so a new file may lack it.
+    # A user's namespace is stored only in its profile, and not in the cluster. So a newly created profile lacks it
+    # unless `--namespace` is given, and the command warns about that below.
     may_lack_namespace = not namespace and (is_printed(file) or not Path(file).exists())
     with settings.client() as client:
         is_new = renew_password(client, settings, name, password, file, namespace)

@@ -85,7 +85,7 @@ def _show(settings: Settings, name: str) -> None:
 
 
 def limit_commands(client: BlockingClient) -> list[str]:
-    """Return the commands that would set the present limits again."""
+    """Return the `coord user limit` command lines that would recreate the current limits of all users."""
     flags = dict[str, str]()
     found = client.limit_use().limits
     if len(found) >= LISTED_MAX:

@@ -19,7 +19,7 @@ def _export(line: Parsed, settings: Settings) -> None:
         if file == "-":
             raise bad_arguments("a file of etcd cannot go to a pipe", "coord export --etcd=etcd.snapshot")
         settings.refuse_namespace("a file of etcd always holds everything")
-        from coord.cli.commands.backups.import_export.to_etcd_file import export_etcd  # it loads parts of a node
+        from coord.cli.commands.backups.import_export.to_etcd_file import export_etcd  # lazy: loads server code
 
         export_etcd(file, settings)
         return

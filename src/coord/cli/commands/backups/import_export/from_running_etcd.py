@@ -26,19 +26,20 @@ from coord.tools.mirror.retries import Retries
 
 
 def import_running(line: Parsed, settings: Settings) -> None:
-    """Follow the cluster that the line names, or end that with `--finish`."""
+    """Copy the etcd cluster named on the command line and keep copying its changes. `--finish` does the switch."""
     if line.on("dry-run"):
         raise bad_arguments("--dry-run takes a file", "save one with 'etcdctl snapshot save', and import that")
     settings.refuse_namespace("a running etcd is imported into the whole cluster")
     printer = settings.printer("report")
-    # The password is asked for once, though several connections need it.
+    # Prompt for the password now and store it in the settings, so that the connections below do not each prompt.
     settings = evolve(settings, password=settings.credentials[1])
     source = cluster_of("source", line.words[0], settings_with("source-", line, settings), "source-")
     target = cluster_of("target", ",".join(settings.endpoints), settings)
     with closing(source), closing(target):
-        # Also long before the switch, so that what would fail then fails while the programs still run.
+        # etcd's users and roles are needed only for the final switch (`--finish`). Read them on every run anyway, so
+        # that a problem shows up early, and not after the programs were stopped for the switch.
         auth = read_auth(source, Retries(lambda error: show_message(f"{error}; trying again"), RETRY_PAUSE_S))
-        call_as_root(target, "auth/user/list")  # the switch needs that role
+        call_as_root(target, "auth/user/list")  # fail early without the root role, which --finish needs
         with settings.client(exactly_once=True, name=client_name(program="coord import")) as client:
             limits = TxnLimits(MAX_TXN_OPS_DEFAULT - 1, MIB)
             resolve = partial(resolve_batch_in, settings)

@@ -50,7 +50,7 @@ def _import(line: Parsed, settings: Settings) -> None:
     is_dry_run = line.on("dry-run")
     if "://" in name and not is_bucket_url(name):
         from coord.cli.commands.backups.import_export.from_running_etcd import (
-            import_running,  # it loads parts of a node
+            import_running,  # imported lazily, because it loads server code
         )
 
         import_running(line, settings)
@@ -94,7 +94,7 @@ def _import(line: Parsed, settings: Settings) -> None:
 
 def _opened(name: str) -> AbstractContextManager[BinaryIO]:
     if is_bucket_url(name):
-        from coord.cli.commands.backups.snapshot.bucket import Stored  # it loads parts of a node
+        from coord.cli.commands.backups.snapshot.bucket import Stored  # imported lazily: it loads server code
 
         return Stored.find(name).copy()
     return nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb")
@@ -103,12 +103,13 @@ def _opened(name: str) -> AbstractContextManager[BinaryIO]:
 def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) -> ImportResult:
     is_dry_run = line.on("dry-run")
     if name != "-" and _is_snapshot(file):
-        from coord.tools.importer.etcd_snapshot import import_etcd  # it loads parts of a node
+        from coord.tools.importer.etcd_snapshot import import_etcd  # imported lazily: it loads server code
 
         connect = partial(settings.client, exactly_once=True)
         return import_etcd(file, name, connect, is_dry_run, partial(spared, line=line))
     found, leased = read_pairs(file, "standard input" if name == "-" else name, report_ignored)
-    # A small import is one ordinary transaction, so only the client's name tells the record of authors what it is.
+    # Members record which client wrote each revision. A small import is one ordinary transaction, so the client's name
+    # is the only thing that marks it as an import in that record.
     name = client_name(program="coord import")
     with settings.client(exactly_once=True, name=name) as client, batch(client) as changes:
         items = ((key, value, 0) for key, value in found.items())
@@ -119,7 +120,7 @@ def _import_file(file: BinaryIO, name: str, line: Parsed, settings: Settings) ->
 
 
 def _is_snapshot(file: BinaryIO) -> bool:
-    # Peeking into a pipe would consume its first lines.
+    # Only a regular file is checked for a snapshot header. Reading the start of a pipe would consume its first lines.
     return stat.S_ISREG(os.fstat(file.fileno()).st_mode) and is_binary(os.pread(file.fileno(), HEAD_BYTES, 0))
 
 

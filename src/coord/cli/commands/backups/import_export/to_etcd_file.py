@@ -28,7 +28,10 @@ from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 @contextmanager
 def _new_object(text: str) -> Iterator[BinaryIO]:
-    """Yield a file without a name, and upload it afterwards. A file of etcd is not written in order."""
+    """Yield a temporary file, and upload it to the bucket URL `text` when the block ends.
+
+    An etcd snapshot is not written sequentially, so it cannot be streamed to the bucket directly.
+    """
     url = parse_url(text)
     if url.is_folder:
         raise bad_arguments("a file of etcd needs a name", f"coord export --etcd={url.beside('etcd.snapshot')}")

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
-    """Load the library, and return the bucket. Raises `CommandError`."""
+    """Import the optional `obstore` library, and return a client for the URL's bucket. Raises `CommandError`."""
     from coord.cli.daemon import require
 
     require("obstore", "obstore")
@@ -44,13 +44,17 @@ def list_hint(folder: str) -> str:
 
 @contextmanager
 def pointing_to_list(folder: str) -> Iterator[None]:
-    """Add `list_hint` to the error of a block that cannot read its backup. Only a person may choose an older one."""
+    """If the block cannot read its backup, add a hint to the error on how to list the other backups in `folder`.
+
+    The command never falls back to an older backup by itself: that choice is left to a person.
+    """
     try:
         yield
     except DamageError as error:
         raise CommandError(str(error), hint=list_hint(folder)) from error
     except CommandError as error:
-        # An error with another cause is about the cluster or this host, and another backup would not help.
+        # Add the hint only if the backup itself is at fault. An error with any other cause concerns the cluster or this
+        # host, so a different backup would not help.
         if error.text and isinstance(error.__cause__, DamageError | ValueError | None):
             error.hint = "; ".join(filter(None, [error.hint, list_hint(folder)]))
         raise
@@ -58,7 +62,7 @@ def pointing_to_list(folder: str) -> Iterator[None]:
 
 @frozen
 class Stored:
-    """A backup in a bucket. It stays the same one while a command runs, whatever is saved meanwhile."""
+    """A backup in a bucket, pinned to one version, so that a concurrent save cannot change what a command reads."""
 
     storage: Storage
     version: Version
@@ -86,15 +90,16 @@ class Stored:
 
     @contextmanager
     def open(self) -> Iterator[BinaryIO]:
-        """Yield the content as a pipe, and show how much is read."""
+        """Yield the backup's content as a non-seekable stream, and show the download's progress."""
         with pointing_to_list(str(self.version.url.beside(""))), self._download() as pipe:
             yield pipe
 
     @contextmanager
     def copy(self) -> Iterator[BinaryIO]:
-        """Yield the content as a file without a name, for those who do not read it in order."""
+        """Download the backup to a temporary file and yield that, for callers that need to seek."""
         with pointing_to_list(str(self.version.url.beside(""))), tempfile.TemporaryFile() as file:
-            # An empty text is a valid file to import, but an empty backup is a damaged one.
+            # `coord import` would accept an empty file as JSON lines without keys. If the object is named like a
+            # backup, being empty means that it is damaged.
             if not self.version.size_bytes and backups_among([self.version.url.key.rpartition("/")[2]]):
                 raise DamageError(f"{self} is not a complete snapshot: it is empty")
             with self._download() as pipe:
@@ -111,7 +116,11 @@ class Stored:
             show_progress("")
 
     def inform(self, policy: Policy) -> Policy:
-        """S55: add what the names beside it say. On new hosts, they are the only trace of later revisions."""
+        """Return `policy`, updated with the highest revision in the names of the other backups in this folder (S55).
+
+        A restore must start above every revision that the old cluster used. On a new host, these names are the only
+        evidence of revisions later than this backup.
+        """
         url = self.version.url
         folder = url.beside("")
         try:
@@ -126,7 +135,10 @@ class Stored:
 
 
 def _choose(storage: Storage, folder: BucketUrl, at_least: Named | None = None) -> Named:
-    """Return the newest backup in a folder, and announce it. Return `at_least` instead if none is newer than that."""
+    """Return the newest backup in a folder, and print its name.
+
+    If the backup `at_least` is given and the folder has no newer one, return `at_least` without printing anything.
+    """
     backups = backups_among(storage.names(folder))
     chosen = newest(backups, str(folder))
     if at_least is not None and chosen <= at_least:

@@ -30,7 +30,8 @@ from coord.tools.bucket.url import EXAMPLE, is_url
 from coord.tools.errors import CommandError, bad_arguments, file_errors
 
 _NICE: Final = 5
-"""To check a backup takes a CPU for a while. Nodes on the same host come first."""
+"""`snapshot save` lowers its CPU priority by this much. Verifying a backup keeps a CPU busy for a while, and must not
+slow down a node on the same host."""
 
 
 def _save(line: Parsed, settings: Settings) -> None:
@@ -109,7 +110,7 @@ def _status(line: Parsed, settings: Settings) -> None:
 
 
 def _summary(contents: Contents) -> dict[str, Any]:
-    """Return the facts with the names that etcdctl gives them."""
+    """Return the snapshot's hash, revision, key count and size, under the JSON field names that etcdctl uses."""
     return {
         "hash": contents.hash,
         "revision": contents.meta.revision,

@@ -1,6 +1,7 @@
-"""Reads where `coord snapshot save` puts a backup, and how many it keeps there.
+"""Parses where `coord snapshot save` puts a backup, and how many backups it keeps there.
 
-The timer fills in both from an environment file, so the errors name the mistakes that such a file invites.
+The systemd backup timer takes both values from an environment file, so the error messages point out mistakes that are
+typical of such a file, such as a trailing comment.
 """
 
 from __future__ import annotations
@@ -19,7 +20,11 @@ _OWN_LINE: Final = "in an environment file such as backup.env, a comment needs a
 
 
 def keep_value(text: str) -> int:
-    """Read a count. Other flags follow Go, where 030 is octal, but here that would remove backups that are wanted."""
+    """Parse the value of `--keep`, reading a number with leading zeros as decimal.
+
+    Other integer flags follow Go, where 030 is octal for 24. Here that would delete backups that the user wants to
+    keep.
+    """
     try:
         return plain_int(text)
     except ValueError:
@@ -27,7 +32,10 @@ def keep_value(text: str) -> int:
 
 
 def destination_of(line: Parsed) -> tuple[BucketUrl | None, int]:
-    """Return the URL, or None for a file, and the value of `--keep`, or 0 without it. Raises `CommandError`."""
+    """Return the destination's bucket URL (None for a local file) and the value of `--keep` (0 if not given).
+
+    Raises `CommandError` if either is invalid.
+    """
     name = file_of(line)
     if not name.strip():
         raise bad_arguments("the file or URL is empty", "if the timer runs this command, set BACKUP_URL in backup.env")
@@ -43,6 +51,6 @@ def destination_of(line: Parsed) -> tuple[BucketUrl | None, int]:
     if "keep" in line.given and line.number("keep") < 1:
         raise bad_arguments("--keep takes 1 or more", "leave it out to keep all backups")
     if url is not None and has_comment:
-        # Such a path is valid, and refusing it would stop a schedule that works.
+        # Only warn: a '#' is valid in an object's path, and refusing it would break scheduled backups that work today.
         show_message(f"Warning: '#' and what follows it count as part of the URL: {_OWN_LINE}")
     return url, line.number("keep")

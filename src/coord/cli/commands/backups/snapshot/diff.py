@@ -25,18 +25,21 @@ _DIFFERENT: Final = 1
 _FAILED: Final = 2
 
 Values = Mapping[bytes, int]
-"""The hash of each key's value. The values themselves could need too much memory."""
+"""Maps each key to the hash of its value. Keeping the values themselves could take too much memory."""
 
 
 @define
 class _LiveKeys:
-    """Takes the records of a snapshot, which come by revision, and keeps those that exist at its end."""
+    """Replays a snapshot's records in revision order, to find the keys under `prefix` that exist at the end."""
 
     prefix: bytes
     values: dict[bytes, int] = field(factory=dict)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `PairConsumer`."""
+        """Apply a batch of snapshot records: store the hash of each value, and drop deleted keys.
+
+        See `PairConsumer`.
+        """
         if name != RECORDS:
             return
         for record in values:
@@ -50,7 +53,7 @@ class _LiveKeys:
 
 
 def differences(before: Values, after: Values) -> Iterator[tuple[str, bytes]]:
-    """Yield how and which keys differ, in their order."""
+    """Yield `("added" | "removed" | "changed", key)` for each key that differs, in key order."""
     for key in sorted(before.keys() | after.keys()):
         if key not in before:
             yield "added", key

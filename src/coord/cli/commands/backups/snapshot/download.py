@@ -26,11 +26,12 @@ from coord.tools.errors import CommandError
 from coord.tools.wait import Wait
 
 CHUNK_TIMEOUT_S: Final = 30.0
-"""A chunk may take this long, which suits 64 kbit/s, or --command-timeout. The whole backup has no time limit."""
+"""The timeout for fetching one chunk, unless --command-timeout is longer. It is enough for a link of 64 kbit/s. The
+backup as a whole has no time limit."""
 _BUSY_PAUSE_S: Final = 10.0
 _SYNC_BYTES: Final = 512 * KIB
 _SHOW_S: Final = 0.2
-"""Nobody reads a number that changes faster."""
+"""The progress line is updated at most this often. Nobody could read a number that changes faster."""
 
 
 OnBegin = Callable[[BlockingClient], None]
@@ -39,11 +40,13 @@ OnBegin = Callable[[BlockingClient], None]
 def fetch(
     settings: Settings, *, serializable: bool, on_begin: OnBegin | None = None, busy_wait_s: float = 0
 ) -> Iterator[bytes]:
-    """Yield the chunks of a new backup, all from the first endpoint that can begin one. `on_begin` gets its client.
+    """Yield the chunks of a new backup, all from the first endpoint that is able to start one.
 
-    A node sends only two backups at a time. If no other node can begin one, this waits `busy_wait_s` for its turn.
+    `on_begin` is called with the client of that endpoint once the backup has started. A node sends at most two backups
+    at a time. If a node is busy and no other can start one, this retries for up to `busy_wait_s`.
     """
-    # Once glibc has freed a block this large, it keeps smaller ones. Allocating each took a third of the time.
+    # Allocate and free one large block. This raises glibc's mmap threshold, so that it reuses the memory of the chunks
+    # instead of getting each from the kernel, which took a third of the download time.
     bytes(8 * MIB)
     wait = Wait(busy_wait_s, pause_s_max=_BUSY_PAUSE_S)
     for attempt in count():
@@ -55,7 +58,8 @@ def fetch(
             except CommandError as failure:
                 failures.append(failure)
                 continue
-            # From here on no other node can help, because its file has other bytes.
+            # After the first chunk, there is no failover to another node, because its snapshot would not be byte for
+            # byte the same.
             yield first
             yield from chunks
             return
@@ -87,13 +91,13 @@ def _fetch(settings: Settings, serializable: bool, on_begin: OnBegin | None) -> 
                 continue
             wait = Wait()
             offset += len(answer.piece)
-            if size > offset + 1 and time.monotonic() >= show_at:  # a smaller size is no estimate yet
+            if size > offset + 1 and time.monotonic() >= show_at:  # skip until the node has a real size estimate
                 show_at = time.monotonic() + _SHOW_S
                 show_progress(f"{human_bytes(offset)} of about {human_bytes(size)}")
             yield answer.piece
         show_progress("")
         with suppress(CoordError):
-            client.snapshot(backup, size)  # The node can forget it now.
+            client.snapshot(backup, size)  # a read at the end lets the node release the backup
 
 
 def reader_of(chunks: Iterator[bytes]) -> Read:
@@ -111,7 +115,7 @@ def reader_of(chunks: Iterator[bytes]) -> Read:
 
 
 def write_checked(chunks: Iterator[bytes], write: Callable[[bytes], object]) -> Contents:
-    """Write the chunks, and check them on their way."""
+    """Pass each chunk to `write`, verify the backup as it streams through, and return a summary of its contents."""
 
     def written() -> Iterator[bytes]:
         for chunk in chunks:
@@ -122,16 +126,16 @@ def write_checked(chunks: Iterator[bytes], write: Callable[[bytes], object]) -> 
 
 
 def to_pipe(chunks: Iterator[bytes], out: BinaryIO) -> Contents:
-    """Write the chunks to a pipe, and check them on their way."""
+    """Write the chunks to a pipe, and verify the backup as it streams through."""
     contents = write_checked(chunks, out.write)
     out.flush()
     return contents
 
 
 def to_file(chunks: Iterator[bytes], path: Path) -> Contents:
-    """Write the chunks to a file, read them back, and check them.
+    """Write the chunks to a file, read them back, and verify the backup.
 
-    They are synced and checked as they come. To do it all at the end would hold up a node on this machine.
+    The data is synced and verified piece by piece. One large fsync at the end would stall a node that shares the disk.
     """
     with new_file(path) as file:
         checked = 0
@@ -152,7 +156,7 @@ def to_file(chunks: Iterator[bytes], path: Path) -> Contents:
 
 @contextmanager
 def new_file(path: Path) -> Iterator[BinaryIO]:
-    """Open a file beside `path`. It gets this name when the block has ended without an error, and is on the disk."""
+    """Yield a temporary file beside `path`. If the block succeeds, the file is synced and renamed to `path`."""
     if path.exists() and not path.is_file():
         raise CommandError(f"{path} is not a file", hint="'-' writes to standard output")
     path = path.resolve()
@@ -163,7 +167,7 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
             yield file
             file.flush()
             os.fsync(descriptor)
-            # The lock still holds, so nobody else writes to this file.
+            # Rename before closing, while the file lock is still held, so that no other save can write to this file.
             part.replace(path)
     except BaseException:
         part.unlink()
@@ -176,9 +180,10 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def _open_part(part: Path) -> int:
-    """Open and lock the unfinished file, which only its owner may read. One that a killed save has left is used again.
+    """Open and lock the temporary file of a save, readable only by its owner.
 
-    Raises `CommandError` if another process writes it.
+    A file that a killed save left behind is truncated and reused. Raises `CommandError` if another process has it
+    locked.
     """
     while True:
         descriptor = os.open(part, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
@@ -196,7 +201,8 @@ def _open_part(part: Path) -> int:
         except BaseException:
             os.close(descriptor)
             raise
-        # Another save has just finished, and this is its file.
+        # Between our open and our lock, another save finished and renamed the file. The descriptor now refers to its
+        # finished backup, so close it and start again.
         os.close(descriptor)
 
 

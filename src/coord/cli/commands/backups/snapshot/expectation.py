@@ -21,7 +21,7 @@ from coord.errors import Unimplemented
 from coord.tools.errors import CommandError
 
 NEVER: Final = 0
-"""The interval that says that no further backup is expected, which ends the alert."""
+"""The special interval for `--expect-every=never`. It says that no further backup is expected, and clears the alert."""
 
 
 def _interval_s(text: str) -> int:
@@ -44,10 +44,14 @@ EXPECT_EVERY: Final = Flag(
 
 
 def report_backup(settings: Settings, interval_s: int) -> None:
-    """Send the report to the first endpoint that accepts it, or `NEVER` to every member."""
+    """Tell the cluster that a backup was saved, and that the next one is due within `interval_s`.
+
+    The report goes to the first endpoint that accepts it. If `interval_s` is `NEVER`, it goes to every member.
+    """
     if interval_s == NEVER:
-        # If only one member knew, and then restarted, Prometheus would forget that report after 14 days. An older
-        # report that another member still has would be the latest again, and the alert would return.
+        # Tell every member that no more backups are expected. If only one member knew and then restarted, Prometheus
+        # would forget its report after 14 days. An older report on another member would then be the latest again, and
+        # the overdue alert would return.
         if failures := _report_to_all_members(settings):
             _warn("not every member knows that it was the last", failures)
         return

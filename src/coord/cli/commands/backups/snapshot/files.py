@@ -41,7 +41,7 @@ def file_of(line: Parsed) -> str:
 
 
 def locate(name: str | Stored) -> str | Stored:
-    """Return the backup that a URL leads to. Any other name stays as it is."""
+    """If `name` is a bucket URL, return the stored backup that it refers to. Otherwise return `name` unchanged."""
     return Stored.find(name) if isinstance(name, str) and is_url(name) else name
 
 
@@ -53,14 +53,15 @@ _FOREIGN: Final = (
     (0, b"{", "it has keys as text", "coord import {0}"),
     (16, b"\xde\xc0\xef\xbe", "it is the store of a data directory", "coord recover --show DIR"),
 )
-"""Files that are often taken for snapshots: where they have which bytes, what they are, and who takes them."""
+"""Kinds of files that are often mistaken for snapshots. Each entry has the offset of the magic bytes, those bytes, a
+description for the error, and the command to suggest instead."""
 
 
 @contextmanager
 def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tuple[Read, str]]:
-    """Open a snapshot file, a URL, or standard input for `-`. Return how to read it, and its name for people.
+    """Open a snapshot file, a URL, or standard input for `-`. Yield a read function and a name for messages.
 
-    A file of etcd is read as if coord had made it. Its SHA-256 counts if `is_checked`.
+    An etcd snapshot is converted to coord's format as it is read. Its SHA-256 is verified if `is_checked`.
     """
     name = locate(name)
     if isinstance(name, Stored):
@@ -88,7 +89,10 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
 
 @contextmanager
 def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
-    """Yield how to read a snapshot from a pipe. One of etcd goes to a file without a name: it is not read in order."""
+    """Yield a function that reads a snapshot from a pipe.
+
+    An etcd snapshot needs random access, so it is first copied to a temporary file.
+    """
     start = pipe.read(_TEXT_BYTES)
     _refuse_foreign(name, start, "FILE")
     if not is_like_meta(start):
@@ -101,7 +105,8 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
         yield read
         return
     with tempfile.TemporaryFile() as file:
-        # The pipe may have no end. The file says how long it is, but one of a data directory has unused space.
+        # Limit the copy, because the pipe may never end. The bolt header gives the database's size, but a file that was
+        # copied from etcd's data directory has unused space after that, so allow some extra.
         chunk = start + pipe.read(MIB)
         size_max = size_of(chunk) + _SPARE_BYTES
         while chunk:
@@ -120,7 +125,7 @@ def _refuse_foreign(name: str, start: bytes, file: str) -> None:
 
 
 def read_etcd(file: BinaryIO, name: str, *, is_checked: bool) -> EtcdSnapshot | None:
-    """Return how to read a file of etcd like a snapshot of coord, or None if it is another one."""
+    """Return a reader that presents an etcd snapshot in coord's format, or None if the file is not from etcd."""
     bolt = open_bolt(file, name) if file.seekable() else None
     if bolt is None:
         return None
@@ -136,12 +141,16 @@ def inspect(read: Read, name: str) -> Contents:
 
 
 def compare(read: Read, path: Path) -> list[str]:
-    """Compare a new data directory with the file of etcd that it was made from. Return notes for the operator."""
+    """Check that a restored data directory has as many changes, leases, users and roles as its etcd snapshot.
+
+    Returns notes for the operator, or raises `DamageError`. Nothing is checked if the snapshot is coord's own.
+    """
     if not isinstance(read, EtcdSnapshot):
         return []
     disk = RealDisk()
     with ExitStack() as cleanup:
-        # The directory is complete, so a supervisor may start its node. That waits for this lock.
+        # The restored directory is already complete, so a supervisor may start a node on it at any time. Hold the
+        # directory's lock, so that the node waits until this comparison is done.
         cleanup.callback(disk.lock(path / LOCK_NAME, "coord snapshot restore").release)
         engine = cleanup.enter_context(closing(open_engine(disk, path / "store")))
         auth = StoredAuth()

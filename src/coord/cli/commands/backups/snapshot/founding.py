@@ -1,4 +1,4 @@
-"""`coord init --from`: the backup from which a host founds its cluster."""
+"""Checks and restores the backup from which `coord init --from` creates a new cluster."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def backup_of(line: Parsed) -> Backup:
     if isinstance(file, Stored):
         return Backup(sha256(f"{file} {file.version.e_tag}".encode()).hexdigest(), check, restore)
     if file == PIPE or Path(file).is_fifo():
-        return Backup(PIPE, lambda: None, restore)  # it can be read only once
+        return Backup(PIPE, lambda: None, restore)  # a pipe can be read only once, so skip the separate check
     with Path(file).open("rb") as opened:
         return Backup(file_digest(opened, "sha256").hexdigest(), check, restore)
 

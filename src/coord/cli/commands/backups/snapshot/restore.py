@@ -99,9 +99,10 @@ def check_archive(line: Parsed) -> None:
 
 @contextmanager
 def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[Read, str, list[str]]]:
-    """Bring a backup to the moment that the line names. Yield how to read the result, its name, and notes.
+    """Replay the archived log (`--archive`) on top of a backup, up to the time or revision given by `--at`.
 
-    Without an archive, the backup stays as it is. `path` is the data directory to be made.
+    Yields a read function for the resulting snapshot, its name, and notes for the operator. Without `--archive`, the
+    backup is yielded unchanged. `path` is the data directory that will be created.
     """
     check_archive(line)
     archive = line.text("archive")
@@ -114,10 +115,10 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     directory = Path(archive)
     disk = RealDisk()
     path = path.resolve()
-    # A replay can take long, so this comes first.
+    # Check that the target directory is unused before starting the replay, which can take a long time.
     check_free(disk, path)
     with _work_beside(disk, path) as work:
-        gc.disable()  # nothing here has cycles, and each collection would scan the index of all keys
+        gc.disable()  # the replay makes no cycles, and each collection would scan the whole key index
         try:
             reached = replay(disk, read, name, directory, moment or RestorePoint(), work, _show)
         finally:
@@ -140,7 +141,7 @@ def _show(time_ms: int) -> None:
 
 @contextmanager
 def _work_beside(disk: RealDisk, path: Path) -> Iterator[Path]:
-    """Yield an empty directory beside `path`. A killed restore may have left one."""
+    """Yield an empty, locked work directory beside `path`, first clearing anything that a killed restore left there."""
     work = path.with_name(f".{path.name}.replay")
     disk.make_directory(work)
     lock = disk.lock(work / "lock")
@@ -157,7 +158,7 @@ def _work_beside(disk: RealDisk, path: Path) -> Iterator[Path]:
 
 
 def bump_of(line: Parsed) -> int:
-    """Return how far the revision must jump at least."""
+    """Return `--bump-revision`, the minimum amount by which the restore raises the revision."""
     bump = line.number("bump-revision")
     if bump > BUMPED_REVISION_MAX:
         raise bad_arguments(f"--bump-revision={bump}", f"it takes at most {BUMPED_REVISION_MAX}")
@@ -165,7 +166,7 @@ def bump_of(line: Parsed) -> int:
 
 
 def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
-    """Return the cluster that a node with these settings would found."""
+    """Return the token and the members of the new cluster that a node with `config` would bootstrap."""
     from coord.server.main import flags_of
 
     flags = flags_of(config)
@@ -181,7 +182,7 @@ def founders_of(config: ServeConfig, policy: Policy) -> NewCluster:
 def restore_file(
     line: Parsed, file: str | Stored, config: ServeConfig, founders: NewCluster
 ) -> tuple[Contents, list[str]]:
-    """Make the data directory of a node. Return what the backup holds, and what to tell the operator."""
+    """Restore a backup into a node's data directory. Return a summary of the backup, and notes for the operator."""
     rng = random.SystemRandom()
     path = Path(config.data_dir)
     traces = Traces.around(
@@ -217,7 +218,8 @@ def _restore(line: Parsed, settings: Settings) -> None:
         raise bad_arguments("coord keeps its log in the data directory", "leave out --wal-dir")
     given = {name: line.given[name] for name in _OPTIONS if name in line.given}
     with file_errors():
-        # The same options as of `coord serve`, so that both agree on who this member is.
+        # Load the options in the same way as `coord serve`, so that the restore and the node agree on the member's
+        # identity.
         options = {**given, "initial-cluster-state": "new"}
         config = load(options, os.environ, read_file)
         founders = founders_of(config, restore_policy(config, bump))

@@ -17,17 +17,22 @@ from coord.tools.bucket.url import BucketUrl
 from coord.tools.errors import CommandError
 
 _BUSY_WAIT_S: Final = 3600.0
-"""The timers of all hosts may ask the same node at once, and a node that clients write to sends slowly."""
+"""How long to wait for a node that is busy sending other backups. It is long because the backup timers of all hosts may
+ask the same node at once, and a node throttles backups while clients are writing."""
 
 
 def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tuple[BucketUrl, Contents]:
-    """Save a backup, which is checked before it gets its name. Return where it is, and what it holds."""
+    """Stream a new backup to a bucket, and return its URL and a summary of its contents.
+
+    The backup is verified before the object becomes visible under its name.
+    """
     storage = storage_of(url, settings.command_timeout_s)
     storage.check_bucket(url)
     target = url
 
     def choose_name(client: BlockingClient) -> None:
-        # An upload needs its name first, and a backup has these facts near its end. So the node that sends it is asked.
+        # The object's name contains the cluster id and the revision, and is needed before the upload starts. The backup
+        # has those only near its end, so ask the sending node for them.
         nonlocal target
         header = client.status().header
         target = url.beside(name_for(header.cluster_id, header.revision, datetime.now(UTC)))
@@ -40,7 +45,7 @@ def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tupl
 
 
 def remove_old(saved: BucketUrl, keep: int) -> None:
-    """Remove the oldest backups of the cluster beside a new one, so that `keep` are left."""
+    """Delete this cluster's oldest backups in the folder of the new backup `saved`, so that `keep` remain."""
     storage = storage_of(saved)
     folder = saved.beside("")
     try:

@@ -1,1 +1,6 @@
-"""`coord upgrade`: status, check, finish and lower."""
+"""`coord upgrade`: guides a rolling upgrade or downgrade, and raises or lowers the cluster version.
+
+Read `command.py` first, which has the subcommands `status`, `check`, `finish` and `lower`. `members.py` collects the
+status of all members, and `plan.py` derives the next step and any obstacles from that. `large_values.py` finds values
+that old releases cannot handle.
+"""

@@ -36,16 +36,18 @@ from coord.tools.setup import keys, rotation
 from coord.tools.wait import Wait
 
 FIRST_TIMEOUT_S: Final = 60.0
-"""It doubles with each try, up to `CHANGE_TIMEOUT_S`."""
+"""The timeout of the first request to change the cluster version. It doubles with each retry, and the command gives up
+once an attempt longer than `CHANGE_TIMEOUT_S` has timed out."""
 CHANGE_TIMEOUT_S: Final = 1800.0
-"""Before the cluster version rises the members compare all that they hold, beside their other work."""
+"""A change of the cluster version is no longer retried once its timeout has grown beyond this. It is long because,
+before the version is raised, the members compare all their data while they keep serving clients."""
 PROPAGATION_TIMEOUT_S: Final = 60.0
-"""Each member records the cluster version in its data directory soon after."""
+"""How long to wait, after the cluster version has changed, for every member to record it in its data directory."""
 _MORE: Final = "'coord upgrade status' shows what each member waits for"
 
 
 def release_value(text: str) -> str:
-    """Read a release that this one knows, such as `0.1` or `0.1.0`; raises `ValueError` for anything else."""
+    """Parse a release number such as `0.1` or `0.1.0`. Raises `ValueError` unless this version of coord knows it."""
     release = text.strip().removeprefix("v")
     if not release[:1].isdigit() or "." not in release or not known_by(release):
         raise ValueError(f"coord knows the releases {RELEASES[OLDEST]} to {__version__}; a later one checks for itself")
@@ -101,8 +103,8 @@ def _check(line: Parsed, settings: Settings) -> None:
 
 
 def check_config_file(path: str) -> list[Finding]:
-    """Return what this release refuses in a configuration file, such as an option that is gone."""
-    from coord.config import load, read_file  # only here: other commands of clients do not load a node's options
+    """Return a finding for each setting in a config file that this release rejects, such as a removed option."""
+    from coord.config import load, read_file  # imported lazily: client commands do not need a node's options
 
     try:
         load({"config-file": path}, {}, read_file)
@@ -123,7 +125,10 @@ def _lower(line: Parsed, settings: Settings) -> None:
 
 
 def _change(settings: Settings, wanted: int, release: str = "") -> None:
-    """Set the cluster version, 0 for the newest and -1 for the one before, and wait until all members have it."""
+    """Set the cluster version to `wanted`, and wait until all members have it.
+
+    A `wanted` of 0 means the newest version, and -1 the version before the current one.
+    """
     printer = settings.printer("report")
     with settings.client() as client:
         view = query_members(client)
@@ -143,7 +148,8 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
             show_message(f"{what} dropped; after the next upgrade, run: {command}")
         view = _wait_for_version(client, version)
         if wanted:
-            # Clients could write such values until now.
+            # Check again, because clients could still write oversized values between the first check and the lowering
+            # of the version.
             _refuse_large_values(settings, view, version, version)
         elif REGISTERED_KEYS.is_on(version) and keys.requires_keys(client) is False:
             show_message(keys.STAYS_OPEN)
@@ -153,7 +159,7 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
 
 
 def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[str, str]]:
-    """Return what the lower version cannot keep, each with the command that sets it again."""
+    """Return the settings that lowering the cluster to `version` drops, each with the command to recreate it."""
     found = []
     if QUOTAS.is_on(current) and not QUOTAS.is_on(version):
         found += [("a quota is", command_of(one)) for one in known_quotas(client)]
@@ -167,28 +173,35 @@ def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[s
 
 
 def _refuse_during_rotation(client: BlockingClient) -> None:
-    """Without registered keys, the rotation could never end."""
+    """Raise `CommandError` if a CA rotation is in progress.
+
+    Lowering the version would drop the registered keys, and without them the rotation could never be finished.
+    """
     if rotation.settled(client, PROPAGATION_TIMEOUT_S).phase is not Phase.DONE:
         text = "the CA is being replaced, and a lower version cannot finish that"
         raise CommandError(text, hint="'coord ca rotate' says how to end the old CA; then run this again")
 
 
 def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
-    """Search the data, unless all members run a release before 0.3 already."""
+    """Search the cluster's data for values that are too large for `release`, and return a finding or None.
+
+    The search is skipped if all members already run a release before 0.3.
+    """
     newer = [found.member for found, status in view.answers if LARGE_WRITES.is_on(status.known_version)]
-    # The command's own endpoints may run 0.1, which sends no backup.
+    # The search reads a backup, which a 0.1 node cannot send. The configured endpoints may all run 0.1, so add those of
+    # the members that run a newer release.
     endpoints = (*settings.endpoints, *(url for member in newer for url in over_tcp(member.client_urls)))
     return find_large_values(evolve(settings, endpoints=endpoints), release) if newer else None
 
 
 def _refuse_large_values(settings: Settings, view: ClusterView, version: int, current: int) -> None:
-    """Raise `CommandError` if the release of a cluster version could not take a snapshot of the data."""
+    """Raise `CommandError` if the data has values too large for the release that belongs to cluster `version`."""
     if OLDEST <= version < LARGE_WRITES.since and (large := _large_values(settings, view, RELEASES[version])):
         raise CommandError(f"the cluster is at version {current}, and {large.problem}", hint=large.remedy)
 
 
 def _set(client: BlockingClient, wanted: int, current: int) -> int:
-    """Ask for another cluster version than the `current` one; return it once the cluster has it."""
+    """Request the cluster version `wanted`, retrying on timeouts, and return the new version once it is in effect."""
     timeout_s = FIRST_TIMEOUT_S
     while True:
         try:
@@ -198,14 +211,15 @@ def _set(client: BlockingClient, wanted: int, current: int) -> int:
                 return version
             if timeout_s > CHANGE_TIMEOUT_S:
                 raise CommandError(error.text, hint=_MORE) from error
-            # A short first timeout leaves a node that hangs. Longer ones suit a large store.
+            # The first timeout is short, so that the client soon moves away from a hung node. Later ones grow, because
+            # a large store takes long to compare.
             timeout_s *= 2
         except ApiError as error:
             raise CommandError(describe_error(error)[0], hint=_MORE) from error
 
 
 def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
-    """Wait until every member has the cluster version, and a data directory that says so."""
+    """Wait until every member has applied the cluster version and has recorded it in its data directory."""
     wait = Wait(PROPAGATION_TIMEOUT_S)
     while True:
         view = query_members(client)
@@ -222,7 +236,7 @@ def _wait_for_version(client: BlockingClient, version: int) -> ClusterView:
 
 
 def _finished(version: int) -> str:
-    """Return what holds from now on."""
+    """Return the sentence that tells the user what finishing the upgrade to cluster `version` means."""
     if version == OLDEST:
         return "nothing is new"
     first = RELEASES.get(version, "of this version")

@@ -1,6 +1,6 @@
-"""Finds the values that are too large for releases before 0.3, which refuse a snapshot that has one.
+"""Finds values that are too large for releases before 0.3, which refuse a snapshot that contains one.
 
-It reads a backup as it arrives, and stores nothing. A range would miss the values in the history.
+It scans a backup as it streams in, without storing it. A range request would miss the old versions in the history.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _KEY_BYTES_SHOWN: Final = 200
 
 @define
 class _LargeValues:
-    """A `PairConsumer` that counts them, and names the first few."""
+    """A `PairConsumer` that counts the oversized values in a snapshot, and describes the first few in `names`."""
 
     count: int = 0
     names: list[str] = field(factory=list)

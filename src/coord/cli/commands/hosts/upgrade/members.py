@@ -1,4 +1,4 @@
-"""Queries the status of all members for `coord upgrade`. A member that is down delays no other."""
+"""Queries the status of all members for `coord upgrade`, in parallel, so that a dead member delays no other."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ LAG_S: Final = 2.0
 """A member lags if it has not applied the leader's commit index within this time."""
 _HASH_TRIES: Final = 5
 _HASH_TIMEOUT_S: Final = 120.0
-"""A member hashes some 200 000 keys in a second, beside its other work."""
+"""The timeout for one member's hash request. It is long because a member hashes only about 200 000 keys a second, while
+it keeps serving clients."""
 
 
 @frozen
@@ -36,12 +37,12 @@ class MemberStatus:
 
     @property
     def failure(self) -> str:
-        """Why it does not answer, as the rest of a sentence."""
+        """Why the member gave no status, as a phrase to follow its name, such as "never started"."""
         return f"does not answer at {self.endpoint} ({self.why})" if self.endpoint else "never started"
 
     @property
     def name(self) -> str:
-        """What people call it; one that never started has only an address."""
+        """The member's name for messages. A member that never started has no name, so its peer URL or id is used."""
         return self.member.name or next(iter(self.member.peer_urls), f"{self.member.id:x}")
 
 
@@ -64,18 +65,22 @@ class ClusterView:
 
     @property
     def cluster_version(self) -> int:
-        """The cluster version of the member that has applied most."""
+        """The cluster version, as reported by the member with the highest applied index."""
         return max(((status.raft_applied_index, status.cluster_version) for _, status in self.answers), default=(0, 1))[
             1
         ]
 
 
 def query_members(client: BlockingClient) -> ClusterView:
-    """Ask each member, by its client URLs and, where these lead elsewhere, by the endpoints of the command."""
+    """Fetch the status of every member.
+
+    Both the members' advertised client URLs and the command's own endpoints are tried, because an advertised URL may
+    not reach its member from here.
+    """
     members = sorted(_members(client), key=lambda member: (not member.name, member.name, member.id))
     own = {member.id: [str(parse_endpoint(url)) for url in over_tcp(member.client_urls)] for member in members}
     endpoints = list(dict.fromkeys([*chain.from_iterable(own.values()), *client.endpoints]))
-    # All at once: those that are down take as long as one of them.
+    # Query all endpoints in parallel, so that several dead ones cost only one timeout.
     with ThreadPoolExecutor(len(endpoints)) as pool:
         asked = dict(zip(endpoints, pool.map(partial(_status, client), endpoints), strict=True))
     answers = {
@@ -105,7 +110,7 @@ def _members(client: BlockingClient) -> list[Member]:
         if client.status().leader_id:
             return client.member_list().members
     except (Unavailable, DeadlineExceeded):
-        pass  # It has lost its leader.
+        pass  # The node has just lost its leader, so fall back to its local member list.
     return client.member_list(linearizable=False).members
 
 
@@ -119,12 +124,15 @@ def _status(client: BlockingClient, endpoint: str) -> StatusResponse | str:
 
 
 def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
-    """Return by member how many entries it lacks, for those that do not catch up within `LAG_S`."""
+    """Return how many log entries each lagging member is behind, by member id.
+
+    A member lags if it does not apply the leader's commit index within `LAG_S`.
+    """
     committed = view.leader.raft_index if view.leader else 0
     missing = {}
     for found, status in view.answers:
         now: StatusResponse | str = status
-        # Each member has its own time, because on a slow network one question takes all of it.
+        # Start a new timer for each member, because on a slow network a single request can use up all of it.
         wait = Wait(LAG_S)
         while isinstance(now, str) or now.raft_applied_index < committed:
             if wait.is_over:
@@ -136,9 +144,9 @@ def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
 
 
 def hashes(client: BlockingClient, view: ClusterView, lagging: Container[int]) -> dict[int, HashKVResponse | str]:
-    """Return by member the hash of its keys, all at one revision, or why there is none.
+    """Return each member's hash of its keys at one common revision, or the error text, by member id.
 
-    Those that are `lagging` are not asked: they would answer when they have caught up, which may be never.
+    The members in `lagging` are skipped: they would answer only after catching up, which may never happen.
     """
     answers: dict[int, HashKVResponse | str] = {}
     for _ in range(_HASH_TRIES):
@@ -150,7 +158,7 @@ def hashes(client: BlockingClient, view: ClusterView, lagging: Container[int]) -
         }
         if len({status.compact_revision for status in answers.values() if isinstance(status, HashKVResponse)}) <= 1:
             break
-        # A compaction came between: what they hash is not the same.
+        # The members hashed at different compaction revisions, so the hashes cannot be compared. Try again.
     return answers
 
 

@@ -1,4 +1,4 @@
-"""How far an upgrade is, what comes next, and what blocks it. Pure: it works on the members' statuses."""
+"""Works out from the members' statuses how far an upgrade is, what comes next, and what blocks it. It does no I/O."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from coord.tools.member_names import word_for
 from coord.types import AlarmType
 
 CLUSTER: Final = "cluster"
-"""The subject of a finding that is about no single member."""
+"""The value of `Finding.member` for a problem that concerns the whole cluster rather than one member."""
 _HOUR_S: Final = 3600
 
 
 @frozen
 class Finding:
-    """What keeps the next node from being replaced: whom it is about, what is wrong, and what to do."""
+    """A problem that blocks upgrading the next node: the member concerned, what is wrong, and how to fix it."""
 
     member: str
     problem: str
@@ -33,40 +33,49 @@ class Finding:
 
 @frozen
 class Goal:
-    """The release that all members are to run; `wanted` is what the user said, nothing for the newest there is."""
+    """The release that all members should end up running.
+
+    `wanted` is the value of `--to`. If it is empty, `release` is the newest one that a member or this command runs.
+    """
 
     release: str
     wanted: str = ""
 
     @staticmethod
     def of(view: ClusterView, wanted: str) -> Goal:
-        """Return what a command is to bring the members to."""
+        """Return the goal: the release `wanted`, or else the newest one that a member or this command runs."""
         newest = max([__version__, *(status.version for _, status in view.answers)], key=numbers_of)
         return Goal(wanted or newest, wanted)
 
     def is_met_by(self, status: StatusResponse) -> bool:
-        """Return True if a member runs it: every 0.1.x is the 0.1 that was asked for."""
+        """Return True if the member with this `status` runs the target release. Any 0.1.x satisfies a goal of 0.1."""
         numbers = numbers_of(self.release)
         return numbers_of(status.version)[: len(numbers)] == numbers
 
     def is_below(self, version: int) -> bool:
-        """Return True if it does not know a cluster version."""
+        """Return True if the release requested with `--to` is too old to support the cluster version `version`."""
         return bool(self.wanted) and known_by(self.wanted) < version
 
 
 def needed_by(status: StatusResponse, view: ClusterView) -> str:
-    """Return the release without which a member is refused by the others, who finished an upgrade; else nothing."""
+    """Return the release that a member must install to be accepted again, or an empty string if it is accepted.
+
+    The other members refuse a member whose release is too old for the current cluster version.
+    """
     version = view.cluster_version
     return RELEASES.get(version, __version__) if status.known_version < version else ""
 
 
 def is_version_unrecorded(status: StatusResponse, view: ClusterView) -> bool:
-    """Return True if a data directory has not recorded the cluster version yet. That takes a second, and space."""
+    """Return True if a member has applied the cluster version, but its data directory does not record it yet.
+
+    Recording it takes about a second, and needs free disk space.
+    """
     return status.cluster_version == view.cluster_version != status.needed_version
 
 
 def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
-    """Return what a member waits for, nothing if it is done."""
+    """Return what a member still needs in this upgrade, such as a release or a leader. Empty if it is done."""
     status = found.status
     if status is None:
         return f"its start: {found.why}"
@@ -86,13 +95,14 @@ def waits_for(found: MemberStatus, view: ClusterView, goal: Goal) -> str:
 
 
 def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
-    """Return what to do next, and whether that is nothing."""
+    """Return the operator's next step as text, and True if the upgrade is complete and there is nothing to do."""
     answers = view.answers
     for found in view.members:
         if found.status is None:
             return f"start {found.name}, which {found.failure}", False
     for found, status in answers:
-        # Nothing else helps: no leader reaches it, and the cluster version is not lowered without it.
+        # A member whose release is too old must be upgraded first, as nothing else can help it: no leader can reach it,
+        # and the cluster version cannot be lowered without it.
         if release := needed_by(status, view):
             return f"install coord {release} on {found.name} at once: the others refuse coord {status.version}", False
     if view.leader is None:
@@ -121,7 +131,10 @@ def next_step(view: ClusterView, goal: Goal) -> tuple[str, bool]:
 
 
 def to_replace(view: ClusterView, goal: Goal) -> list[str]:
-    """Return the members that run another release, the leader last: it transfers leadership when it stops."""
+    """Return the names of the members that do not run the target release yet, in the order to upgrade them.
+
+    The leader comes last, because stopping it transfers the leadership.
+    """
     leader_id = view.leader.header.member_id if view.leader else 0
     others = [
         (found.member.id == leader_id, found.name) for found, status in view.answers if not goal.is_met_by(status)
@@ -136,7 +149,7 @@ def findings(
     hashes: Mapping[int, HashKVResponse | str],
     alarms: Sequence[Alarm],
 ) -> list[Finding]:
-    """Return all that keeps the next node from being replaced, member by member, then what is about several."""
+    """Return every problem that blocks upgrading the next node: those of single members first, then the others."""
     found = [
         finding for member in view.members for finding in _member_findings(member, view, lags.get(member.member.id, 0))
     ]
@@ -171,14 +184,14 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
         yield Finding(
             found.name, f"is refused by the others, since it runs coord {status.version}", f"install coord {release}"
         )
-        return  # What else it lacks follows from that.
+        return  # Any other problem of this member is a consequence of being refused.
     if lacking:
         yield Finding(found.name, f"lacks {lacking} entries of the log", "wait until it has caught up")
     if found.member.becomes_voter:
         yield Finding(found.name, "is being brought up to date, and has no vote yet", "wait until it votes")
     if view.leader is not None:
-        # What follows etcd's texts is the reason. Alarms are reported separately.
-        # A program's certificate is no fault of a member, and its warning lasts for months.
+        # Report each error in the member's status, except for two kinds. Alarms and corruption are reported separately.
+        # A warning about a client program's certificate is not the member's fault, and lasts for months.
         for error in status.errors:
             if (kind := kind_of(error)) not in (Kind.ALARM, Kind.CORRUPT, Kind.CLIENT_CERTIFICATE):
                 by_hand = "fix that first, or go on after 'coord snapshot save'"
