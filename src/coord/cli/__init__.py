@@ -1,1 +1,6 @@
-"""The `coord` command. Its flags, output and exit statuses are those of etcdctl."""
+"""The `coord` command. Its flags, output and exit statuses are those of etcdctl.
+
+Read `main.py` first: it lists all commands and runs the one that the command line names. `command.py` and `flags.py`
+parse the line, and `global_flags.py` turns the global flags into a client and a printer. The commands themselves are in
+`commands/`, and the output formats in `output/`. The other files are helpers that several commands share.
+"""

@@ -1,4 +1,4 @@
-"""The queues and jobs that `coord revert` and `coord import` leave alone."""
+"""Finds and reports the queues and jobs whose keys `coord revert` and `coord import` skip by default."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ HOW_TO_INCLUDE: Final = "--with-queues-and-jobs changes queues and jobs too. Wor
 
 
 def spared(client: BlockingClient, line: Parsed, declared_until: int | None = None) -> Catalog:
-    """Return what a command must leave alone."""
+    """Return the queues and jobs whose keys the command must not change: none with `--with-queues-and-jobs`."""
     if line.on(WITH_QUEUES_AND_JOBS.name):
         return Catalog()
     return for_commands.run_steps(client, catalog.read(declared_until))
 
 
 def left_alone_lines(entries: Collection[Entry]) -> list[str]:
-    """Return the sentences that list what an import leaves alone."""
+    """Return the lines of text that tell the user which queues and jobs an import skips."""
     lines = [f"The {one.kind} {quote(one.name)} is left alone" for one in sorted(entries)]
     return [*lines, HOW_TO_INCLUDE] if lines else []
 
 
 def left_alone_fields(entries: Collection[Entry]) -> dict[str, Any]:
-    """Return the same list for programs."""
+    """Return the JSON field that lists the skipped queues and jobs, or an empty dict if there are none."""
     listed = [{"kind": one.kind, "name": one.name.decode("utf-8", "backslashreplace")} for one in sorted(entries)]
     return {"left_alone": listed} if listed else {}

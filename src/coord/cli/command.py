@@ -23,15 +23,16 @@ COMPLETE_VARIABLE: Final = "_COORD_COMPLETE"
 """Set by the shell when it asks for completions."""
 _HELP_COLUMN: Final = 30
 _NAMES_FILES: Final = re.compile(r"file|FILE|<dir>|^NAME")
-"""In the usage of a command whose first arguments name files. Those of other commands are data, such as values."""
+"""Matches the usage text of a command whose first arguments are file names. Those arguments are checked for a secret
+that was pasted by mistake. The arguments of other commands are user data, such as values, and may hold anything."""
 
 
 class Command(click.Command):
-    """One command. `run` gets the parsed command line and the settings.
+    """One command. It calls `run` with the parsed command line and the settings.
 
-    `usage` follows the name in the help, `text` says what the command does, and `examples` are lines to paste. A
-    command that `has_log` reports ignored flags there, and not on stderr. `reread` may change the parsed line
-    before the settings are taken from it.
+    In the help, `usage` follows the command's name, `text` says what the command does, and `examples` are lines to
+    paste. A command with `has_log` writes its own log and reports ignored flags there, so they are not printed to
+    stderr. `reread` is a hook that may change the parsed line before the settings are derived from it.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class Command(click.Command):
         return _click_options((*self.flags, *_inherited(ctx), *self.global_flags, HELP))
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the line; `--help` shows the help and ends the command."""
+        """Parse the arguments and flags into `ctx.obj`. With `--help`, show the help and exit."""
         if ctx.resilient_parsing:
             return []
         ctx.obj = _parse_line(ctx, args, (*self.flags, *_inherited(ctx), *self.global_flags))
@@ -78,7 +79,7 @@ class Command(click.Command):
         return self.run(line, settings_of(line, has_profile=bool(self.global_flags)))
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write usage, meaning, examples and flags."""
+        """Write the command's help: its usage, description, examples and flags."""
         formatter.write(f"Usage: {ctx.command_path} {self.usage}".rstrip() + "\n\n")
         formatter.write(indent(self.help or "", "  ") + "\n")
         if self.examples:
@@ -88,11 +89,14 @@ class Command(click.Command):
 
 
 class Group(click.Group):
-    """Commands under one name. `commands` are given at once, and `lazy` ones are imported when they are used.
+    """A group of subcommands. Those in `commands` are already loaded, and those in `lazy` are imported on first use.
 
-    `lazy` maps a name to `module:attribute` and its line in the list of commands. A unique prefix also names a command.
-    Scripts may use such a prefix, so it goes to the oldest commands that it fits. `newer` has the commands that each
-    later release has added. `sections` has the headings of the help, each with its commands in order.
+    `lazy` maps a command's name to its `module:attribute` and its one-line summary. `sections` maps each heading of the
+    help to its commands, in order.
+
+    A command can be abbreviated to a unique prefix. Scripts may rely on such a prefix, so adding a command must not
+    make it ambiguous: when a prefix matches several commands, those of the oldest release win. For that, `newer` lists
+    the commands that each later release added.
     """
 
     def __init__(
@@ -160,7 +164,7 @@ class Group(click.Group):
         return (command.name if command else None), command, args[1:]
 
     def hint_for(self, ctx: click.Context, word: str) -> str:
-        """Return what to tell somebody who has given `word`, which names no command of this group."""
+        """Return the hint for an unknown command `word`: "Did you mean ...?", or else a pointer to `--help`."""
         group = ctx.command_path.partition(" ")[2]
         if not (meant := suggest(word, group, self.list_commands(ctx))):
             return f"Run '{ctx.command_path} --help' for usage."
@@ -168,7 +172,7 @@ class Group(click.Group):
         return f"Did you mean {', '.join(others)}{' or ' if others else ''}{last}?"
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command that was named; without one show the help."""
+        """Run the subcommand that the command line names. If it names none, show the group's help."""
         if not ctx.args:
             click.echo(self.get_help(ctx))
             return None
@@ -178,7 +182,7 @@ class Group(click.Group):
             return command.invoke(inner)
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write usage, meaning, commands and flags."""
+        """Write the group's help: its usage, description, commands and flags."""
         formatter.write(f"Usage: {ctx.command_path} <command> [flags]\n\n")
         formatter.write(indent(self.help or "", "  ") + "\n")
         width = max(len(name) for name in self.list_commands(ctx)) + 2
@@ -199,7 +203,7 @@ def _inherited(ctx: click.Context) -> tuple[Flag, ...]:
 
 
 def _parse_line(ctx: click.Context, args: list[str], flags: Sequence[Flag], *, stop_at_word: bool = False) -> Parsed:
-    """Read `args`, on top of what stood before the names of the groups."""
+    """Parse `args`, and merge in the flags that the parent groups parsed earlier on the command line."""
     try:
         line = parse(args, flags, stop_at_word=stop_at_word)
     except CommandError as failure:

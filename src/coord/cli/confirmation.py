@@ -1,4 +1,4 @@
-"""Asks before a command does what cannot be undone."""
+"""Asks the user for confirmation before a command does something that cannot be undone."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ def check_can_confirm(line: Parsed) -> None:
 def confirm(line: Parsed, question: str, *, details: Iterable[str] = (), takes_pipe: bool = False) -> None:
     """Return if the command has `--yes`, or if the user answers yes. Raise `CommandError` otherwise.
 
-    `details` are shown only before a question. Only a command that `takes_pipe` reads its answer from a pipe or a file:
-    that input is mostly meant for something else, such as the loop of a script.
+    The lines in `details` are printed only if the question is actually asked. The answer is read from a pipe or a file
+    only if `takes_pipe` is set, because redirected input is usually meant for something else, such as a `while read`
+    loop in the calling script.
     """
     if line.on("yes"):
         return

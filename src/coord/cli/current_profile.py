@@ -1,4 +1,4 @@
-"""Finds the endpoints and the CA that a profile should have now."""
+"""Asks the cluster for its current endpoints and CAs, so that a profile (a client's config file) can be updated."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from coord.transport.tls.context import certificates_in
 
 
 def settings_for(profile: Profile, settings: Settings) -> Settings:
-    """Return the settings with the endpoints, the CA and the permissions of a profile."""
+    """Return a copy of `settings` that connects with the endpoints, TLS settings and login of `profile`."""
     login = {"user": profile.user, "password": profile.password or None}
     return evolve(settings, endpoints=profile.endpoints, tls=profile.tls(), profile=profile, **login)  # type: ignore[arg-type]
 
@@ -35,10 +35,11 @@ def cas_of(profile: Profile) -> list[str]:
 
 
 def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
-    """Ask the cluster for its members and its CAs.
+    """Ask the cluster for its members and its CAs, and return a profile with those endpoints and CAs.
 
-    Of the `known` endpoints, those stay that still lead to the cluster, such as a balancer. If only they answer, the
-    members are left out: as endpoints of the profile, they would delay each failover.
+    `known` holds the endpoints of an existing profile. Those that are not members, such as a load balancer, are kept if
+    they still lead to this cluster. If they answer and no member is directly reachable, the members' URLs are left out,
+    because unreachable endpoints in the profile would delay every failover.
     """
     with settings.client() as client:
         listed = client.member_list()
@@ -61,18 +62,27 @@ def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
 
 
 def changes(saved: Profile, current: Profile) -> dict[str, str | Sequence[str]]:
-    """Return the keys that make a saved profile current. A path stays if its file has the right CAs."""
+    """Return the settings to write into the `saved` profile to bring it up to date with `current`.
+
+    `cacert` is left unchanged if it already yields the right CAs, so a path to a CA file stays a path.
+    """
     is_same = not current.cacert
     with suppress(OSError):
-        # With a members file, the CA that was read may be the host's, and not the one in the text.
+        # If the profile names a members file, `saved.cacert` may have been loaded from the host's own files rather than
+        # from the profile's text. The text could still be out of date, so it is always rewritten.
         is_same |= set(cas_of(saved)) == set(cas_of(current)) and not saved.members_file
     values = {"endpoints": current.endpoints} | ({} if is_same else {"cacert": current.cacert})
-    # The same holds for root's certificate, which a rotation replaces. Copies of the file need it.
+    # With a members file, root's certificate and key may also have been loaded from the host, where a CA rotation
+    # replaces them. Write them into the profile's text, so that copies of the file on other machines work.
     return values | ({"cert": saved.cert, "key": saved.key} if saved.members_file and "\n" in saved.key else {})
 
 
 def _current_cas(settings: Settings, endpoints: list[Endpoint], members: list[Endpoint], cluster_id: int) -> list[str]:
-    """A cluster of `coord init` tells its CAs. Only a server that the present CA vouches for is believed."""
+    """Return the CAs that the profile should trust from now on.
+
+    The nodes of a cluster made by `coord init` publish their CAs on an HTTP page. That list is accepted only from a
+    server whose certificate was verified against the CA that is trusted at present.
+    """
     with file_errors():
         own = cas_of(settings.profile)
     if not own or settings.tls is None or not settings.tls.verify:
@@ -81,13 +91,15 @@ def _current_cas(settings: Settings, endpoints: list[Endpoint], members: list[En
     new = cas_of(offered)
     if set(new) == set(own) or not new:
         return own
-    # S52: a removed host has the old CA's key, and may answer at its old address.
+    # S52: a removed host still has the old CA's key, and may answer at its old address with CAs of its own choice. So
+    # accept the new CAs only if no other reachable endpoint of the cluster reports different ones.
     for other in _answering(settings, [one for one in {*endpoints, *members} if one != endpoints[0]], cluster_id):
         if set(cas_of(Profile((), _offered_cas(settings, other))) or new) != set(new):
             hint = "try again; if they still differ, one is no member: name a member with --endpoints, and add --cacert"
             raise CommandError(f"{endpoints[0]} and {other} name different CAs", hint=hint)
     trusting = evolve(settings, tls=evolve(settings.profile, cacert=offered.cacert).tls())
-    # A balancer may have a certificate of another CA.
+    # Drop the old CAs only if every endpoint still works without them. A load balancer may have a certificate from a CA
+    # that the cluster does not list.
     return new if _answering(trusting, endpoints, cluster_id) == endpoints else list(dict.fromkeys(own + new))
 
 
@@ -104,9 +116,9 @@ def _offered_cas(settings: Settings, endpoint: Endpoint) -> str:
 
 
 def _answering(settings: Settings, endpoints: list[Endpoint], cluster_id: int) -> list[Endpoint]:
-    """Return the endpoints at which this cluster answers. All are asked at once.
+    """Return the endpoints at which the cluster `cluster_id` answers. All endpoints are queried in parallel.
 
-    The read is linearizable, so a removed member that runs on fails it.
+    The query is a linearizable read, so a removed member that is still running does not count.
     """
 
     def answers(endpoint: Endpoint) -> bool:

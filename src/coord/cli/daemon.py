@@ -1,4 +1,7 @@
-"""What `coord dns` and `coord render` share: an optional library, an async client, warnings, and an end by signal."""
+"""Helpers for the long-running commands `coord dns` and `coord render`.
+
+They check for an optional library, open an async client, show warnings, and run until a signal arrives.
+"""
 
 from __future__ import annotations
 
@@ -26,19 +29,22 @@ from coord.tools.wait import may_pass
 
 
 def require(module: str, library: str) -> None:
-    """Raise `CommandError` if the library of an extra is missing."""
+    """Raise `CommandError`, with the command to install `library`, if its optional `module` is missing."""
     if find_spec(module) is None:
         raise CommandError(f"this command needs {library}: {shlex.quote(sys.executable)} -m pip install {library}")
 
 
 def report(text: str) -> None:
-    """Show a message, which may quote data of any size."""
+    """Print a message to stderr, redacted and truncated, because it may quote data of any size."""
     show_message(redact(text)[:SHOWN_MAX])
 
 
 def connected(settings: Settings, *, waits: bool) -> AbstractAsyncContextManager[Client]:
-    """Return a client to enter. If it `waits`, entering outlasts an outage, and says so (S45)."""
-    # A prompt for the password must come before the event loop runs.
+    """Return an async context manager that connects to the cluster and yields the client.
+
+    With `waits`, it keeps retrying during an outage, and reports on stderr that it is waiting (S45).
+    """
+    # `lasting_access` may prompt for a password, which blocks, so read it here, before the event loop starts.
     with cluster_errors():
         options = {"timeout": settings.command_timeout_s, "exactly_once": False, **settings.lasting_access}
 

@@ -22,11 +22,11 @@ _FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 INT64_MAX: Final = 2**63 - 1
 UINT64_MAX: Final = 2**64 - 1
 _ANY_TEXT: Final = ("PASSWORD", "COMMAND", "NAME=VALUE", "PREFIX")
-"""The metavars of flags whose values are the user's own data."""
+"""Flags with one of these metavars take arbitrary user data, so their values are not checked for misplaced secrets."""
 
 
 def text_value(text: str) -> str:
-    """Take any text."""
+    """Return the text unchanged. This is the value parser of flags that accept any string."""
     return text
 
 
@@ -40,7 +40,7 @@ def bool_value(text: str) -> bool:
 
 
 def bool_text(text: str) -> str:
-    """Check as `bool_value` does, and return the text, for another parser."""
+    """Validate a boolean as `bool_value` does, but return the string "true" or "false", to be parsed again later."""
     return "true" if bool_value(text) else "false"
 
 
@@ -77,7 +77,8 @@ def plain_uint(text: str, base: int = 10) -> int:
 
 
 def _plain(digits: str, base: int) -> int:
-    # Python would take underscores, digits of other scripts, and 0x where the base is 16.
+    # Reject what Python's `int` accepts but etcdctl does not: underscores, non-ASCII digits, and a 0x prefix in base
+    # 16.
     if not digits.isascii() or not digits.isalnum() or "x" in digits.lower():
         raise ValueError
     return int(digits, base)
@@ -95,12 +96,15 @@ def duration_value(text: str) -> float:
 
 
 def seconds_value(text: str, plain: Callable[[str], int] = int_value) -> int:
-    """Read whole seconds: a duration such as `30s` or `1d`, or a number, which `plain` reads. Raises `ValueError`."""
+    """Parse a duration such as `30s` or `1d` into whole seconds. Raises `ValueError`.
+
+    A number without a unit is parsed by the function `plain`.
+    """
     return _count_of("seconds", text, plain)
 
 
 def days_value(text: str) -> int:
-    """Read whole days: a duration such as `90d` or `2w`, or a number. Raises `ValueError`."""
+    """Parse a duration such as `90d` or `2w`, or a plain number, into whole days. Raises `ValueError`."""
     return _count_of("days", text, int_value)
 
 
@@ -121,10 +125,10 @@ def list_value(text: str) -> tuple[str, ...]:
 
 @frozen
 class Flag:
-    """One flag: `--name`, and `-short` where there is one.
+    """The definition of one flag: `--name`, and optionally the one-letter form `-short`.
 
-    `read` makes a value of its text, raising `ValueError`; `metavar` names the value in the help, and is empty for a
-    flag that needs none.
+    `read` converts the flag's text to its value, and raises `ValueError` if it cannot. `metavar` is the placeholder for
+    the value in the help, and is empty for a flag that takes no value.
     """
 
     name: str
@@ -145,13 +149,16 @@ class Flag:
         return f"-{self.short}, --{self.name}" if self.short else f"--{self.name}"
 
     def check(self, place: str, text: str) -> None:
-        """Raise `CommandError` if `text` is a secret that this flag does not take. `place` is where it was given."""
+        """Raise `CommandError` if `text` looks like a secret, and this flag is not meant to take one.
+
+        `place` is the flag or environment variable that held the text, for the error message.
+        """
         is_inline_pem = self.name.rpartition("-")[2] in ("cacert", "cert", "key") and "-----BEGIN " in text
         if not (is_inline_pem or self.metavar.startswith(_ANY_TEXT)):
             refuse_secrets(place, text.partition(":")[0] if self.metavar == "NAME[:PASSWORD]" else text)
 
     def hint(self, text: str) -> str:
-        """Return what to write instead of a text that could not be read; empty where that is not known."""
+        """Return advice on how to correct a value that failed to parse, or an empty string if there is none."""
         if self.read is duration_value and text.replace(".", "", 1).isdecimal():
             return f"a duration needs a unit: {text}s for seconds, {text}ms for milliseconds"
         if self.read is seconds_value:
@@ -172,9 +179,10 @@ HELP: Final = Flag("help", "Show this help and exit.", short="h")
 
 @frozen
 class Parsed:
-    """A parsed command line: the values of flags by name, and the other words in order.
+    """A parsed command line: the values of the flags by name, and the positional arguments (`words`) in order.
 
-    `after_dashes` is how many of `words` followed a `--`, or None if there was none. `ignored` says what has no effect.
+    `after_dashes` is how many of `words` followed a `--`, or None if there was no `--`. `ignored` holds warnings about
+    parts of the line that have no effect, such as a repeated flag.
     """
 
     words: tuple[str, ...]
@@ -209,28 +217,31 @@ class Parsed:
 
 
 def parse(line: Sequence[str], flags: Iterable[Flag], *, stop_at_word: bool = False) -> Parsed:
-    """Read the words and flags of `line`; the defaults of flags stand in for those that are not given.
+    """Parse `line` into flags and positional arguments. Flags that are not given get their defaults.
 
-    With `stop_at_word` the first word that is no flag ends the reading; it and all after it are `rest`. Raises
-    `CommandError` for an unknown flag, a missing value or one that cannot be read.
+    With `stop_at_word`, parsing stops at the first positional argument, which is returned in `rest` with everything
+    after it. Raises `CommandError` for an unknown flag, or for a value that is missing or invalid.
     """
     return _Parser(tuple(flags)).parse(list(line), stop_at_word)
 
 
 def repeated(flag: Flag) -> str:
-    """Return what to say of a flag with several values. As in etcdctl, a later one may override that of an alias."""
+    """Return the warning for a flag that was given several times with different values.
+
+    As in etcdctl, this is not an error and the last value wins, so that users can override a flag in a shell alias.
+    """
     return f"--{flag.name} has several values: all but the last are ignored"
 
 
 def refuse_extra_arguments(line: Parsed, taken: int = 0, hint: str = "") -> None:
-    """S42: raise `CommandError` if there are more words than a command takes. etcdctl ignores them."""
+    """Raise `CommandError` if the line has more than `taken` positional arguments (S42). etcdctl ignores them."""
     if len(line.words) > taken:
         surplus = " ".join(quote(word[:SHOWN_MAX]) for word in line.words[taken:])
         raise bad_arguments(f"too many arguments: nothing is done with {surplus}", hint)
 
 
 def refuse_secrets(place: str, *texts: str) -> None:
-    """Raise `CommandError` if one of `texts` is a secret, which `place` does not take."""
+    """Raise `CommandError` if one of `texts` looks like a secret. `place` says where it was given by mistake."""
     try:
         for text in texts:
             refuse_secret(place, text)
@@ -239,7 +250,7 @@ def refuse_secrets(place: str, *texts: str) -> None:
 
 
 def _without_value(word: str) -> str:
-    """Return an unknown flag without the password or the login that may be joined to it, as in `-pWORD`."""
+    """Mask a password or login that is attached to an unknown flag, as in `-pWORD`, so that errors do not show it."""
     return re.sub(r"(?s)^(--[a-z-]*password(?!-)|-+[a-z-]+[=: ]|-p(?=.*[^a-z-])).+", rf"\1{HIDDEN}", word)
 
 

@@ -108,7 +108,9 @@ GLOBAL_FLAGS: Final = (
 )
 ENVIRONMENT_PREFIX: Final = "COORD_"
 _REFUSED_TIMEOUT_S: Final = 2.0
-"""Enough for a node that is starting. A slow network needs longer, but a wrong address should be reported soon."""
+"""By default, a command gives up after this long if every endpoint refuses the connection. That is enough for a node
+that is just starting. It is shorter than the dial timeout, which allows for a slow network, so that a wrong address is
+reported quickly."""
 _SECRETS: Final = ("user", "password")
 
 _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
@@ -122,7 +124,7 @@ _PRINTERS: Final[Mapping[str, tuple[str, str]]] = {
 
 @frozen
 class Settings:
-    """What the global flags, `COORD_…` and the profile say."""
+    """The settings of a command, merged from the global flags, the `COORD_…` variables and the profile."""
 
     endpoints: tuple[str, ...]
     command_timeout_s: float
@@ -132,22 +134,23 @@ class Settings:
     tls: Tls | None = None
     user: str = ""
     password: str | None = field(default=None, repr=False)
-    """None if it was not given."""
+    """The user's password. None means that it was not given, and is prompted for when a login needs it."""
     refused_timeout_s: float = math.inf
-    """How long connecting may take if every endpoint refuses."""
+    """How long to keep trying to connect while every endpoint refuses the connection."""
     profile: Profile = field(default=Profile(()), kw_only=True)
     """The profile in effect, with the flags and variables that override it."""
     given: Profile = field(default=Profile(()), kw_only=True)
-    """Only these flags and variables."""
+    """Only the values that were given in flags and environment variables, without those of the profile file."""
     follows_members: bool = field(default=True, kw_only=True)
     _asked: dict[str, str] = field(factory=dict, repr=False, eq=False, alias="asked")
-    """Copies of the settings share this, so that a command asks for a password once."""
+    """Passwords that were typed at the prompt, by user. Copies of the settings share this dict, so that a command
+    prompts only once."""
 
     def printer(self, method: str, *, value_only: bool = False) -> Printer:
-        """Return the printer of the chosen format. `method` names its method that the command will use.
+        """Return the printer for the chosen output format. `method` is the printer method that the command will call.
 
-        Get it before the request is sent, so that nothing happens that cannot be shown. Raises `CommandError` for a
-        format that does not exist or lacks the method.
+        Call this before sending the request, so that a command does not change anything and then fail to print the
+        result. Raises `CommandError` if the format does not exist or does not support `method`.
         """
         self._check_format()
         module, name = _PRINTERS[self.format]
@@ -171,7 +174,7 @@ class Settings:
 
     @property
     def namespace(self) -> str:
-        """What goes before the keys of the command; empty if nothing does."""
+        """The prefix that is put in front of every key that the command uses, or an empty string if there is none."""
         return self.profile.namespace or ""
 
     @property
@@ -180,7 +183,10 @@ class Settings:
         return evolve(self, profile=evolve(self.profile, namespace=""), given=evolve(self.given, namespace=""))
 
     def refuse_namespace(self, why: str, hint: str = "--namespace= means none") -> None:
-        """Raise `CommandError` if there is a namespace. It is for a command that could not keep within one."""
+        """Raise `CommandError` if a namespace is set.
+
+        Commands that cannot confine themselves to a namespace call this.
+        """
         if self.namespace:
             raise bad_arguments(f"{why}, and the namespace is {self.namespace}", hint)
 
@@ -195,12 +201,15 @@ class Settings:
 
     @property
     def access(self) -> dict[str, Any]:
-        """What a client needs for TLS, its login and its namespace. Asks for a password that was not given."""
+        """The client's keyword arguments for TLS, login and namespace. Prompts for the password if it was not given."""
         user, password = self.credentials
         return {"tls": self.tls, "user": user, "password": password, "profile": "", "namespace": self.namespace}
 
     def profile_file(self) -> ProfileFile | None:
-        """Return the profile for a client that follows it. Asks for a password that was not given."""
+        """Return a `ProfileFile`, with which a long-running client picks up later changes to the profile.
+
+        Returns None if no profile file is in use. Prompts for the password if it was not given.
+        """
         if not self.profile.path:
             return None
         password = self.credentials[1]
@@ -211,12 +220,12 @@ class Settings:
 
     @property
     def lasting_access(self) -> dict[str, Any]:
-        """The same as `access`, for a command that keeps running. Its client follows the profile and the members."""
+        """Like `access`, but for a long-running command: the client also follows changes to the profile and members."""
         return self.access | {"profile": self.profile_file() or ""}
 
     @property
     def is_json(self) -> bool:
-        """True if the output is for programs."""
+        """True if the output format is `json` or `jsonl`."""
         return self.format in ("json", "jsonl")
 
     @contextmanager
@@ -225,9 +234,10 @@ class Settings:
     ) -> Iterator[BlockingClient]:
         """Open a client and close it afterwards. It connects with its first request.
 
-        Most commands make one write. A client record for each would evict those of programs, so none is kept unless
-        `exactly_once`. Errors of the cluster and of the connection end the command with status 1, and an unknown format
-        with status 4. `is_lasting` is for commands that keep running: see `lasting_access`.
+        Unless `exactly_once` is set, the cluster keeps no record to deduplicate this client's writes. Most commands
+        make a single write, and a record for each of them would evict the records of long-lived programs. Errors of the
+        cluster and of the connection end the command with status 1, and an unknown output format with status 4.
+        `is_lasting` is for commands that keep running: see `lasting_access`.
         """
         import coord
         from coord.client.sync import for_commands
@@ -248,10 +258,10 @@ class Settings:
 
     @contextmanager
     def writer(self) -> Iterator[BlockingClient]:
-        """Open a client for one write, as `client` does, once a leader has answered.
+        """Open a client for a single write, as `client` does, but first wait until a leader answers.
 
-        Such a write is never repeated. If a member forwarded it to a leader that hangs, its outcome would be unknown. A
-        linearizable read is repeated until the next leader is elected.
+        The write is never retried, so if a member forwarded it to a hung leader, its outcome would be unknown. A
+        linearizable read is sent first, because a read can safely be retried until a new leader has been elected.
         """
         with self.client() as client:
             with suppress(PermissionDenied):
@@ -259,7 +269,10 @@ class Settings:
             yield client
 
     def change_auth(self, request: Callable[[BlockingClient], AuthResponse], text: str) -> None:
-        """Make a request that changes users, roles or authentication, and show `text` or the response."""
+        """Send a request that changes users, roles or authentication, and print the result.
+
+        The `simple` format prints the message `text`, and the `json` format prints the response.
+        """
         printer = self.printer("auth_change")
         with self.client() as client:
             response = request(client)
@@ -268,7 +281,10 @@ class Settings:
 
 @contextmanager
 def cluster_errors(status: int = EXIT_ERROR, template: str = "{}") -> Iterator[None]:
-    """Turn errors of the cluster and the connection into `CommandError`. `template` is etcdctl's text around them."""
+    """Turn errors of the cluster and the connection into `CommandError`.
+
+    `template` is a format string that wraps the error's text, so that the message matches etcdctl's.
+    """
     try:
         yield
     except (ApiError, ClientError) as error:
@@ -292,7 +308,7 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
     for flag in GLOBAL_FLAGS:
         variable = _variable(flag)
         text = environ.get(variable, "")
-        # A space can be part of a password.
+        # Strip whitespace from the variable, except from credentials, because a space can be part of a password.
         text = text if flag.name in _SECRETS else text.strip()
         if flag.name in line.given or not text:
             values[flag.name] = line.given.get(flag.name, flag.default)
@@ -339,7 +355,10 @@ def settings_of(line: Parsed, environ: Mapping[str, str] | None = None, *, has_p
 
 
 def _host_profile_for(given: Profile) -> Profile | None:
-    """Return this host's profile, unless another cluster may be meant. That must not get root's credentials."""
+    """Return this host's default profile, unless the `given` CA or endpoints may point to another cluster.
+
+    The host's profile holds root's credentials, which must not be sent to any other cluster.
+    """
     if given.cacert or not os.access(HOST_PROFILE, os.R_OK):
         return None
     if not given.endpoints:

@@ -1,4 +1,4 @@
-"""Runs the command that follows `--`, for as long as something is held."""
+"""Runs the child command that follows `--`, and terminates it if the lock that it runs under is lost."""
 
 from __future__ import annotations
 
@@ -20,9 +20,13 @@ from coord.tools.quoting import quote
 
 
 def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str]]:
-    """Return the arguments and the command. There is one only if `--` follows exactly `count` arguments."""
+    """Split the positional words into coord's own arguments and the child command.
+
+    There is a child command only if `--` comes after exactly `count` arguments. Otherwise it is returned empty.
+    """
     if line.after_dashes and len(line.words) == count and which(word := line.words[-line.after_dashes]):
-        # No refusal, because `--` before an argument has always been allowed.
+        # The word after `--` names an executable, so the user probably meant it as a command and forgot an argument.
+        # This is only a warning, because `--` before an ordinary argument has always been allowed.
         report_ignored([f"{quote(word)} is taken as an argument: a command needs {count} arguments before --"])
     if not line.after_dashes or len(line.words) - line.after_dashes != count:
         return line.words, ()
@@ -31,7 +35,7 @@ def split_command(line: Parsed, count: int) -> tuple[Sequence[str], Sequence[str
 
 
 def environ_under(lock: BlockingOwnership) -> dict[str, str]:
-    """Return the environment of a command, with the fence of what is held."""
+    """Return the environment for a child command, with the key and the fencing token of `lock` added."""
     return {**os.environ, "COORD_LOCK_KEY": os.fsdecode(lock.key), "COORD_LOCK_REV": str(lock.fence)}
 
 
@@ -47,8 +51,9 @@ def run_guarded(
 ) -> CommandExit:
     """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
 
-    With `signals`, a signal after the command's end has no effect until that stack is closed. `on_exit` is as for
-    `GuardedCommand.wait`.
+    Signals are forwarded to the command. If `signals` is given, the forwarding handlers stay installed until the caller
+    closes that stack, so a signal after the command's exit cannot interrupt the caller's cleanup. `on_exit` is passed
+    to `GuardedCommand.wait`.
     """
     environ = dict(os.environ) if lock is None else environ_under(lock)
     guarded = GuardedCommand(command, environ, lock, session.lease_deadline, None if has_stdin else DEVNULL)

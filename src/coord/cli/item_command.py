@@ -1,4 +1,4 @@
-"""The handler of `coord queue work`: runs a command for an item, under a guardian."""
+"""Runs the user's command for each item of `coord queue work`, and terminates it if the item is lost."""
 
 from __future__ import annotations
 
@@ -18,11 +18,15 @@ from coord.tools.guardian.launcher import BackgroundCommand, CannotRun, CommandE
 from coord.tools.guardian.process import TAIL_BYTES
 
 _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\a\x1b\n]*\a?|[ -/]*[0-~])")
-"""Colours and movements, strings such as titles and links, and the short ones (ECMA-48)."""
+"""Matches terminal escape sequences (ECMA-48): colours and cursor movements, string sequences such as window titles and
+links, and the remaining short escapes."""
 
 
 class ItemCommand:
-    """Runs a command in any number of threads. If it cannot be run, `stop` is called, and the block's end raises."""
+    """Runs the user's command for queue items. `run` may be called from several threads at once.
+
+    If the command cannot be started, the callback `stop` is called, and the error is raised when the `with` block ends.
+    """
 
     def __init__(self, command: Sequence[str], stop: Callable[[], object]) -> None:
         self._command = command
@@ -34,7 +38,8 @@ class ItemCommand:
         return self
 
     def __exit__(self, *_: object) -> None:
-        # A supervisor leaves its threads behind. The next start of the worker must not meet their commands.
+        # The worker's supervisor does not wait for its handler threads, so commands may still be running. End them and
+        # wait for them here, so that they do not overlap with the commands of a restarted worker.
         for item, ended in self._running.copy().items():
             item.end("its worker stops")
             ended.wait()
@@ -42,12 +47,13 @@ class ItemCommand:
             raise self._failure
 
     def run(self, item: BlockingItem) -> None:
-        """Run the command, and raise unless it has succeeded."""
+        """Run the command for `item`, and raise if it fails. If it cannot be started, hand the item back and stop."""
         self._running[item] = threading.Event()
         try:
             ended = self._run(item)
         except (CannotRun, OSError) as error:
-            # The fault is this host's. A worker that went on would use up the attempts of all items.
+            # The command cannot be started on this host, which is not the item's fault. Stop the worker and hand the
+            # item back, or the worker would fail every item in turn and use up their attempts.
             self._failure = error if isinstance(error, CannotRun) else cannot_run(self._command, error.errno or 0)
             self._stop()
             item.hand_back()
@@ -62,7 +68,8 @@ class ItemCommand:
 
     def _run(self, item: BlockingItem) -> CommandExit:
         environ = environ_under(item) | {"COORD_QUEUE_ATTEMPT": str(item.attempt)}
-        # With a pipe, a command would take half an item for the whole if this process is killed.
+        # The item's value is passed in a file and not through a pipe. If this process were killed while writing to a
+        # pipe, the command would see end of file and mistake half the value for all of it.
         with _unnamed_file() as stdin, _ErrorTail() as tail:
             stdin.write(item.value)
             stdin.seek(0)
@@ -77,7 +84,11 @@ def _held(item: BlockingItem) -> Item:
 
 
 def _note_exit(item: BlockingItem, exit_code: int) -> None:
-    """Fix the result, so that neither the time limit nor a stop repeats the item for what its command has left."""
+    """Record the item's result as soon as the command's main process exits.
+
+    Processes that the command left behind may take a while to end. If the time limit expires or the worker stops during
+    that time, the finished item must not be run again.
+    """
     if not _held(item).is_lost:
         _held(item)._mark_finished()
         if exit_code == 0:
@@ -85,7 +96,10 @@ def _note_exit(item: BlockingItem, exit_code: int) -> None:
 
 
 class _ErrorTail:
-    """The end of a command's error output. The client's thread reads it, at the time limit or after the block."""
+    """Holds the last bytes that a command wrote to stderr, to explain why its item failed.
+
+    The client's thread reads them, either when the item's time limit expires or after the `with` block has ended.
+    """
 
     def __init__(self) -> None:
         self.file = _unnamed_file()
@@ -100,7 +114,7 @@ class _ErrorTail:
             self._last = self._read()
 
     def text(self) -> str:
-        """Return it as one line of plain text."""
+        """Return the captured error output as one line of plain text, without terminal escapes."""
         with self._closing:
             text = _ESCAPE_SEQUENCE.sub("", self._read().decode(errors="replace"))
         return " ".join("".join(one if one.isprintable() else " " for one in text).split())
@@ -111,5 +125,5 @@ class _ErrorTail:
 
 def _unnamed_file() -> IO[bytes]:
     if hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create("item"), "w+b")  # a container may have no directory to write to
+        return os.fdopen(os.memfd_create("item"), "w+b")  # in memory, since a container may be read-only
     return tempfile.TemporaryFile()

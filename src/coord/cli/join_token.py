@@ -1,4 +1,4 @@
-"""Reads a join token from arguments or standard input, also after a chat or a mail has wrapped it."""
+"""Reads a join token from the arguments or standard input, even if a chat or mail program has line-wrapped it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ HINT: Final = "'coord invite' on a member prints one"
 _LINES_MAX: Final = 100
 _TOKEN_CHARACTERS_MAX: Final = 4096
 _MARKUP: Final = r"\\[nrt]|&#?\w+;|<w?br ?/?>|=[02][0ad]"
-"""Breaks and quoting marks with letters in them, as JSON, HTML and quoted-printable write them."""
+"""Matches line breaks and escapes as JSON, HTML and quoted-printable encode them. They contain letters and digits,
+which would be mistaken for part of a pasted token unless they are removed first."""
 
 
 def read_token(words: Sequence[str], prompt: str) -> Token | None:
@@ -32,7 +33,8 @@ def read_token(words: Sequence[str], prompt: str) -> Token | None:
     else:
         text = " ".join(words)
         parts = [word for word in words if re.search("[A-Za-z0-9]", word)]
-        # S42: a word that is no part of the token may be an address without its flag.
+        # S42: if the token is complete without the first or the last word, that word is an extra argument. Reject it,
+        # because it may be an address whose `--address` flag was forgotten.
         if find_token(" ".join(parts[1:])) or find_token(" ".join(parts[:-1])):
             raise bad_arguments("coord join takes one token", "the address comes after --address")
     token = find_token(text)
@@ -43,7 +45,10 @@ def read_token(words: Sequence[str], prompt: str) -> Token | None:
 
 
 def find_token(text: str) -> Token | None:
-    """Return the first token in a text. Only its letters and digits count, and its checksum tells where it ends."""
+    """Return the first valid join token in `text`, or None.
+
+    Everything but letters and digits is ignored, and the token's checksum determines where it ends.
+    """
     pieces = re.findall("[a-z0-9]+", re.sub(_MARKUP, " ", text.lower()))
     joined = "".join(pieces)
     ends = list(accumulate(map(len, pieces)))
@@ -56,7 +61,10 @@ def find_token(text: str) -> Token | None:
 
 
 def _read_up_to_token(*, is_typed: bool) -> str:
-    """Read standard input, which may stay open. With `ssh -t`, the messages of `coord invite` come before its token."""
+    """Read standard input until it contains a whole token, without waiting for end of file, which may never come.
+
+    Other lines may come first: through `ssh -t`, the messages of `coord invite` are mixed into its output.
+    """
     text = ""
     for line in islice(iter(read_password, None), _LINES_MAX):
         text += f"{line}\n"
@@ -75,11 +83,11 @@ def _ask(prompt: str) -> str:
 
 @contextmanager
 def _without_echo() -> Iterator[None]:
-    """Hide what is typed. `getpass` would drop all but the first line of a paste."""
+    """Turn off the terminal's echo. `getpass` is not used because it drops all but the first line of a paste."""
     before = termios.tcgetattr(sys.stdin)
     termios.tcsetattr(sys.stdin, termios.TCSADRAIN, [*before[:3], before[3] & ~termios.ECHO, *before[4:]])
     try:
         yield
     finally:
-        # What is left of a paste must not reach the shell.
+        # TCSAFLUSH discards unread input, so that the rest of a pasted token does not reach the shell.
         termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, before)

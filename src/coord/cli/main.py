@@ -23,7 +23,8 @@ from coord.tools.errors import EXIT_ARGUMENTS, SHOWN_MAX, CommandError
 
 _OUT_OF_MEMORY: Final = -1
 _START_OBJECTS: Final = 100_000
-"""More than the imports of a client command make."""
+"""The garbage collector's threshold during startup. It exceeds the number of objects that the imports of a client
+command allocate, so those imports trigger no collection."""
 TASKS: Final = {
     "Keys": {
         "get": ("coord.cli.commands.keys.get:get", "Get a key or a range of keys."),
@@ -121,7 +122,8 @@ TASKS: Final = {
         ),
     },
 }
-"""The commands by task, everyday ones first. Each has its place, which is loaded when it is used, and its line."""
+"""All commands, grouped under the headings of the help, with the everyday ones first. Each name maps to the command's
+`module:attribute`, which is imported on first use, and to its one-line summary."""
 COMMANDS: Final = {name: entry for commands in TASKS.values() for name, entry in commands.items()}
 
 root = Group(
@@ -136,7 +138,7 @@ root = Group(
         ("auth", "cert", "export", "import", "mirror", "recover", "role", "snapshot", "upgrade", "user"),
         ("clients", "diff", "du", "etcd", "explain", "history", "locks", "revert", "top"),
         ("dns", "init", "invite", "join", "once", "render", "runs", "services"),
-        ("quota",),  # in 0.5, `q` meant this, and not the queues of the same release
+        ("quota",),  # listed apart so that `q` still means `quota`, as in 0.5, and not `queue`
         ("ca", "leave", "profile", "queue", "queues", "renumber"),
         ("apply", "kubernetes"),
     ],
@@ -170,17 +172,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except CommandError as failure:
         return _report(failure, arguments)
     except MemoryError:
-        # Reported below: until this block ends, the error holds on to what has filled the memory.
+        # Report the error only after this `except` block. Until the block ends, the exception's traceback keeps alive
+        # the objects that filled the memory.
         status = _OUT_OF_MEMORY
     except BrokenPipeError:
-        # The reader of the output has gone.
+        # The process that reads stdout has closed the pipe, as `head` does. Exit quietly, as if killed by SIGPIPE.
         discard(sys.stdout.fileno())
         return 128 + signal.SIGPIPE
     except KeyboardInterrupt:
-        # Die of the signal, as a shell that runs this in a loop expects.
+        # Raise SIGINT again with the default handler. A shell that runs this command in a loop stops the loop only if
+        # the command was killed by the signal.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)
-        # Unless this is a container's first process, which no signal ends by itself.
+        # This is reached only as PID 1 of a container, which the kernel does not kill by a signal's default action.
         return 128 + signal.SIGINT
     if status == _OUT_OF_MEMORY:
         return _report(CommandError("the command has run out of memory", hint="give it more memory, or less input"))
@@ -188,7 +192,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _skip_collections_at_start_and_exit() -> None:
-    """They take a tenth of a `coord get`. A command that runs on gets the usual thresholds at its first collection."""
+    """Avoid garbage collections at startup and at exit, which take a tenth of the run time of `coord get`.
+
+    A longer-running command gets the normal thresholds back at its first collection.
+    """
     usual = gc.get_threshold()
 
     def restore(*_: object) -> None:
@@ -212,10 +219,11 @@ def _exit_on_signals_as_init() -> None:
 def _run(arguments: Sequence[str]) -> int:
     if COMPLETE_VARIABLE in os.environ:
         root.main(arguments, prog_name="coord", complete_var=COMPLETE_VARIABLE)
-    # It is no flag of the group, because each command would inherit that.
+    # `--version` is handled here and is not a flag of the root group, because every command would inherit that flag.
     if arguments and arguments[0] == "--version":
         arguments = ["version", *arguments[1:]]
-    # Not by click's own `main`, which makes an exit of its own of Ctrl-C and of a reader that has gone.
+    # Do not use click's `main`: it handles Ctrl-C and a broken pipe itself and exits with its own status, whereas this
+    # module's `main` must handle them.
     try:
         with root.make_context("coord", list(arguments)) as context:
             root.invoke(context)
@@ -228,7 +236,7 @@ def _report(failure: CommandError, arguments: Sequence[str] = ()) -> int:
     try:
         sys.stdout.flush()
     except (BrokenPipeError, CommandError):
-        # What went wrong first is what counts.
+        # Ignore the failure to flush stdout: the error to report is the original `failure`.
         discard(sys.stdout.fileno())
     if failure.text:
         first, *rest = failure.text.split("\n") if isinstance(failure.text, Lines) else [failure.text]

@@ -1,4 +1,4 @@
-"""Reads passwords: from a terminal, from standard input, and as flags and variables have them."""
+"""Reads passwords from a terminal, standard input, flags and variables, and keeps them out of error messages."""
 
 from __future__ import annotations
 
@@ -44,9 +44,10 @@ def ask_password(prompt: str, hint: str) -> str:
 
 
 def without_passwords(message: str, arguments: Sequence[str], environ: Mapping[str, str], *, is_usage: bool) -> str:
-    """Return a command's error without the passwords of its line. `is_usage` means that the arguments are wrong.
+    """Mask any password from the command line `arguments` that the error `message` quotes.
 
-    In other errors, `NAME:PASSWORD` is more likely a key or the name of a lock.
+    `is_usage` means that the error is about wrong arguments. Only then is every argument of the form `NAME:PASSWORD`
+    masked. In other errors such a word is more likely a key or a lock name, so it is masked only if NAME is `root`.
     """
     for password in _stray_passwords(arguments, environ):
         message = message.replace(quote(password), quote(HIDDEN))
@@ -57,9 +58,11 @@ def without_passwords(message: str, arguments: Sequence[str], environ: Mapping[s
 
 
 def _stray_passwords(arguments: Sequence[str], environ: Mapping[str, str]) -> list[str]:
-    """Return the words that only their place marks as passwords. A command may take them for something else.
+    """Return the words of the command line that are probably passwords, judging by their position.
 
-    Such a word follows a flag for a password, as in `--password= WORD`. Without any, it follows `--user NAME`.
+    After a typo, a command may parse such a word as an ordinary argument and quote it in an error. An example is the
+    word after a password flag, as in `--password= WORD`. If no password is found, the word after `--user NAME` is
+    assumed to be one.
     """
     found = [environ.get("COORD_PASSWORD", "")]
     after_user = []

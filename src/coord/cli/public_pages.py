@@ -1,4 +1,4 @@
-"""What a node tells everybody on its HTTP pages. `coord endpoint` falls back on them if it has no login."""
+"""Reads a node's HTTP pages that need no login. `coord endpoint` falls back on them when it has no credentials."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ _CELLS: Final[Mapping[str, Callable[[float], str]]] = {
     "server_proposals_committed_total": "{:.0f}".format,
     "server_proposals_applied_total": "{:.0f}".format,
 }
-"""The metrics behind the columns from `db size` to `raft applied index`."""
+"""The metrics that fill the columns `db size` to `raft applied index` of `coord endpoint status`, each with the
+function that formats its value."""
 
 
 @frozen
@@ -43,7 +44,10 @@ class PublicStatus:
 
 
 def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
-    """Read the pages of a node. Return None if they cannot be had, as behind a proxy that passes only WebSockets."""
+    """Build a node's status from its `/health` and `/metrics` pages.
+
+    Returns None if the pages cannot be fetched, for example behind a proxy that passes only WebSockets.
+    """
     started = time.monotonic()
     try:
         page = json.loads(get_page(settings, endpoint, "/health")[1])

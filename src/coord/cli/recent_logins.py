@@ -1,4 +1,4 @@
-"""Lists who has called any member lately, and with which login."""
+"""Lists the clients that are or recently were connected to any member, and the users that they logged in as."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ if TYPE_CHECKING:
 
 @frozen
 class Caller:
-    """Connections of one program at one member."""
+    """One client program's current or recent connections to one member."""
 
     member: str
     client: ConnectedClient
     others: str
-    """Users that come from the same address."""
+    """The names of the users that logged in from this client's address, separated by spaces."""
 
     @property
     def description(self) -> str:
-        """Who it is and when it was there, in words."""
+        """The program, its address and the member as text, with how long ago it disconnected, if it has."""
         client = self.client
         who = f"{client.program or 'a program'} from {client.address} at {self.member}"
         return who if client.connections else f"{who}, {client.left_s} s ago"
 
 
 def recent_logins(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
-    """Return whether `user` has an old password, and who is connected to any member, or was lately."""
+    """Return whether an old password of `user` is still valid, and the current and recent clients of all members."""
     began = time.monotonic()
     answers = list(_list_at_all_members(settings, user))
     has_old = any(answer.has_old_password for _, answer in answers)
@@ -51,7 +51,7 @@ def recent_logins(settings: Settings, user: str = "") -> tuple[bool, list[Caller
         Caller(member, client, " ".join(sorted(users[client.address])))
         for member, answer in answers
         for client in answer.clients
-        # This command itself has asked for the members.
+        # Leave out the connection that this command itself opened and closed a moment ago to list the members.
         if client.connections or client.is_known or client.program != own or client.left_s > own_s
     ]
     return has_old, found
@@ -68,7 +68,7 @@ def _list_at_member(settings: Settings, name: str, urls: Iterable[str], user: st
     failure = "it has no client URL"
     for url in urls:
         try:
-            # A client of its own for each member: the node does not count the connection that asks.
+            # Open a separate client for each member. The node leaves the requesting connection out of its list.
             with evolve(settings, endpoints=(url,)).client() as client:
                 return client.client_list(user=user)
         except CommandError as error:

@@ -1,4 +1,4 @@
-"""Saves a profile for a command, and warns if the nodes would refuse it."""
+"""Writes or updates a profile file, and warns if the nodes would refuse a client that uses it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from coord.tools.profile_file import update_profile
 from coord.transport.tls.socket import HANG_UPS
 
 _REASON_CHARACTERS_MAX: Final = 300
-"""A proxy may answer with a whole page."""
+"""The reason for a refusal is truncated to this length, because a proxy may answer with a whole HTML page."""
 
 
 def write_profile(settings: Settings, path: Path | None, profile: Profile) -> None:
@@ -36,20 +36,24 @@ def write_profile(settings: Settings, path: Path | None, profile: Profile) -> No
 
 
 def change_profile(settings: Settings, path: Path, values: Mapping[str, str | Sequence[str]]) -> None:
-    """Set these keys in a valid profile. Raises `OSError`."""
+    """Set `values` in the profile file at `path`, which must exist and be valid. Raises `OSError`."""
     update_profile(path, values)
     _warn_if_refused(settings, read_profile(path), str(path))
 
 
 def _warn_if_refused(settings: Settings, profile: Profile, name: str) -> None:
-    """The command got in with a certificate of its own, or at another node. Only a try tells about the profile."""
+    """Try each endpoint of `profile` with the profile's TLS settings, and warn if any refuses the connection.
+
+    That this command could connect proves nothing: it may have used another certificate or another node.
+    """
     tls = profile.tls(verify=settings.tls is None or settings.tls.verify)
     trying = evolve(settings, tls=tls, command_timeout_s=settings.dial_timeout_s)
 
     def ask(endpoint: str) -> str:
         if not _why_refused(trying, endpoint):
             return ""
-        # This command may just have enabled authentication. A linearizable read makes the node catch up with that.
+        # This command may just have enabled authentication, and the node may not have applied that yet. Make it catch
+        # up with a linearizable read, and then try again.
         with suppress(CommandError), evolve(settings, endpoints=(endpoint,)).client() as client:
             client.member_list()
         return _why_refused(trying, endpoint)
@@ -63,11 +67,11 @@ def _warn_if_refused(settings: Settings, profile: Profile, name: str) -> None:
 
 
 def _why_refused(settings: Settings, endpoint: str) -> str:
-    """Return an empty string if a node lets these settings in, or cannot be asked."""
+    """Return why the node refuses these TLS settings, or an empty string if it accepts them or is unreachable."""
     try:
         status, text = get_page(settings, endpoint, "/version")
     except HANG_UPS:
-        return ""  # a proxy hangs up like this if the member behind it is down, whereas a node sends an alert
+        return ""  # not a refusal: a node would send a TLS alert, while a proxy just hangs up if its member is down
     except ssl.SSLError as error:
         return f"the TLS handshake fails: {error.reason}"
     except (OSError, HTTPException, ValueError):

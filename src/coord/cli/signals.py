@@ -19,14 +19,15 @@ _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Interrupted(BaseException):
-    """Ctrl-C, or another signal that ends a process. It is no `Exception`, so that nothing catches it and goes on."""
+    """Raised on SIGINT, SIGTERM or SIGHUP. It is a `BaseException`, so that `except Exception` cannot swallow it."""
 
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Raise `Interrupted` at the first signal that asks this process to end, and ignore later ones.
+    """Raise `Interrupted` at the first signal that asks this process to end, and ignore later signals.
 
-    The clean-up that follows is quick. Half done, it would leave others waiting for a TTL.
+    Later signals must not interrupt the cleanup, which is quick anyway. If it were left half done, other clients would
+    have to wait for this process's lease to expire.
     """
     is_ending = False
 
@@ -57,7 +58,7 @@ def interrupted_waiting() -> CommandError:
 
 
 def ttl_of(line: Parsed) -> int:
-    """Return the TTL that a line gives, in seconds. Raises `CommandError`."""
+    """Return the value of `--ttl` in seconds. Raises `CommandError` if it is less than 1."""
     ttl_s = line.number("ttl")
     if ttl_s < 1:
         raise bad_arguments(f"a TTL of {ttl_s} seconds", "--ttl takes 1 or more")

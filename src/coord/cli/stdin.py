@@ -1,4 +1,4 @@
-"""Reads standard input. It may have no end, so each reader has a limit."""
+"""Reads standard input. The input may be endless, so every function here limits how much it reads."""
 
 from __future__ import annotations
 
@@ -14,18 +14,20 @@ from coord.limits import KIB, MIB
 from coord.tools.errors import EXIT_INPUT, CommandError
 
 VALUE_BYTES_MAX: Final = 16 * MIB
-"""More than any node takes in a request."""
+"""The most bytes that are read as a value. This is more than any node accepts in a request."""
 TEXT_BYTES_MAX: Final = 2 * VALUE_BYTES_MAX
-"""A request as text, in which an escape takes four bytes for one."""
+"""The most bytes that are read as the text form of a request. It is larger than the limit for a value because a
+hexadecimal escape takes four characters for one byte."""
 LINE_BYTES_MAX: Final = 64 * KIB
-"""Of a password, or of an answer to a question."""
+"""The longest line that is read as a password or as the answer to a prompt."""
 END_WAIT_S: Final = 2.0
-"""A pipe that stays open must not hold the command up. No network is involved."""
+"""How long to wait for more input or end of file on a pipe, so that a pipe that is left open does not hang the command.
+It can be short because no network is involved."""
 _CHUNK_BYTES: Final = 64 * KIB
 
 
 def read_value() -> bytes:
-    """Return all of standard input. Raises `CommandError` if no node would take it."""
+    """Return all of standard input. Raises `CommandError` if it is larger than any node would accept."""
     value = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1)
     if len(value) > VALUE_BYTES_MAX:
         raise _too_long("standard input", VALUE_BYTES_MAX)
@@ -33,7 +35,10 @@ def read_value() -> bytes:
 
 
 def read_line(bytes_max: int = LINE_BYTES_MAX) -> bytes:
-    """Return the next line of text with its end, if it has one. Raises `CommandError` if it is too long, or UTF-16."""
+    """Return the next line of standard input, including its newline if it has one.
+
+    Raises `CommandError` if the line is too long, or is encoded in UTF-16.
+    """
     line = sys.stdin.buffer.readline(bytes_max + 1)
     if len(line) > bytes_max:
         raise _too_long("a line of standard input", bytes_max)
@@ -42,7 +47,7 @@ def read_line(bytes_max: int = LINE_BYTES_MAX) -> bytes:
 
 def _as_utf_8(line: bytes) -> bytes:
     """Return a line without a byte order mark. Any line can have one, because files may have been joined."""
-    # Without its mark, UTF-16 has a zero byte beside each letter.
+    # UTF-16 without a byte order mark is recognized by the zero byte next to each ASCII character.
     if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in line[:2]:
         hint = "save it as UTF-8; in PowerShell, with Set-Content -Encoding utf8"
         raise CommandError("standard input is in UTF-16", status=EXIT_INPUT, hint=hint)
@@ -51,15 +56,18 @@ def _as_utf_8(line: bytes) -> bytes:
 
 @define
 class Lines:
-    """The lines of standard input, up to `TEXT_BYTES_MAX` in all. It has its own buffer, to know when it would wait."""
+    """Reads standard input line by line, up to `TEXT_BYTES_MAX` in total.
+
+    It keeps its own buffer, so that it can tell whether another read would block.
+    """
 
     number: int = 0
-    """That of the last line."""
+    """The line number of the line that was read last, counted from 1."""
     _left: bytearray = field(factory=bytearray)
     _size_bytes: int = 0
 
     def next(self) -> bytes:
-        """Return the next line with its end, or what is left at the end of the input."""
+        """Return the next line including its newline. At end of file, return whatever is left, which may be empty."""
         searched = 0
         while (end := self._left.find(b"\n", searched)) < 0:
             searched = len(self._left)
@@ -98,7 +106,7 @@ def _is_ready(timeout_s: float) -> bool:
     try:
         return bool(select.select([sys.stdin.buffer], [], [], timeout_s)[0])
     except io.UnsupportedOperation:
-        return True  # it is in memory
+        return True  # stdin is an in-memory stream without a file descriptor, so a read never blocks
 
 
 def _too_long(what: str, bytes_max: int) -> CommandError:

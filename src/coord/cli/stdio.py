@@ -1,7 +1,7 @@
 """Writes to stdout and stderr, and copes with standard streams that are closed, full or unread.
 
-A closed one is dangerous: the next file that is opened, a log or a data file, gets its descriptor and then the output.
-So all three are opened before anything else.
+A closed standard stream is dangerous: the next file that is opened, such as a log or a data file, would get its
+descriptor, and the command's output would be written into that file. So all three are opened before anything else.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
 MESSAGE_WAIT_S: Final = 2.0
-"""How long somebody who does not read standard error holds a command up."""
+"""How long a write to stderr may block when nobody is reading it. After that, the message is dropped."""
 _CHUNK_BYTES: Final = 4096
 """A pipe that polls as writable takes this much at once (PIPE_BUF)."""
 
@@ -35,8 +35,8 @@ def prepare_stdio() -> None:
         try:
             os.fstat(number)
         except OSError:
-            # The lowest free number is given, which is this one. Nothing can be read from it: a value that is missing
-            # must not pass for an empty one.
+            # `os.open` returns the lowest free descriptor, which is the closed `number`. It is opened write-only so
+            # that reading a closed stdin fails: a missing value must not be mistaken for an empty one.
             os.set_inheritable(os.open(os.devnull, os.O_WRONLY), True)
     sys.stdin = io.TextIOWrapper(io.BufferedReader(_Input(0)))
     sys.stdout = io.TextIOWrapper(io.BufferedWriter(_Output(1)), line_buffering=os.isatty(1))
@@ -45,24 +45,24 @@ def prepare_stdio() -> None:
 
 
 def _show_traceback(_: object, error: BaseException, __: object) -> None:
-    """The errors of the system and of libraries quote their arguments."""
+    """Print a traceback with secrets redacted, because errors from the OS and from libraries quote their arguments."""
     from traceback import format_exception
 
     sys.stderr.writelines(map(redact, format_exception(error)))
 
 
 def show(data: bytes) -> None:
-    """Write to stdout at once."""
+    """Write `data` to stdout and flush it."""
     out = sys.stdout.buffer
     left = memoryview(data)
     while left:
-        # With unbuffered output, this is the raw file, which may take only a part.
+        # With unbuffered output, `out` is the raw file, whose `write` may accept only part of the data.
         left = left[out.write(left) :]
     out.flush()
 
 
 def show_message(text: str) -> None:
-    """Write one line to stderr, whatever `text` holds."""
+    """Write `text` to stderr as a single line, with secrets redacted and unprintable characters escaped."""
     print(printable(redact(text)), file=sys.stderr, flush=True)
 
 
@@ -73,13 +73,13 @@ def show_progress(text: str) -> None:
 
 
 def report_ignored(texts: Iterable[str]) -> None:
-    """S42: say on standard error what was written and has no effect."""
+    """Print a warning to stderr for each part of the user's input that has no effect (S42)."""
     for text in texts:
         show_message(f"Warning: {text}")
 
 
 def discard(number: int) -> None:
-    """Redirect a standard stream to /dev/null: the interpreter flushes it once more at exit."""
+    """Redirect a broken standard stream to /dev/null, so that the interpreter's final flush at exit does not fail."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, number)
     os.close(nowhere)
@@ -106,7 +106,7 @@ def _wait_for_end_of_reader() -> None:
 
 
 class _StandardFile(io.RawIOBase):
-    """A standard stream. Another process that shares it may have made it non-blocking."""
+    """A raw standard stream that waits when it would block, in case another process has made it non-blocking."""
 
     def __init__(self, number: int) -> None:
         self._number = number

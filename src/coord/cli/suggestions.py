@@ -1,4 +1,4 @@
-"""Guesses what somebody meant by a word that names no command. A guess is only shown, and never run."""
+"""Suggests what the user may have meant by an unknown command. A suggestion is only shown, and never run."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ ELSEWHERE: Final = {
     ("member health",): ("endpoint health --cluster",),
     ("queue list", "queue ls", "queue status"): ("queues",),
 }
-"""What people call a task, and the command lines that do it. To search the groups instead, a typo would have to
-load them all, which takes ten times as long as a command."""
+"""Maps words that people often try as commands to the command lines that do that task. The table is written by hand
+because searching the subcommands of all groups would import them all, which takes ten times as long as a command."""
 _ALIKE: Final = (
     ("list", "ls", "status", "show", "get", "info"),
     ("delete", "remove", "revoke", "unregister", "disarm", "rm", "del", "clear"),
@@ -45,7 +45,8 @@ _ALIKE: Final = (
     ("passwd", "password"),
     ("lower", "downgrade"),
 )
-"""Verbs that people take for each other. Each stands for the first of its row that a group has."""
+"""Rows of verbs that people confuse with each other. If the user types any verb of a row, the suggestion is the first
+verb of that row that exists in the command group."""
 _BEGINNING_LETTERS_MIN: Final = 3
 _LETTERS_PER_TYPO: Final = 6
 _TYPOS_MAX: Final = 2
@@ -64,7 +65,10 @@ def suggest(word: str, group: str, names: Sequence[str]) -> list[str]:
 
 
 def _meanings(group: str, names: Sequence[str]) -> dict[str, Sequence[str]]:
-    """Return each word that means something in `group`, with its command lines. Later sources are surer."""
+    """Map each word that a user might type in `group` to the command lines to suggest for it.
+
+    Real command names override the entries of `ELSEWHERE`, which override the synonyms in `_ALIKE`.
+    """
     own: dict[str, Sequence[str]] = {name: [f"{group} {name}".lstrip()] for name in names}
     meanings: dict[str, Sequence[str]] = {}
     for verbs in _ALIKE if group else ():
@@ -76,7 +80,7 @@ def _meanings(group: str, names: Sequence[str]) -> dict[str, Sequence[str]]:
 
 
 def _closest(word: str, known: Sequence[str]) -> list[str]:
-    """Return the known words that `word` begins, or else those that the fewest typos turn into it."""
+    """Return the known words that start with `word`, or else those that are the fewest typos away from it."""
     if len(word) >= _BEGINNING_LETTERS_MIN and (begun := [one for one in known if one.startswith(word)]):
         return begun
     typos = {one: _typos(word, one) for one in known if abs(len(one) - len(word)) <= _TYPOS_MAX}
@@ -86,7 +90,10 @@ def _closest(word: str, known: Sequence[str]) -> list[str]:
 
 
 def _typos(typed: str, meant: str) -> int:
-    """Count letters that are missing, extra, wrong or swapped. To difflib, `dle` is as near to `dev` as to `del`."""
+    """Return the edit distance: the number of letters that are missing, extra, wrong or swapped.
+
+    difflib is not used because it rates `dle` as close to `dev` as to `del`.
+    """
 
     @cache
     def count(left: str, right: str) -> int:

@@ -1,4 +1,7 @@
-"""Saves the profile of a user together with the user or its password: for `coord user add`, `passwd` and `apply`."""
+"""Creates a user or changes its password, and saves the profile file with which that user connects.
+
+Used by `coord user add`, `coord user passwd` and `coord apply`.
+"""
 
 from __future__ import annotations
 
@@ -36,10 +39,13 @@ def is_printed(file: str) -> bool:
 def add_user(
     client: BlockingClient, settings: Settings, user: User, file: str, quota: tuple[str, int] | None
 ) -> list[Change]:
-    """Add a user with its role. Return the changes that would take away what it has besides, from an earlier run.
+    """Add a user with its role, and save its profile to `file`.
 
-    The profile is written before the user. It has the password, so the same command can finish an interrupted one.
-    The `quota`, a prefix and its bytes, comes before both: the cluster may refuse it.
+    If the user exists from an earlier run and has more roles or permissions than requested, the changes that would
+    remove those are returned, but not made.
+
+    The profile is written before the user is created. It holds the password, so running the command again can finish an
+    interrupted run. The `quota` (a prefix and its size in bytes) is set before both, because the cluster may refuse it.
     """
     name = user.name
     if user.grants and not user.has_own_role:
@@ -48,7 +54,8 @@ def add_user(
     has_role = name in client.role_list().names
     path = Path(file) if file and not is_printed(file) else None
     if path and path.exists() and not has_user:
-        # It may be for another cluster, or have the leaked password for which the user was deleted.
+        # Neither reuse nor overwrite the file. It may belong to another cluster, or hold a leaked password that was the
+        # reason for deleting the user.
         raise CommandError(f"{file} exists, but this cluster has no user {name}", hint=_KEEP_FILE)
     if saved := _saved(file, name, user.password) if path and path.exists() else None:
         _check_namespace(saved, user.namespace)
@@ -57,7 +64,8 @@ def add_user(
         hint = f"choose another, or 'coord user delete {name}' if no person or program logs in as that user"
         raise CommandError(f"the user {name} exists already", hint=hint)
     if user.grants and has_role and not has_user:
-        # It may allow more than was asked for, and its other users would get the new permissions.
+        # Do not reuse an existing role of that name. It may allow more than was requested, and the users who already
+        # have it would gain the new permissions.
         hint = f"choose another, or 'coord role delete {name}' if no other user has that role"
         raise CommandError(f"the role {name} exists already", hint=hint)
     if path and not saved:
@@ -77,7 +85,10 @@ def add_user(
 
 
 def check_profile(user: User, path: Path) -> Profile | None:
-    """Return the saved profile of a declared user, if there is one. Raises `CommandError` if it cannot go there."""
+    """Return the profile of `user` that is saved at `path`, or None if there is no such file yet.
+
+    Raises `CommandError` if the file is not this user's profile, or if it cannot be created.
+    """
     if path.exists():
         return _saved(str(path), user.name)
     _check_folder(path)
@@ -85,7 +96,7 @@ def check_profile(user: User, path: Path) -> Profile | None:
 
 
 def profile_change(settings: Settings, user: User, path: Path, saved: Profile | None) -> Change | None:
-    """Return the change that makes the profile of a declared user current, or None if it is."""
+    """Return the change that writes or updates the profile of `user`, or None if the profile is up to date."""
     current = _current(settings, saved, user.namespace)
     if saved is None:
         new = evolve(current, user=user.name, password=user.password)
@@ -100,9 +111,11 @@ def profile_change(settings: Settings, user: User, path: Path, saved: Profile | 
 def renew_password(
     client: BlockingClient, settings: Settings, name: str, given: str, file: str, namespace: str = ""
 ) -> bool:
-    """Give a user a new password beside its old one, and then save its profile. Return False if it had both already.
+    """Give a user a new password while the old one stays valid, and then save the user's profile.
 
-    A program must not read the password before it is valid, and a crash must not lose it. So it waits in another file.
+    Returns False if an earlier run had already done both. Programs must not read the new password from the profile
+    before the cluster accepts it, and a crash must not lose it. So it is first written to a temporary file beside the
+    profile.
     """
     client.user_get(name)
     if is_printed(file):
@@ -122,7 +135,8 @@ def renew_password(
     current = _current(settings, saved, namespace)
     has_old = client.client_list(user=name).has_old_password
     password = given or waiting or (saved.password if saved and has_old else secrets.token_hex(24))
-    # With an old password, the cluster takes no other. Only a repeat of this command can go on then.
+    # While the user's old password is still valid, the cluster refuses a further password change. So continue only if
+    # this is a rerun of the command, and `password` is already the user's newest password.
     if has_old and not ((given or waiting or saved) and _is_newest(settings, name, password)):
         hint = f"when 'coord user get {name}' shows nobody who uses it, run 'coord user passwd {name} --end-old'"
         raise CommandError(f"the user {name} has an old password already", hint=hint)
@@ -136,14 +150,22 @@ def renew_password(
 
 
 def _check_namespace(saved: Profile, namespace: str) -> None:
-    """Programs that run with a profile must not be moved to other keys."""
+    """Raise `CommandError` if the saved profile has another namespace.
+
+    Changing the namespace would silently move the programs that use the profile to different keys.
+    """
     if (saved.namespace or "") != namespace:
         has = f"the namespace {saved.namespace}" if saved.namespace else "no namespace"
         raise CommandError(f"{saved.path} exists, and has {has}", hint=f"give the same, or {_KEEP_FILE}")
 
 
 def _current(settings: Settings, saved: Profile | None, namespace: str) -> Profile:
-    """A saved profile may reach the cluster in another way than this command, so its own view counts first."""
+    """Return a profile with the cluster's current endpoints and CAs.
+
+    A saved profile may reach the cluster by another route than this command does, for example through a load balancer.
+    So the cluster is queried with the saved profile's settings first, and with the command's settings only if that
+    fails.
+    """
     if saved is None:
         return evolve(current_profile(settings), namespace=namespace)
     with suppress(CommandError):
@@ -192,7 +214,11 @@ def _can_log_in(settings: Settings, name: str, password: str, program: str = "")
 
 
 def _is_newest(settings: Settings, name: str, password: str) -> bool:
-    """Both passwords log in. Only the list of a member's clients tells which of them a login had."""
+    """Return True if `password` is the user's new password, as opposed to the old one or a wrong one.
+
+    Both the old and the new password can log in. To tell them apart, this logs in under a unique program name and looks
+    that name up in the members' client lists, which record whether a login used the old password.
+    """
     program = f"coord user passwd {secrets.token_hex(4)}"
     if not _can_log_in(settings, name, password, program):
         return False

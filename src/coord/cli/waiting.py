@@ -1,4 +1,4 @@
-"""Lets `lock`, `elect` and `register` wait for a cluster that is away, slow or full, and say so (S45)."""
+"""Lets `lock`, `elect` and `register` wait while the cluster is down, slow or full, and report the wait (S45)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Held = TypeVar("Held")
 
 
 class Warnings(logging.Handler):
-    """Shows the client's log as a command's warnings."""
+    """A log handler that prints the client library's log records to stderr as warnings."""
 
     def emit(self, record: logging.LogRecord) -> None:
         """Show one line, with the text of an error in place of its traceback."""
@@ -48,15 +48,19 @@ def holding(
     recipe: Callable[[BlockingSession, float | None], AbstractContextManager[Held]],
     wait_s: float | None = None,
 ) -> Iterator[tuple[BlockingSession, Held]]:
-    """Enter a session, and under it `recipe`, which gets what is left of `wait_s`. Try again after an outage."""
+    """Open a session, acquire the lock or other recipe under it, and yield both. Retry if the cluster is unavailable.
+
+    `recipe` is called with the session and the part of the timeout `wait_s` that remains.
+    """
     limit_s = math.inf if wait_s is None else wait_s
-    # No try begins after the limit.
+    # Subtract the pause between attempts, so that no attempt starts after the time limit.
     wait = Wait(limit_s - PAUSE_S, pause_s=PAUSE_S)
     outage = None
     with showing_warnings(WAIT_LOG), showing_warnings(PROFILE_LOG), ExitStack() as attempt:
         while True:
-            # A command reports an unreachable lock itself. Without a handler, the client would do so too. But only
-            # the client knows that its endpoints now belong to another cluster, so that warning passes.
+            # Adding a handler stops Python from printing the client's warnings about an unreachable lock, which the
+            # command reports itself. The filter lets one warning through, because only the client can detect it: that
+            # all its endpoints now belong to another cluster.
             quiet = Warnings()
             quiet.addFilter(lambda record: record.getMessage().startswith(ALL_FOREIGN))
             LOG.addHandler(quiet)

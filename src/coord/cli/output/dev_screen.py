@@ -1,4 +1,7 @@
-"""The terminal of `coord dev`: scrolling lines above a status line, and single keys. Plain lines without one."""
+"""The terminal interface of `coord dev`: scrolling output above a status line, and single key presses as input.
+
+Without a terminal, it only writes plain lines.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +20,19 @@ from coord.observe.output import DescriptorOutput
 _CLEAR_LINE: Final = "\r\x1b[K"
 _KEYS_AT_ONCE: Final = 64
 _POLL_S: Final = 0.25
-"""A person does not notice this delay. It only paces the screen."""
+"""Without a terminal, buffered output is flushed this often. The interval only affects the display, and is too short
+for a person to mind."""
 _FLUSH_TIMEOUT_S: Final = 1.0
-"""A terminal that takes no output must not keep the command from ending."""
+"""At exit, wait at most this long to flush buffered output, so that a stalled reader cannot block the exit."""
 COLUMNS_DEFAULT: Final = 80
-"""Of a terminal that does not know how wide it is."""
+"""The width that is assumed if the terminal reports a width of 0."""
 
 
 class Screen:
-    """Standard output and input.
+    """Writes the output of `coord dev` and reads its key presses.
 
-    `status` gives the line at the bottom for a width in columns. Without a terminal there is neither such a line nor a
-    key, and each line is written as it comes.
+    `status` returns the status line at the bottom, given the width in columns and whether to use colour. Without a
+    terminal, there is no status line, no keys are read, and each line is simply written out.
     """
 
     def __init__(self, status: Callable[[int, bool], str]) -> None:
@@ -37,10 +41,11 @@ class Screen:
         self._status = status
         self._shown = ""
         self._lines = DescriptorOutput(sys.stdout.fileno())
-        """Without a terminal: a reader that is slow must not hold up the links between the nodes."""
+        """The output used when there is no terminal. It does not block, because a slow reader would otherwise stall
+        this process, which also relays the traffic between the nodes."""
 
     def write_line(self, text: str) -> None:
-        """Write one line or several, above the status."""
+        """Write one or more lines of output above the status line."""
         if not self.is_terminal:
             self._lines.write(text)
             return
@@ -74,7 +79,10 @@ class Screen:
             sys.stdout.flush()
 
     async def keys(self) -> AsyncIterator[str]:
-        """Yield each key until the terminal closes. Without one, yield none, and end when the reader has gone."""
+        """Yield each key press until the terminal closes.
+
+        Without a terminal, yield nothing, but keep flushing the output, and return once its reader has closed the pipe.
+        """
         if not self.is_terminal:
             while self._lines.has_reader:
                 self._lines.pump()

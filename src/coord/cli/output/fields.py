@@ -43,7 +43,7 @@ class FieldsPrinter:
         return text_lines(lines)
 
     def txn(self, response: r.TxnResponse) -> bytes:
-        """Show the header, which branch ran, and all answers; inside, only the revision of a header is shown."""
+        """Show the header, which branch ran, and each nested response. In nested headers, only the revision is set."""
         lines = [*_header(response.header), f'"Succeeded" : {go_bool(response.succeeded)}']
         return text_lines(lines) + b"".join(self._inner(each) for each in response.responses)
 
@@ -83,7 +83,7 @@ class FieldsPrinter:
         return text_lines(_header(response.header) + [f'"ID" : {lease}' for lease in response.leases])
 
     def member_list(self, response: r.MemberListResponse) -> bytes:
-        """Show the header, without a revision as this has none, and each member."""
+        """Show the header and each member. The revision is printed as 0, because etcd's member list has none."""
         lines = _header(response.header, revision=0)
         for member in response.members:
             lines += [f'"ID" : {member.id}', f'"Name" : {quote(member.name)}']

@@ -1,6 +1,6 @@
-"""The `json` format: etcdctl's documents, one a line, keys and values in base64.
+"""The `json` format: the same documents as etcdctl prints, one per line, with keys and values in base64.
 
-A field that is zero, empty or false is left out where etcdctl leaves it out, and stands where it stands.
+A field that is zero, empty or false is omitted or included exactly as etcdctl does it.
 """
 
 # ruff: noqa: D102  # `Printer` documents the methods
@@ -46,7 +46,7 @@ class JsonPrinter:
         return document(_range(response, _header(response.header)))
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
-        """Show one `RangeResponse`, a page of its pairs at a time."""
+        """Yield a single `RangeResponse` document in pieces, so that each page is printed as it arrives."""
         first = None
         for page in pages:
             pairs = document([_pair(pair) for pair in page.kvs]).strip(b"[]\n")
@@ -67,7 +67,10 @@ class JsonPrinter:
         return document(_txn(response, _header(response.header)))
 
     def watch(self, events: WatchEvents) -> bytes:
-        """Show etcdctl's `WatchResponse`, whose fields have no names of their own."""
+        """Show etcdctl's `WatchResponse`.
+
+        Its keys are capitalized Go field names, since that struct has no JSON tags.
+        """
         header = _header(events.header)
         if events.canceled:
             header.pop("revision", None)
@@ -127,7 +130,7 @@ class JsonPrinter:
         return document({"header": _short_header(response.header), "members": _members(response.members)})
 
     def move_leader(self, before: int, response: r.MoveLeaderResponse) -> bytes:
-        """Show `MoveLeaderResponse`, in which etcd sends nothing at all."""
+        """Show an empty object, because etcd's `MoveLeaderResponse` has no fields set."""
         return document({})
 
     def alarms(self, response: r.AlarmResponse) -> bytes:
@@ -158,7 +161,7 @@ class JsonPrinter:
         )
 
     def registration(self, update: RegistrationUpdate) -> bytes:
-        """Show an object of coord's own: keys and addresses are text here."""
+        """Show a service registration. etcdctl has no such output, so keys and addresses are text and not base64."""
         return document(registration_object(update))
 
     def instances(self, update: ServiceUpdate) -> bytes:
@@ -203,7 +206,7 @@ def instance_object(instance: Instance) -> dict[str, Any]:
 
 
 def registration_object(update: RegistrationUpdate) -> dict[str, Any]:
-    """Return what became of a registration as an object."""
+    """Return a JSON object that says whether a service instance is registered, and if not, why."""
     head = {"service": update.service, "registered": update.is_registered}
     if update.is_registered:
         return head | instance_object(update.instance)
@@ -217,7 +220,8 @@ def document(value: Any) -> bytes:
         text = text.replace(char, escape)
     data = text.encode("utf-8", "replace")
     if not text.isprintable():
-        # JSON allows the control characters from 0x7f on as they are, but terminals obey them.
+        # JSON allows control characters from 0x7f upwards unescaped, but a terminal would interpret them, so escape
+        # them.
         data = "".join(char if char.isprintable() else _escape(char) for char in data.decode()).encode()
     return data + b"\n"
 
@@ -240,7 +244,7 @@ def _header(header: r.Header) -> dict[str, Any]:
 
 
 def _short_header(header: r.Header) -> dict[str, Any]:
-    # What etcd says of members has no revision.
+    # etcd's responses to member requests have no revision in their header, so leave it out.
     return {name: value for name, value in _header(header).items() if name != "revision"}
 
 

@@ -1,7 +1,7 @@
-"""The `jsonl` format, coord's own: one object a line for each key, event, lease, member or endpoint.
+"""The `jsonl` format, which etcdctl lacks: one JSON object per line for each key, event, lease, member or endpoint.
 
-Keys and values are text where they are UTF-8; where not, `key_base64` or `value_base64` stands in their place. Ids
-of leases and members are hexadecimal, as the commands take them.
+Keys and values are plain text if they are valid UTF-8. Otherwise they appear as `key_base64` or `value_base64`. Ids of
+leases and members are hexadecimal, which is the form that commands accept.
 """
 
 # ruff: noqa: D102  # `Printer` documents the methods
@@ -27,7 +27,7 @@ from coord.types import Event, KeyValue, LeaseId
 
 
 class JsonLinesPrinter:
-    """Prints an object a line."""
+    """Prints one JSON object per line."""
 
     def put(self, response: r.PutResponse) -> bytes:
         return document(_put(response))
@@ -183,7 +183,7 @@ def _lines(objects: Iterable[dict[str, Any]]) -> bytes:
 
 
 def text_field(name: str, data: bytes) -> dict[str, str]:
-    """Return bytes as text, or else in base64 under a name that says so."""
+    """Return `{name: text}` if `data` is valid UTF-8, and otherwise its base64 under the key `<name>_base64`."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:

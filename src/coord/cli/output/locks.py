@@ -1,4 +1,4 @@
-"""Shows locks and the holders of leases, to people and to programs."""
+"""Formats locks and the holders of leases, both as text tables and as JSON objects."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def as_text(data: bytes) -> str:
 
 
 def holder_text(lease: LeaseStatus) -> str:
-    """Return who has a lease."""
+    """Return a description of the client that holds the lease, or "an unknown holder"."""
     return "an unknown holder" if lease.holder is None else str(lease.holder)
 
 
@@ -37,7 +37,7 @@ def holder_object(holder: Holder | None) -> dict[str, str] | None:
 
 
 def as_object(one: LockRequest) -> dict[str, Any]:
-    """Return a holder or a waiter for JSON."""
+    """Return one holder of a lock, or one waiter for it, as an object for JSON output."""
     return {
         "holder": holder_object(one.lease.holder),
         "since": rfc3339(one.since_ms) if one.since_ms else None,
@@ -67,7 +67,10 @@ def lock_object(lock: LockStatus) -> dict[str, Any]:
 
 
 def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
-    """Return what a lease has of a lock, apart from the key `but`, or an empty string."""
+    """Describe the role of `lease` in `lock`, such as "its lock NAME" or "its place in the queue for NAME".
+
+    The key `but` is not considered. Returns an empty string if the lease neither holds nor waits for the lock.
+    """
     if any(one.may_hold and one.lease.id == lease and one.key != but for one in lock.waiters):
         return f"its lock, or its place in the queue for {as_text(lock.name)}"
     held = "its leadership of" if lock.kind == "election" else "its lock"
@@ -78,7 +81,7 @@ def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
 
 
 def why_no_holder(lock: LockStatus) -> str:
-    """Return why a lock has only waiters."""
+    """Return a message that explains why a lock has waiters but no holder."""
     first = lock.waiters[0]
     name = as_text(lock.name)
     older = f"the older key {as_text(first.behind)}" if first.behind else f"an older key below {name}/"
@@ -92,7 +95,7 @@ def why_no_holder(lock: LockStatus) -> str:
 
 
 def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time: bool) -> bytes:
-    """Return the locks for people: a line for each holder, and below it one for each waiter."""
+    """Format the locks as a text table, with a line for each holder, followed by a line for each waiter."""
     rows = [row for lock in response.locks for row in _rows(lock, response.now_ms)]
     before = f"{time.strftime('%H:%M:%S')}\n" if with_time else ""
     after = "".join(f"{printable(why_no_holder(lock))}\n" for lock in response.locks if not lock.holders)

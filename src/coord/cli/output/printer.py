@@ -1,4 +1,4 @@
-"""The `Printer` protocol: responses in, bytes out. The commands do the writing."""
+"""The `Printer` protocol. A printer formats responses as bytes, and the command writes those to stdout."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 class WatchEvents(NamedTuple):
     """One response of a watch: the events of one revision, or none for a progress notification.
 
-    `canceled` ends the watch. `compact_revision` above 0 says that its next revision is compacted.
+    `canceled` means that the watch has ended. A `compact_revision` above 0 means that it ended because the next
+    revision that it needed was compacted.
     """
 
     header: r.Header
@@ -33,7 +34,7 @@ class EndpointStatus(NamedTuple):
 
 
 class EndpointHash(NamedTuple):
-    """An endpoint, and the hash of the history there."""
+    """An endpoint, and the hash of the key-value history that its node reported."""
 
     endpoint: str
     answer: r.HashKVResponse
@@ -57,16 +58,21 @@ class ServiceUpdate(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The result of a command that etcdctl lacks: rows, a summary for programs, and sentences for people."""
+    """The result of a command that etcdctl lacks, in a form that every output format can print.
+
+    It has optional table rows, a `summary` for the machine-readable formats, and sentences (`words`) for the
+    human-readable ones.
+    """
 
     name: str
-    """What the rows are, all together."""
+    """A plural noun for the rows, such as "keys". The `json` format uses it as the key of the list of rows."""
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
     summary: Mapping[str, Any]
     words: Sequence[str]
     items: list[dict[str, Any]] | None = None
-    """Exact values for programs. With them, `rows` are only for people, and `simple` aligns them."""
+    """One dict for each row, with exact values, for the machine-readable formats. If this is set, `rows` are used only
+    by the human-readable formats, and `simple` prints them in aligned columns instead of separated by commas."""
 
     def objects(self) -> list[dict[str, Any]]:
         """Return an object for each row."""
@@ -75,7 +81,7 @@ class Report(NamedTuple):
 
 
 class Printer(Protocol):
-    """One format. Every method returns what is to be printed, whole lines."""
+    """One output format. Each method returns the complete lines to print for one kind of response."""
 
     def put(self, response: r.PutResponse) -> bytes:
         """Show a put."""
@@ -84,7 +90,10 @@ class Printer(Protocol):
         """Show a range."""
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
-        """Show a range that comes in pages: together the same as `get` of the whole."""
+        """Show a range that is read in pages.
+
+        Joined together, the pieces equal what `get` shows for the whole range.
+        """
 
     def delete(self, response: r.DeleteResponse) -> bytes:
         """Show a delete."""
@@ -93,19 +102,19 @@ class Printer(Protocol):
         """Show a transaction."""
 
     def watch(self, events: WatchEvents) -> bytes:
-        """Show what a watch got."""
+        """Show one response of a watch: events, a progress notification or a cancellation."""
 
     def grant(self, response: r.LeaseGrantResponse) -> bytes:
         """Show a new lease."""
 
     def revoke(self, lease: LeaseId, response: r.LeaseRevokeResponse) -> bytes:
-        """Show the end of a lease."""
+        """Show that a lease was revoked."""
 
     def keep_alive(self, response: r.LeaseKeepAliveResponse) -> bytes:
-        """Show a renewal."""
+        """Show the response to a lease renewal."""
 
     def time_to_live(self, response: r.LeaseTimeToLiveResponse, keys: bool) -> bytes:
-        """Show what is left of a lease, with its keys if they were asked for."""
+        """Show the remaining TTL of a lease, and its attached keys if `keys` is set."""
 
     def leases(self, response: r.LeaseLeasesResponse) -> bytes:
         """Show all leases."""
@@ -114,25 +123,25 @@ class Printer(Protocol):
         """Show the members."""
 
     def member_add(self, name: str, response: r.MemberAddResponse) -> bytes:
-        """Show a new member, which is to be called `name`."""
+        """Show that a member was added. `name` is the name that it should be started with."""
 
     def member_remove(self, ids: Sequence[int], response: r.MemberRemoveResponse) -> bytes:
         """Show the removed members."""
 
     def member_update(self, member_id: int, response: r.MemberUpdateResponse) -> bytes:
-        """Show a member with other peer URLs."""
+        """Show that a member's peer URLs were updated."""
 
     def member_promote(self, member_id: int, response: r.MemberPromoteResponse) -> bytes:
-        """Show a learner that votes now."""
+        """Show that a learner was promoted to a voting member."""
 
     def move_leader(self, before: int, response: r.MoveLeaderResponse) -> bytes:
-        """Show who leads, and who did `before`."""
+        """Show a leadership transfer. `before` is the id of the previous leader."""
 
     def alarms(self, response: r.AlarmResponse) -> bytes:
         """Show alarms."""
 
     def health(self, healths: Sequence[r.Health]) -> bytes:
-        """Show which endpoints serve."""
+        """Show whether each endpoint is healthy."""
 
     def status(self, statuses: Sequence[EndpointStatus]) -> bytes:
         """Show the status of the nodes."""
@@ -147,7 +156,7 @@ class Printer(Protocol):
         """Show the instances of a service."""
 
     def changes(self, update: ServiceUpdate) -> bytes:
-        """Show how the instances have changed."""
+        """Show which instances of a service were added, changed or removed."""
 
     def report(self, report: Report) -> bytes:
         """Show a report."""
@@ -159,7 +168,7 @@ class Printer(Protocol):
         """Show whether authentication is enabled."""
 
     def names(self, what: str, response: r.NamesResponse) -> bytes:
-        """Show names of `users` or `roles`."""
+        """Show a list of user names or role names. `what` is "users" or "roles"."""
 
     def user(self, name: str, response: r.NamesResponse) -> bytes:
         """Show a user with its roles."""
@@ -169,5 +178,8 @@ class Printer(Protocol):
 
 
 def text_lines(lines: Iterable[str]) -> bytes:
-    """Return the lines as bytes, each ended. Nothing in a line can end it, or control a terminal. Tabs stay."""
+    """Encode the lines, each followed by a newline.
+
+    Control characters other than tabs are escaped, so that data can neither add line breaks nor control a terminal.
+    """
     return "".join("\t".join(map(printable, line.split("\t"))) + "\n" for line in lines).encode()

@@ -1,4 +1,4 @@
-"""How `coord quota`, `du` and `top` show the use of a quota beside its limits."""
+"""Formats the usage and the limits of a quota, for `coord quota`, `coord du` and `coord top`."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ QUOTA_HEADER: Final = ("quota", ">bytes", ">keys", "state")
 
 
 def share_of(one: Quota) -> float:
-    """Return how much of its nearest limit a quota uses."""
+    """Return the used fraction of the quota's byte limit or key limit, whichever is higher."""
     return max(used / limit for used, limit in ((one.size_bytes, one.bytes_max), (one.keys, one.keys_max)) if limit)
 
 
 def quota_row(one: Quota) -> list[str]:
-    """Return the cells below `QUOTA_HEADER`."""
+    """Return a quota's table row, with the columns of `QUOTA_HEADER`."""
     state = "counting" if one.is_counting else f"{int(100 * share_of(one))} % used"
     size = _of(one.size_bytes, one.bytes_max, show_size)
     keys = _of(one.keys, one.keys_max, "{:,}".format)
@@ -26,13 +26,13 @@ def quota_row(one: Quota) -> list[str]:
 
 
 def quota_sentence(one: Quota) -> str:
-    """Return the same in one line."""
+    """Return a quota's prefix, usage and limits as one sentence."""
     prefix, size, keys, state = quota_row(one)
     return f"Quota of {prefix}: {size}, {keys} keys ({state})."
 
 
 def quota_object(one: Quota) -> dict[str, Any]:
-    """Return a quota for programs."""
+    """Return a quota's usage and limits as an object for JSON output."""
     use = {"bytes": one.size_bytes, "bytes_max": one.bytes_max, "keys": one.keys, "keys_max": one.keys_max}
     return {"prefix": one.prefix.decode(errors="backslashreplace"), **use, "is_counting": one.is_counting}
 

@@ -1,4 +1,4 @@
-"""The rows that `simple` and `table` show of members and endpoints."""
+"""Builds the rows about members, endpoints and service instances that the `simple` and `table` formats print."""
 
 from __future__ import annotations
 
@@ -74,7 +74,11 @@ def status_rows(statuses: Sequence[EndpointStatus]) -> list[Row]:
 
 
 def _errors_and_state(endpoint: EndpointStatus) -> list[str]:
-    """Scripts count etcdctl's columns, and take any text in the last one for a fault. The state only joins errors."""
+    """Return the texts for the `errors` column: the node's errors, plus its state if that is not "serving".
+
+    The state has no column of its own, because scripts rely on etcdctl's columns. It is added only if there are errors
+    anyway, because scripts treat any text in this column as a fault.
+    """
     status = endpoint.status
     if status.errors and status.state not in ("", "serving"):
         return [*status.errors, f"state is {status.state}"]
@@ -92,7 +96,7 @@ def go_bool(value: bool) -> str:
 
 
 def took(health: r.Health) -> str:
-    """Return how long the answer took, or nothing if the connection failed."""
+    """Return the duration of a health check as text, or an empty string if the connection failed."""
     return go_duration(health.took_s) if health.took_s else ""
 
 

@@ -1,4 +1,4 @@
-"""The `simple` format: keys and values as they are, a line each, and sentences for the rest."""
+"""The `simple` format: raw keys and values, each on its own line, and short sentences for other responses."""
 
 # ruff: noqa: D102  # `Printer` documents the methods
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @frozen
 class SimplePrinter:
-    """Prints bytes raw, or as `\\x61` if `hex`; with `value_only` no keys."""
+    """Prints keys and values as raw bytes, or as hexadecimal escapes with `hex`. `value_only` omits the keys."""
 
     hex: bool = False
     value_only: bool = False
@@ -91,7 +91,7 @@ class SimplePrinter:
         return _comma_lines(rows.member_rows(response))
 
     def member_add(self, name: str, response: r.MemberAddResponse) -> bytes:
-        # A member that never started has no name, so it cannot be listed.
+        # Other members that never started have no name yet, so they cannot appear in COORD_INITIAL_CLUSTER.
         known = [member for member in response.members if member.name or member.id == response.member.id]
         cluster = [f"{member.name or name}={url}" for member in known for url in member.peer_urls]
         return text_lines(
@@ -192,7 +192,7 @@ class SimplePrinter:
 
 
 def permitted(permission: r.Permission) -> str:
-    """Return the keys of a permission, as etcdctl writes them."""
+    """Return the key or key range that a permission covers, formatted as etcdctl does."""
     start, end = (key.decode("utf-8", "surrogateescape") for key in (permission.key, permission.range_end))
     if not end:
         return start

@@ -15,7 +15,8 @@ from coord.helpers.printable import pad, printable, width_of
 
 _WRAP_CHARS: Final = 30
 _PADDED_COLUMNS_MAX: Final = 120
-"""A longer cell moves only the rest of its own line."""
+"""Columns are padded to at most this width. A longer cell pushes the rest of its own row to the right, instead of
+widening the column for all rows."""
 
 
 class TablePrinter:
@@ -57,14 +58,15 @@ def render(header: Sequence[str], body: Sequence[rows.Row]) -> bytes:
 
 
 def align(header: Sequence[str], body: Sequence[rows.Row], *, columns: int = sys.maxsize) -> list[str]:
-    """Return the lines of a table without a frame, and without what would lie beyond `columns` of the terminal."""
+    """Return the lines of a table without a frame. Columns that do not fit a terminal `columns` wide are dropped."""
     lines = [[title.lstrip(">").upper() for title in header], *([printable(cell) for cell in row] for row in body)]
     texts = [""] * len(lines)
     used = 0
     for place, width in enumerate(_widths(lines)):
         width = min(width, _PADDED_COLUMNS_MAX)
         is_number = header[place].startswith(">")
-        # A cut number would be a wrong one, so such columns go whole.
+        # A truncated number would read as a wrong number, so a numeric column is dropped unless it fits entirely. A
+        # text column is kept if its first 8 characters fit.
         if place and used + (width if is_number else min(width, 8)) > columns:
             break
         texts = [

@@ -1,4 +1,4 @@
-"""Lays out the screen of `coord top`. Pure."""
+"""Lays out the screen of `coord top`. It does no I/O."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from coord.helpers.printable import printable, width_of
 
 T = TypeVar("T")
 Line = tuple[str, str]
-"""A text, and the ANSI code of its style."""
+"""One line of the screen: its text, and the ANSI code of its colour or style."""
 
 ROWS_MAX: Final = 10
 _BOLD: Final = "1"
@@ -37,7 +37,10 @@ _NAME_COLUMNS_MAX: Final = 36
 
 @define
 class Part(Generic[T]):
-    """The latest answer to one request, or why there is none. An older answer would look like a present one."""
+    """The latest response for one section of the screen, or the reason (`problem`) why there is none.
+
+    When a request fails, the previous response is not kept, because stale data would look current.
+    """
 
     answer: T | None = None
     problem: str = "asking"
@@ -53,7 +56,7 @@ class View:
     incidents: Part[IncidentsResponse] = field(factory=Part)
     quotas: Part[QuotaListResponse] = field(factory=Part, kw_only=True)
     mixed: Part[str] = field(factory=Part)
-    """Says that the endpoints belong to different clusters, if they do."""
+    """Holds a warning text if the endpoints belong to different clusters."""
     limits: Part[LimitUseResponse] = field(factory=Part)
 
 
@@ -69,10 +72,11 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
         _section("Locks with waiters", view.locks, _locks, columns),
         _section("Latest incidents", view.incidents, _incidents, columns),
     ]
-    # Most clusters have no limits, and older nodes know none.
+    # Omit this section unless there are user limits: most clusters have none, and older nodes do not support them.
     if view.limits.answer and view.limits.answer.limits:
         lists.insert(1, _section("Fullest limits of users", view.limits, _limits, columns))
-    # A list keeps its empty line, its title and two more lines.
+    # Shorten the longest section until the screen fits. Each section keeps at least four lines: its blank separator,
+    # its title and two more.
     while rows is not None and len(head) + sum(map(len, lists)) > rows and len(longest := max(lists, key=len)) > 4:
         longest[-2:] = [("…", _FAINT)]
     lines = [*head, *(line for section in lists for line in section)]

@@ -1,4 +1,4 @@
-"""Shows the limits of users beside their use."""
+"""Formats the table rows that show each per-user limit next to its current usage."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def flag_of(name: str) -> str:
 
 
 def limit_row(one: LimitUse) -> list[str]:
-    """Return the cells below `LIMIT_HEADER`."""
+    """Return the table row for one limit of one user, with the columns of `LIMIT_HEADER`."""
     unit = "/s" if one.name in ("requests", "write_bytes") else ""
     amounts = [
         (show_size(count) if one.name == "write_bytes" else f"{count:,}") + unit for count in (one.use, one.limit)
