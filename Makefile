@@ -11,6 +11,8 @@ MINUTES ?= 10
 
 # Two at a time leave CPU to the tests that depend on real time.
 PYTEST := $(BIN)/python -m pytest -q -n 2
+# Runs a stage's tests, and keeps the logs of their nodes for `make explain`.
+KEEPING_LOGS = $(BIN)/python -m scripts.explain_logs $@
 # These tests exercise coord's dependencies: links, CBOR, LMDB, logs, the command line, recipes, and a whole node.
 OF_LIBRARIES := tests/tools/services tests/test_libraries.py tests/runtime tests/transport tests/protocol tests/observe tests/cli/test_flags.py \
 	tests/cli/test_command.py tests/cli/commands/users/test_cert.py tests/client/sync/test_client.py tests/server/test_real_node.py \
@@ -39,13 +41,13 @@ test-slow: $(VENV)/.dev ## run the slow tests of the client, the commands, the m
 
 # The tests of a file may share a cluster, so one worker runs them. They mostly wait, so three workers fit.
 test-processes: $(VENV)/.dev ## test each feature, and an upgrade, on clusters of real processes (ten minutes)
-	@$(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
+	@$(KEEPING_LOGS) $(PYTEST) -n 3 --dist loadfile --stage=$@ </dev/null
 
 test-simulated: $(VENV)/.dev ## run the slow tests in virtual time: seeds of each simulator, Raft, the node and its state (ten minutes)
 	@$(PYTEST) --dist worksteal --stage=$@ </dev/null
 
 test-nightly: $(VENV)/.dev ## run the slow tests that CI leaves out
-	@$(PYTEST) --dist loadfile --stage=$@ </dev/null
+	@$(KEEPING_LOGS) $(PYTEST) --dist loadfile --stage=$@ </dev/null
 
 test-all: test test-slow test-processes test-simulated ui site test-nightly ## run what CI runs, and then test-nightly
 
@@ -157,11 +159,11 @@ sim: $(VENV)/.dev ## run the simulators long (an hour or more); SEED=n replays o
 	$(BIN)/python -m simulators.raft.sim $(if $(filter file,$(origin SEED)),--seeds 0:1500 --jobs 2,--seed $(SEED) --trace)
 	PYTHONHASHSEED=0 SEED=$(SEED) $(BIN)/python -m pytest -q -n 2 --dist worksteal --stage=$@ --hypothesis-seed=$(SEED) </dev/null
 
-explain: $(VENV)/.dev ## judge `coord explain` on the logs of the process tests, and on 300 simulated runs (over an hour)
-	rm -rf build/explain
-	EXPLAIN_RUNS=$(abspath build/explain/tests) $(PYTEST) --dist loadfile -m "not conformance and not torture" tests/integration </dev/null
+explain: $(VENV)/.dev ## judge `coord explain` on the logs of the process tests, and on 300 simulated runs (half an hour after test-all)
+	$(BIN)/python -m scripts.explain_logs </dev/null
 	$(BIN)/python -m simulators.explain.sim --runs build/explain/tests
-	$(BIN)/python -m simulators.explain.sim --seeds 16000:16300 --runs build/explain/seeds
+	rm -rf build/explain/seeds
+	$(BIN)/python -m simulators.explain.sim --seeds 16000:16300 --jobs 2 --runs build/explain/seeds
 
 model: $(VENV)/.dev ## visit every state of the models of disk rollback and of lost disks (two minutes)
 	$(BIN)/python -m simulators.disks.search

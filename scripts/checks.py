@@ -1,4 +1,4 @@
-"""Runs stages of checks for `.ci/run` and `make release-check`: installs their needs, and prints their times.
+"""Runs stages of checks for `.ci/run` and `make release-check`: installs their needs, and records their results.
 
 A stage is a target of the Makefile. This runs before `.venv` exists, so it uses only the standard library.
 """
@@ -6,6 +6,7 @@ A stage is a target of the Makefile. This runs before `.venv` exists, so it uses
 from __future__ import annotations
 
 import argparse
+import hashlib
 import os
 import subprocess
 import sys
@@ -55,6 +56,8 @@ STAGES: Final = {
     ),
 }
 """The programs that each stage needs."""
+RECORD: Final = needs.ROOT / "build" / "checks.tsv"
+"""Each stage adds a line as soon as it ends, so that an interrupted check keeps its results."""
 _LOW_PRIORITY: Final = "nice", "-n", "10"
 """This gives a tenth of the usual share of a busy processor. With less, tests would reach their time limits."""
 
@@ -82,9 +85,30 @@ def passes(stage: str, output: IO[str] | None, wrapper: Sequence[str]) -> bool:
 
 
 def run(stage: str, output: IO[str] | None = None, wrapper: Sequence[str] = ()) -> Result:
-    """Run a stage, and measure its time."""
+    """Run a stage, measure its time, and add the result to `RECORD`."""
+    began = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    tested = commit() or "unknown"
     started = time.monotonic()
-    return Result(stage, passes(stage, output, wrapper), time.monotonic() - started)
+    result = Result(stage, passes(stage, output, wrapper), time.monotonic() - started)
+    RECORD.parent.mkdir(exist_ok=True)
+    with RECORD.open("a") as record:
+        record.write(
+            f"{began}\t{tested}\t{stage}\t{'passed' if result.has_passed else 'FAILED'}\t{result.seconds:.0f}\n"
+        )
+    return result
+
+
+def commit() -> str:
+    """Return the current commit, followed by a hash of any uncommitted changes. Outside a clone, return ""."""
+    try:
+        head, changes = (
+            subprocess.run(["git", *words], cwd=needs.ROOT, capture_output=True, check=True).stdout
+            for words in (("rev-parse", "--short=10", "HEAD"), ("diff", "HEAD"))
+        )
+    except (OSError, subprocess.CalledProcessError):
+        return ""
+    name = head.decode().strip()
+    return f"{name}+{hashlib.sha256(changes).hexdigest()[:8]}" if changes else name
 
 
 def run_side_by_side(stages: Sequence[str], beside: Sequence[str]) -> list[Result]:
@@ -139,6 +163,7 @@ def main() -> None:
     results.append(Result("all", all(result.has_passed for result in results), time.monotonic() - started))
     for stage, has_passed, seconds in results:
         print(f"== {stage:<14} {'passed' if has_passed else 'FAILED'} in {seconds:5.0f} s")
+    print(f"== all results so far are in {RECORD}")
     sys.exit(not results[-1].has_passed)
 
 

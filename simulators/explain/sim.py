@@ -11,6 +11,8 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from itertools import repeat
 from pathlib import Path
 from typing import Final
 
@@ -35,13 +37,24 @@ def judge_all(runs: Iterable[tuple[str, Run]]) -> Verdict:
     return total
 
 
-def played(seeds: Iterable[int], directory: Path | None = None) -> Iterator[tuple[str, Run]]:
-    """Yield the run of each seed. It is played only if `directory` does not have it yet."""
-    for seed in seeds:
-        path = directory and directory / f"{seed}{SUFFIX}"
-        if path and not path.exists():
-            play(seed).save(path)
-        yield f"seed {seed}", Run.load(path) if path else play(seed)
+def run_of(seed: int, directory: Path | None) -> tuple[str, Run]:
+    """Return the name and the run of a seed. The seed is played only if `directory` does not have its run yet."""
+    path = directory and directory / f"{seed}{SUFFIX}"
+    if path and not path.exists():
+        play(seed).save(path)
+    return f"seed {seed}", Run.load(path) if path else play(seed)
+
+
+def played(seeds: Iterable[int], directory: Path | None = None, jobs: int = 1) -> Iterator[tuple[str, Run]]:
+    """Yield the run of each seed in order, while `jobs` processes play the next ones."""
+    if jobs == 1:
+        yield from (run_of(seed, directory) for seed in seeds)
+        return
+    pool = ProcessPoolExecutor(jobs)
+    try:
+        yield from pool.map(run_of, seeds, repeat(directory))
+    finally:
+        pool.shutdown(cancel_futures=True)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -49,10 +62,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seeds", help="a range of seeds, first:end")
     parser.add_argument("--runs", type=Path, help="a directory of stored runs")
+    parser.add_argument("--jobs", type=int, default=1, help="how many processes play the seeds")
     chosen = parser.parse_args(arguments)
     if chosen.seeds:
-        total = judge_all(played(range(*map(int, chosen.seeds.split(":"))), chosen.runs))
-    elif chosen.runs and (paths := sorted(chosen.runs.glob(f"*{SUFFIX}"))):
+        total = judge_all(played(range(*map(int, chosen.seeds.split(":"))), chosen.runs, chosen.jobs))
+    elif chosen.runs and (paths := sorted(chosen.runs.rglob(f"*{SUFFIX}"))):
         total = judge_all((path.name.removesuffix(SUFFIX), Run.load(path)) for path in paths)
     else:
         parser.error("name --seeds, or --runs with a directory that has runs")

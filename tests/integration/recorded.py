@@ -99,6 +99,8 @@ def run_of(nodes: Collection[RecordedServer]) -> Run:
 
 def keep_run(nodes: Collection[RecordedServer]) -> None:
     """Store the run under the name of its test, if that is asked for."""
-    if directory := os.environ.get("EXPLAIN_RUNS"):
-        test = re.sub(r"\W+", "_", os.environ.get("PYTEST_CURRENT_TEST", "").rpartition("/test_")[2])
+    current = os.environ.get("PYTEST_CURRENT_TEST", "")
+    # Other tests borrow these nodes too, but do not record the faults that they cause.
+    if (directory := os.environ.get("EXPLAIN_RUNS")) and current.startswith("tests/integration/"):
+        test = re.sub(r"\W+", "_", current.rpartition("/test_")[2])
         run_of(nodes).save(Path(directory) / f"{test[:100]}{time.time_ns()}{SUFFIX}")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts import checks, needs
+from scripts import checks, explain_logs, needs
 from tests import conftest
 from tests.test_time_limit import copy_watchdog_files
 
@@ -93,6 +93,7 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setenv("SKIPS_FAIL", "")
     monkeypatch.setenv("PYTHON", "")
     monkeypatch.setattr(needs, "search_path", lambda: str(tmp_path))
+    monkeypatch.setattr(checks, "RECORD", tmp_path / "build/checks.tsv")
     monkeypatch.setattr(needs, "SYSTEM_PYTHON", str(tmp_path / "debian-python"))
     return made
 
@@ -103,6 +104,19 @@ def test_a_failed_stage_is_not_tried_again_and_the_next_one_runs(machine, capsys
     assert [call.split()[-1] for call in machine.calls("make")] == ["model", "mutants"]
     results = re.findall(r"== (\w+) +(\w+) in +\d+ s", capsys.readouterr().out)
     assert results == [("model", "FAILED"), ("mutants", "passed"), ("all", "FAILED")]
+
+
+def test_each_stage_is_recorded_with_its_commit_before_the_next_begins(machine):
+    machine.add("git", '[ "$1" = diff ] || echo 0123abcd')
+    machine.add("make", f'[ "$2" = mutants ] && [ -s {checks.RECORD} ]')
+    machine.check("model", "mutants")
+    machine.add("git", "exit 128")
+    machine.check("mutants")
+    assert re.findall(r"(?m)^20[-\d]+T[:\d]+Z\t(.*)\t\d+$", checks.RECORD.read_text()) == [
+        "0123abcd\tmodel\tFAILED",
+        "0123abcd\tmutants\tpassed",
+        "unknown\tmutants\tpassed",
+    ]
 
 
 def test_stages_in_the_background_run_beside_the_later_ones_at_a_low_priority_and_print_last(machine, capfd):
@@ -225,6 +239,7 @@ def test_the_release_check_has_each_stage_of_tests_and_ci_has_those_without_a_ma
 
     everything = commands(*checks.STAGES)
     assert re.findall(r"--stage=(\S+)", everything) == [stage for stage in checks.STAGES if stage in conftest.STAGES]
+    assert re.findall(r"scripts.explain_logs (\S+) .*--stage=\1", everything) == list(explain_logs.STAGES)
     assert set(conftest.STAGES) <= checks.STAGES.keys()
     words = Path(needs.ROOT, ".ci/run").read_text().rpartition("scripts.checks")[2].split()
     of_ci = commands(*(word for word in words if not word.startswith("--")))

@@ -19,7 +19,7 @@ from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import Truth
 from simulators.explain.judge import judge
-from simulators.explain.record import Action, Run
+from simulators.explain.record import SUFFIX, Action, Run
 from simulators.explain.runs import play
 
 
@@ -241,7 +241,8 @@ def test_the_loss_of_a_disk_ends_when_its_member_is_replaced() -> None:
     assert all(one.ended_s for one in losses)
 
 
-@pytest.mark.slow
-@pytest.mark.sim
-def test_100_seeds_invent_nothing_and_name_95_of_100_faults() -> None:
-    assert sim.main(["--seeds", "0:100"]) == 0
+def test_two_processes_yield_the_stored_runs_in_the_order_of_their_seeds(tmp_path: Path) -> None:
+    for seed in range(4):
+        Run({f"n{seed}": []}, []).save(tmp_path / f"{seed}{SUFFIX}")
+    found = [(name, [*run.logs]) for name, run in sim.played(range(4), tmp_path, jobs=2)]
+    assert found == [(f"seed {seed}", [f"n{seed}"]) for seed in range(4)]

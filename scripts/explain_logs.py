@@ -1,0 +1,53 @@
+"""Keeps the logs of the process tests for `make explain`, so that a release check runs those tests only once.
+
+    python -m scripts.explain_logs STAGE COMMAND...    runs the tests of a stage, and keeps their logs
+    python -m scripts.explain_logs                     runs the process tests of each stage whose logs are missing
+
+Logs count only for the commit that has written them, because the judge must see the lines of today's nodes.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+from scripts import needs
+from scripts.checks import commit
+
+LOGS: Final = needs.ROOT / "build" / "explain" / "tests"
+STAGES: Final = "test-processes", "test-nightly"
+PYTEST: Final = sys.executable, "-m", "pytest", "-q", "-n", "2", "--dist", "loadfile", "tests/integration"
+_RAN_TO_THE_END: Final = 0, 1
+"""pytest's exit statuses when all tests have run. A failed test still leaves its logs."""
+
+
+def run_and_keep(stage: str, command: Sequence[str]) -> int:
+    """Run tests in place of the stage's earlier run, and return their exit status."""
+    directory = LOGS / stage
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    tested = commit()
+    status = subprocess.call(command, env={**os.environ, "EXPLAIN_RUNS": str(directory)})
+    if tested and status in _RAN_TO_THE_END:
+        (directory / "commit").write_text(tested)
+    return status
+
+
+def run_missing() -> int:
+    """Run the process tests of the stages that have left no logs for this commit. Return the worst exit status."""
+    statuses = [0]
+    for stage in STAGES:
+        stamp = LOGS / stage / "commit"
+        if stamp.exists() and stamp.read_text() == commit():
+            print(f"== using the logs that {stage} has left", flush=True)
+        else:
+            statuses.append(run_and_keep(stage, [*PYTEST, f"--stage={stage}"]))
+    return max(statuses, key=abs)
+
+
+if __name__ == "__main__":
+    sys.exit(run_and_keep(sys.argv[1], sys.argv[2:]) if sys.argv[1:] else run_missing())
