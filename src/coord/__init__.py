@@ -1,7 +1,8 @@
 """coord: a strongly consistent coordination service, and its client.
 
-`coord.connect` opens the client for Trio and asyncio, `coord.connect_sync` the blocking one. Each name is loaded when
-it is first used, so a script with the blocking client does not load Trio.
+This module exports the public API. `coord.connect` opens the client for Trio and asyncio, and `coord.connect_sync`
+opens the blocking client. Each name is imported on first use, so a script with the blocking client does not load Trio.
+To read the code, start with `client/client.py` for the client and with `server/main.py` for the server.
 """
 
 from __future__ import annotations
@@ -142,10 +143,11 @@ _NAMES = {
     "coord.transport.tls.context": "Tls",
     "coord.types": "Event EventType KeyValue SortOrder SortTarget to_json",
 }
-"""The public names of each module. The imports above say the same to type checkers."""
+"""The public names that each module provides, for importing them lazily. The imports under `TYPE_CHECKING` declare the
+same names to type checkers."""
 _HOMES = {name: module for module, names in _NAMES.items() for name in names.split()}
 
-if not TYPE_CHECKING:  # else type checkers would take any name, and know the type of none
+if not TYPE_CHECKING:  # hidden from type checkers, or they would accept any misspelled name as `Any`
     __all__ = [*_HOMES, "op"]  # noqa: PLE0604
 
     def __getattr__(name: str) -> Any:

@@ -1,9 +1,10 @@
 """CBOR encoding and decoding (RFC 8949). All coord protocols and files use it.
 
-coord sends deterministic CBOR: definite lengths, shortest heads, arrays only. It accepts any encoding with definite
-lengths and without tags. No other module uses the CBOR library.
+coord sends deterministic CBOR: definite lengths, shortest heads, and arrays instead of maps. It accepts any encoding
+with definite lengths and without tags. No other module uses the CBOR library.
 
-Records and events are encoded once, and copied into the frames that carry them. The `*_head` functions make the heads.
+Records and events are encoded only once, and their bytes are copied into each frame that carries them. The `*_head`
+functions produce the CBOR headers that are needed to assemble such a frame from encoded parts.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from coord.errors import DecodeError
 from coord.limits import CBOR_DEPTH_MAX, CBOR_ITEMS_MAX, CBOR_SCAN_FROM_BYTES
 
 encode = cbor2.dumps
-"""Encode ints, bytes, str, bool, None, and lists or tuples of them. Other types are wrong: a memoryview would become an
-array of integers, and unlimited nesting would crash the process."""
+"""Encode ints, bytes, str, bool, None, and lists or tuples of them. Callers must not pass anything else: a memoryview
+would be encoded as an array of integers, and unlimited nesting would crash the process."""
 
 decode_trusted = cbor2.loads
-"""Decode what a node encoded itself, after its checksum was verified. This takes half the time of `decode`."""
+"""Decode, without safety checks, bytes that a node encoded itself and whose checksum has been verified. This takes half
+the time of `decode`."""
 NotCbor = cbor2.CBORError
-"""What `decode_trusted` raises for other bytes."""
+"""The exception that `decode_trusted` raises for bytes that are not valid CBOR."""
 
 NULL: Final = b"\xf6"
 
@@ -38,16 +40,17 @@ _TAGS: Final = dict.fromkeys((*range(60), 100, 256, 258, 260, 261, 1004, 1040, 4
 
 
 def decode(data: bytes, *, is_counted: bool = True) -> Any:
-    """Return the one item in `data`.
+    """Decode untrusted bytes that hold exactly one CBOR item, and return that item.
 
     Raises `DecodeError` for an indefinite length, a tag, a duplicate map key, invalid UTF-8, or bytes after the item.
-    It also limits the nesting (`CBOR_DEPTH_MAX`) and the number of items (`CBOR_ITEMS_MAX`). Clients set `is_counted`
-    to False. They limit answers in bytes, and can ask for many items.
+    It also limits the nesting (`CBOR_DEPTH_MAX`) and, if `is_counted` is True, the number of items (`CBOR_ITEMS_MAX`).
+    Clients pass False, because a valid response can have more items than that, and they already limit its size in
+    bytes.
     """
     if is_counted and len(data) > CBOR_SCAN_FROM_BYTES:
         count_items(data)
-    # `loads` ignores bytes after the item. Here, the item is the first of an array, and the known second one shows that
-    # nothing follows.
+    # `cbor2.loads` silently ignores trailing bytes. To detect them, decode a two-element array that consists of `data`
+    # and a known sentinel. If the second element is not the sentinel, extra bytes followed the item.
     try:
         pair = cbor2.loads(
             b"".join((b"\x82", data, _SENTINEL)),
@@ -65,7 +68,7 @@ def decode(data: bytes, *, is_counted: bool = True) -> Any:
 
 
 def head_at(data: bytes, offset: int) -> tuple[int, int]:
-    """Return the number in the head of the item at `offset`, which is its value or length, and the end of the head."""
+    """Parse the CBOR header at `offset`, and return the value or length that it holds and the offset after it."""
     info = data[offset] & 31
     if info < 24:
         return info, offset + 1
@@ -74,11 +77,12 @@ def head_at(data: bytes, offset: int) -> tuple[int, int]:
 
 
 def count_items(data: bytes) -> int:
-    """Return how many items `data` has, without decoding them.
+    """Return how many CBOR items `data` has, without decoding them.
 
-    A frame of a megabyte can hold a million empty arrays. Their objects would take half a second and 60 MB. Raises
-    `DecodeError` if there are more than `CBOR_ITEMS_MAX`, or if `data` is cut off. It refuses maps, which no message
-    has: with keys of equal hashes, decoding one takes minutes.
+    This protects a node from hostile input: a frame of one megabyte can hold a million empty arrays, and decoding them
+    would take half a second and 60 MB. Raises `DecodeError` if there are more than `CBOR_ITEMS_MAX` items, or if `data`
+    is truncated. Maps are refused too. No message uses them, and a map with colliding key hashes takes minutes to
+    decode.
     """
     position = 0
     items = 0

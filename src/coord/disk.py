@@ -1,14 +1,14 @@
-"""The interface to the disk, for the log, the identity and snapshots.
+"""The interface to the disk, used for the Raft log, the member's identity file and snapshots.
 
-All calls block, so they belong on a worker thread, or before the event loop starts. The simulator's `SimDisk`
-implements the same protocols, to simulate torn, lost and reordered writes.
+All calls block, so make them on a worker thread, or before the event loop starts. The simulator's `SimDisk` implements
+the same protocols, to simulate torn, lost and reordered writes.
 
-Every failure is a `DiskError` with the operation and the file. After it, the state of the file is unknown, and the file
-is not used again. The kernel can mark a page as clean although writing it failed. A second sync would then succeed
-without the data (law 7).
+Every failure is a `DiskError` that names the operation and the file. After a failure, the state of the file is unknown,
+and the file must not be used again. The kernel can mark a page as clean although writing it failed, so a second sync
+would succeed without storing the data (law 7).
 
-A full disk is the exception. After a `DiskFullError`, the caller may repeat the whole operation. The same error stands
-for too many open files, because that is temporary too.
+A full disk is the exception: after a `DiskFullError`, the caller may retry the whole operation. Running out of file
+descriptors also raises `DiskFullError`, because that condition is temporary too.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 _WRITE_AND_SYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 _FULL_SYNC: Final[int] = getattr(fcntl, "F_FULLFSYNC", 0)
 _BUFFERS_MAX: Final = 1024
-"""The IOV_MAX of Linux and macOS."""
+"""The most buffers that one `pwritev` call accepts (IOV_MAX on Linux and macOS)."""
 
 
 class File(Protocol):
@@ -57,14 +57,17 @@ class File(Protocol):
         """Write the buffers one after the other from `offset`. They are durable only after `sync`."""
 
     def write_synced(self, offset: int, buffers: Sequence[bytes]) -> None:
-        """Write the buffers. On return they are durable, and so is a changed file size.
+        """Write the buffers, and make them and any change of the file size durable before returning.
 
-        This does not cover earlier writes without a sync. After a `DiskFullError`, any part may be written, so write
-        all of it again.
+        Earlier writes that were not synced do not become durable by this call. After a `DiskFullError`, any part of the
+        buffers may have been written, so the caller must write all of them again.
         """
 
     def sync(self) -> None:
-        """Make all written bytes and the size durable. A failure is final, even if the disk is full."""
+        """Make all written bytes and the size durable.
+
+        A failed sync must never be retried, even if the disk was full.
+        """
 
     def size(self) -> int:
         """Return the size in bytes."""
@@ -73,26 +76,27 @@ class File(Protocol):
         """Shorten the file, or extend it with a hole that reads as zeros."""
 
     def links(self) -> int:
-        """Return how many names the file has."""
+        """Return the number of hard links to the file."""
 
     def is_open_elsewhere(self) -> bool | None:
         """Return whether any process has the file open through another descriptor, or None if that is unknown."""
 
     def close(self) -> None:
-        """Close the file. It may be closed already."""
+        """Close the file. Closing it again does nothing."""
 
 
 class Lock(Protocol):
-    """A lock that ends with its release or with the process."""
+    """An exclusive file lock, which is held until it is released or the process exits."""
 
     def release(self) -> None:
         """Release the lock."""
 
 
 class Disk(Protocol):
-    """Directories and files that only their owner can read. Symbolic links are not followed.
+    """The file system operations that a node needs.
 
-    A created, renamed or removed name is durable only after `sync_directory` of its directory.
+    Files and directories are created so that only their owner can read them, and symbolic links are not followed.
+    Creating, renaming or removing a file is durable only after `sync_directory` was called on its directory.
     """
 
     def create(self, path: Path) -> File:
@@ -114,7 +118,7 @@ class Disk(Protocol):
         """Create a directory if it does not exist. Its parent must exist."""
 
     def sync_directory(self, path: Path) -> None:
-        """Make the names in a directory durable."""
+        """Sync a directory, so that the files created, renamed or removed in it stay that way after a power failure."""
 
     def list(self, path: Path) -> list[str]:
         """Return the names in a directory, sorted."""
@@ -123,18 +127,20 @@ class Disk(Protocol):
         """Return how many more bytes the file system of `path` can take."""
 
     def lock(self, path: Path, command: str = "") -> Lock:
-        """Lock a file against all other processes, and create it if needed.
+        """Lock a file against all other processes, and create the file if needed.
 
-        Raises `DataDirError`, which names the holder. That is a `DataDirBusyError` if the holder has named a `command`.
+        Raises `DataDirError` with the holder's process id if another process has the lock. A short-lived tool passes
+        its name as `command`. Other processes then get the subclass `DataDirBusyError`, which tells them to wait for
+        that tool.
         """
 
 
 def write_zeros(file: File, start: int, stop: int) -> None:
     """Write zeros from `start` to `stop`, and sync the whole file.
 
-    It writes and syncs one MiB at a time, because a sync of another file waits for all data on its way to the disk.
-    Next to a single sync of 64 MiB, that would take 25 ms on a fast disk, instead of 1 ms. May raise `DiskFullError` at
-    any point.
+    The zeros are written and synced one MiB at a time, because a concurrent sync of another file has to wait for all
+    data that is on its way to the disk. During a single sync of 64 MiB, that other sync would take 25 ms on a fast
+    disk, instead of 1 ms. May raise `DiskFullError` at any point.
     """
     for offset in range(start, stop, len(_ZEROS)):
         file.write_synced(offset, (_ZEROS[: stop - offset],))
@@ -170,10 +176,11 @@ def disk_error(operation: str, path: Path, error: OSError) -> DiskError:
 
 
 def remedy_for(cause: BaseException | None) -> str:
-    """Return what to do about a directory that cannot be written, to append to the error. It may be nothing."""
+    """Return advice to append to the error about an unwritable directory, or "" if there is none for `cause`."""
     match cause.errno if isinstance(cause, OSError) else None:
         case errno.EACCES | errno.EPERM:
-            # The other user's file can be the node's identity, and without that file nothing opens the data.
+            # Advise changing the owner rather than deleting files: a file that belongs to another user may be the
+            # node's identity file, and the data cannot be opened without it.
             return (
                 f"; this node runs as user {os.geteuid()}: let it write there. If files of the node belong to another "
                 "user, as after a start with sudo, change their owner with chown"
@@ -216,7 +223,7 @@ class RealFile:
             raise disk_error("write", self.path, error) from error
 
     def write_synced(self, offset: int, buffers: Sequence[bytes]) -> None:
-        """See `File`. This is one system call if the platform has it."""
+        """See `File`. The write and the sync are a single system call if the platform supports `RWF_DSYNC`."""
         written = 0
         if _WRITE_AND_SYNC:
             try:
@@ -254,10 +261,11 @@ class RealFile:
             raise disk_error("truncate", self.path, error) from error
 
     def is_open_elsewhere(self) -> bool | None:
-        """Linux grants a write lease only for a file that is not."""
+        """Test this by taking a write lease, which Linux grants only if the file is not open elsewhere."""
         if sys.platform == "linux":
             try:
-                # An `open` during the lease sends a signal. The usual one, SIGIO, would end the process.
+                # If another process opens the file while we hold the lease, the kernel signals us. The default signal,
+                # SIGIO, would kill this process, so ask for SIGURG, which is ignored.
                 fcntl.fcntl(self._descriptor, fcntl.F_SETSIG, signal.SIGURG)
                 fcntl.fcntl(self._descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
                 fcntl.fcntl(self._descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
@@ -293,7 +301,7 @@ class RealDisk:
         return RealFile(path, descriptor)
 
     def exists(self, path: Path) -> bool:
-        """A broken link counts."""
+        """Return whether `path` exists. A dangling symbolic link counts as existing."""
         try:
             path.lstat()
         except FileNotFoundError:
@@ -315,7 +323,7 @@ class RealDisk:
             raise disk_error("remove", path, error) from error
 
     def make_directory(self, path: Path) -> None:
-        """Only the owner can enter the directory."""
+        """Create the directory if it is missing, with permissions for its owner only."""
         try:
             path.mkdir(DIRECTORY_MODE, exist_ok=True)
         except OSError as error:
@@ -344,7 +352,10 @@ class RealDisk:
             raise disk_error("measure free space at", path, error) from error
 
     def lock(self, path: Path, command: str = "") -> RealLock:
-        """See `Disk`. The file holds the owner's process id and `command`, for the error of the next process."""
+        """See `Disk`.
+
+        Write this process's id and `command` into the file, so that others can report who has the lock.
+        """
         try:
             descriptor = os.open(path, _OPEN_FLAGS | os.O_CREAT, FILE_MODE)
         except OSError as error:
@@ -367,7 +378,7 @@ class ReadOnlyDisk(RealDisk):
         return self._open("open", path, _READ_FLAGS)
 
     def lock(self, path: Path, command: str = "") -> RealLock:
-        """See `Disk`. The file must exist, and does not get this process's id."""
+        """See `Disk`. The lock file must exist already, and this process's id is not written into it."""
         try:
             descriptor = os.open(path, _READ_FLAGS)
         except OSError as error:
@@ -377,20 +388,24 @@ class ReadOnlyDisk(RealDisk):
 
 
 class RealLock:
-    """A lock on a file. The file is never removed, because two processes could then get the lock."""
+    """A lock on a file, taken with `flock`.
+
+    The file is never removed. Otherwise one process could lock the removed file while another one creates and locks a
+    new file of the same name.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
     def release(self) -> None:
-        """See `Lock`. It may be released already."""
+        """See `Lock`. Releasing it again does nothing."""
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
 
 
 def _flock(descriptor: int, path: Path) -> None:
-    """Lock an open file. If that fails, it is closed."""
+    """Lock an open file without waiting. On failure, close the descriptor and raise."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
@@ -416,9 +431,10 @@ def _remaining(buffers: Sequence[bytes], written: int) -> Sequence[bytes]:
 
 
 def _open_directory(path: Path) -> int:
-    """Open a directory.
+    """Open a directory so that it can be synced, and return the descriptor.
 
-    Wait if too many files are open, because the caller has already changed a name and cannot repeat that.
+    If too many files are open, retry for a while instead of failing. The caller has already created, renamed or removed
+    a file, and cannot repeat that step.
     """
     deadline = time.monotonic() + _OPEN_WAIT_S
     while True:

@@ -43,10 +43,13 @@ class Code(StrEnum):
 
 
 class Kind(StrEnum):
-    """What exactly a node has refused, where the code is too coarse. Most values are etcd's texts."""
+    """The precise reason why a node refused a request, since the gRPC code is too coarse.
+
+    Most values are etcd's texts.
+    """
 
     OTHER = ""
-    # requests
+    # Errors about the request itself.
     EMPTY_KEY = "key is not provided"
     KEY_NOT_FOUND = "key not found"
     LEASE_PROVIDED = "lease is provided"
@@ -62,7 +65,7 @@ class Kind(StrEnum):
     LEASE_EXISTS = "lease already exists"
     LEASE_TTL_TOO_LARGE = "too large lease TTL"
     BAD_LEASE_ID = "bad lease id"
-    # the state of the cluster
+    # Errors about the state of the cluster.
     NO_SPACE = "database space exceeded"
     QUOTA_EXCEEDED = "quota exceeded"
     TOO_MANY_REQUESTS = "too many requests"
@@ -79,7 +82,7 @@ class Kind(StrEnum):
     ALARM = "alarm"
     BACKUP_FAILED = "backup failed"
     CLIENT_CERTIFICATE = "client certificate"
-    # members
+    # Errors about membership changes and leader transfers.
     TRANSFER_TIMED_OUT = "request timed out, leader transfer took too long"
     BAD_TRANSFEREE = "bad leader transferee"
     MEMBER_NOT_FOUND = "member not found"
@@ -90,7 +93,7 @@ class Kind(StrEnum):
     TOO_FEW_STARTED = "re-configuration failed due to not enough started members"
     NOT_A_LEARNER = "can only promote a learner member"
     LEARNER_NOT_READY = "can only promote a learner member which is in sync with leader"
-    # users
+    # Errors about authentication, users and roles.
     NO_LOGIN = "user name is empty"
     WRONG_PASSWORD = "authentication failed, invalid user ID or password"
     LOGIN_ENDED = "invalid auth token"
@@ -107,7 +110,8 @@ class Kind(StrEnum):
 
 
 _PREFIXES: Final = r"(?:rpc error: code = \w+ desc = )?(?:(?:etcdserver|mvcc|auth|coord): )*"
-"""They differ between releases of etcd, and between its calls and its watches."""
+"""Matches the prefixes that are stripped from an error text before it is classified. They differ between releases of
+etcd, and between errors of its unary calls and of its watches."""
 _IRREGULAR: Final = {
     Kind.ANSWER_TOO_LARGE: "the answer would be larger than ",
     Kind.WRITTEN_MEANWHILE: "somebody wrote there after revision ",
@@ -126,9 +130,9 @@ _BY_TEXT: Final = {kind.value: kind for kind in Kind if kind not in _IRREGULAR}
 
 
 def kind_of(text: str) -> Kind:
-    """Return the kind of a node's error. The wire has only its text, in all releases of coord and of etcd.
+    """Classify an error by its text, because no release of coord or etcd sends the `Kind` on the wire.
 
-    Only the start counts: what follows may quote a key or a name, which can look like any error.
+    Only the start of the text is matched. The rest may quote a key or a name, which could look like any other error.
     """
     text = re.sub(_PREFIXES, "", text, count=1)
     irregular = (kind for kind, pattern in _IRREGULAR.items() if re.match(pattern, text))
@@ -151,7 +155,7 @@ class ConnectionCause(StrEnum):
 
     @property
     def may_pass(self) -> bool:
-        """True if it can end while nobody changes a setting or a file."""
+        """True if the failure may be temporary, so that it can go away without a change to a setting or a file."""
         return self in (ConnectionCause.UNREACHABLE, ConnectionCause.TIMED_OUT, ConnectionCause.BUSY)
 
 
@@ -175,7 +179,7 @@ class CoordError(Exception):
 
 
 class Cause(CoordError):
-    """Stands for a foreign cause of a pickled or copied error: it has the cause's class name and text."""
+    """Replaces a third-party `__cause__` when an error is pickled or copied; it keeps the class name and text."""
 
 
 def _is_importable(kind: type) -> bool:
@@ -186,20 +190,27 @@ def _is_importable(kind: type) -> bool:
 
 
 def _remade(kind: type[CoordError], names: list[str], args: tuple[Any, ...]) -> CoordError:
-    """Make an error without its constructor, which may take other arguments. Pickles name this function."""
+    """Rebuild a pickled error without calling its constructor, which may take other arguments than `args`.
+
+    Existing pickles refer to this function by name, so it must not be renamed.
+    """
     for name in names:
         kind = _subclass(kind, name)
     return kind.__new__(kind, *args)
 
 
 def _subclass(kind: type[CoordError], name: str) -> type[CoordError]:
-    """Return the subclass with that name. A class that was made at run time cannot be imported."""
+    """Return the subclass of `kind` called `name`, and create it if there is none.
+
+    Unpickling needs this for classes that were created at run time, because they cannot be imported.
+    """
     known = [one for one in kind.__subclasses__() if one.__name__ == name]
     return known[-1] if known else type(name, (kind,), {"__module__": kind.__module__})
 
 
 def _portable(cause: BaseException) -> CoordError:
-    # A foreign error may fail to pickle, or fail when it is unpickled.
+    # An exception that is not coord's own may fail to pickle or unpickle, so it is replaced by a `Cause` with the same
+    # class name and text.
     if isinstance(cause, CoordError):
         return cause
     text = str(cause)
@@ -225,11 +236,11 @@ class ApiError(CoordError):
 
     @cached_property
     def kind(self) -> Kind:
-        """What exactly was refused. Decide by this, and not by `text`."""
+        """The precise reason for the error. Programs should test this instead of matching `text`."""
         return kind_of(self.text)
 
     def to_wire(self) -> list[Any]:
-        """Return `[code, text, details]`, as a reply and a recorded answer hold it."""
+        """Return the error as `[code, text, details]`, its form in a reply and in the stored result of a write."""
         details: list[Any] = list(self.details)
         if self.outcome:
             details.insert(0, self.outcome)
@@ -282,7 +293,7 @@ class ResourceExhausted(ApiError):
 
 
 class Aborted(ApiError):
-    """Another request came first."""
+    """The request was aborted, because it conflicts with another request that came first."""
 
     code = Code.ABORTED
 
@@ -347,13 +358,13 @@ class Behind(Unavailable):
 
 
 class ClientExpired(FailedPrecondition):
-    """The cluster has forgotten this client; the write was not applied (S17)."""
+    """The cluster has dropped the record that deduplicates this client's writes; the write was not applied (S17)."""
 
     outcome = "ClientExpired"
 
 
 class SequenceClosed(FailedPrecondition):
-    """The write's sequence number is below the client's `low`; it was not applied this time (S18)."""
+    """The client had already declared this write's sequence number finished; it was not applied this time (S18)."""
 
     outcome = "SequenceClosed"
 
@@ -365,7 +376,7 @@ class SequenceReused(InvalidArgument):
 
 
 class SequenceAhead(ResourceExhausted):
-    """The sequence number is beyond the client's window of open writes (S18)."""
+    """The write's sequence number is too far ahead of the client's oldest unfinished write (S18)."""
 
     outcome = "SequenceAhead"
 
@@ -373,7 +384,7 @@ class SequenceAhead(ResourceExhausted):
 class QuotaExceeded(ResourceExhausted):
     """The write would exceed the quota of a prefix; none of it was applied (S53).
 
-    `details` has the prefix, `"bytes"` or `"keys"`, the use and the limit.
+    `details` has the prefix, `"bytes"` or `"keys"`, the current usage and the limit.
     """
 
     outcome = "QuotaExceeded"
@@ -422,17 +433,17 @@ def empty_key() -> ApiError:
 
 
 def key_not_found() -> ApiError:
-    """The key for `ignore_value` or `ignore_lease` is absent, or the operation is unknown."""
+    """Return the error for `ignore_value` or `ignore_lease` on a missing key, or for an unknown operation."""
     return _etcd(InvalidArgument, "key not found")
 
 
 def value_provided() -> ApiError:
-    """`ignore_value` came with a value."""
+    """Return the error for a put that sets `ignore_value` and also gives a value."""
     return _etcd(InvalidArgument, "value is provided")
 
 
 def lease_provided() -> ApiError:
-    """`ignore_lease` came with a lease."""
+    """Return the error for a put that sets `ignore_lease` and also gives a lease."""
     return _etcd(InvalidArgument, "lease is provided")
 
 
@@ -467,12 +478,12 @@ def future_revision() -> ApiError:
 
 
 def written_meanwhile(revision: int) -> ApiError:
-    """A revert is refused, because a key of its interval was put or deleted after `revision`."""
+    """Return the error that refuses to revert a key range, because a key in it was put or deleted after `revision`."""
     return FailedPrecondition(f"coord: somebody wrote there after revision {revision}, so nothing was reverted")
 
 
 def contender_keeps_lease(lease: int) -> ApiError:
-    """A put is refused, because it would take a contender's key from its lease (S56)."""
+    """Return the error for a put that would detach the key of a lock's holder or waiter from its lease (S56)."""
     return FailedPrecondition(
         f"coord: a key that is named after its lease, here {lease:x}, holds or awaits a lock and must keep that lease: "
         "put it with the lease or with ignore_lease, or delete it"
@@ -485,7 +496,7 @@ def lease_ttl_too_large() -> ApiError:
 
 
 IMPORT_AGAIN = "nothing was written; import again"
-"""The end of each refusal of an import that can succeed the next time."""
+"""The suffix of each error message that refuses an import which may succeed if it is retried."""
 
 
 def lease_not_found() -> ApiError:
@@ -515,24 +526,27 @@ def too_many_requests() -> ApiError:
 
 
 def corrupt(reason: str = "") -> ApiError:
-    """The CORRUPT alarm is on. The answer to a write is replicated, and therefore has no `reason`."""
+    """Return the error for a request that is refused because the CORRUPT alarm is on.
+
+    Errors for writes omit `reason`, because the result of a write is replicated and must be equal on all members.
+    """
     return _etcd(DataLoss, f"corrupt cluster: {reason}" if reason else "corrupt cluster")
 
 
 def not_for_learner() -> ApiError:
-    """A health check fails because this member has no vote. The text is etcd's."""
+    """Return the error with which a learner fails a health check. The text is etcd's."""
     return Unavailable("not supported for learner")
 
 
 def not_joined() -> ApiError:
-    """A health check fails because this member's vote does not count yet (S1)."""
+    """Return the health check error of a member that has not fully joined, so its vote does not count (S1)."""
     return _etcd(Unavailable, "this member's vote does not count yet: the cluster has not accepted it")
 
 
 def rolled_back(name: str, missing: Sequence[str]) -> ApiError:
-    """A member refuses requests that need current data, because its disk was rolled back (S1).
+    """Return the error with which a member whose disk was rolled back refuses requests that need current data (S1).
 
-    `missing` are the members that it cannot reach.
+    `missing` names the members that it cannot reach.
     """
     start = f": start {', '.join(missing)}" if missing else ""
     return _etcd(
@@ -542,7 +556,7 @@ def rolled_back(name: str, missing: Sequence[str]) -> ApiError:
     )
 
 
-gone_back = rolled_back  # its name in 0.1 and 0.2
+gone_back = rolled_back  # an alias for the name that releases 0.1 and 0.2 used
 
 
 def no_leader(why: str = "") -> ApiError:
@@ -551,7 +565,10 @@ def no_leader(why: str = "") -> ApiError:
 
 
 def not_current(why: str) -> ApiError:
-    """This member cannot serve, though the cluster may. Nothing was done."""
+    """Return the error of a member that is not up to date.
+
+    The request had no effect, and another member may serve it.
+    """
     return _etcd(Unavailable, f"member is not current: {why}")
 
 
@@ -584,7 +601,7 @@ class ConnectionFailed(ClientError):
 
 
 class ClientClosed(ClientError):
-    """The client, or the object that waited, was closed."""
+    """The client was closed, or the object on which the call was waiting was closed."""
 
 
 class ClosedBeforeAnswer(ClientClosed, OutcomeUnknown):
@@ -624,7 +641,8 @@ class LeadershipLost(OwnershipLost):
 class LockTimeout(ClientError, TimeoutError):
     """The lock was not acquired within `wait` seconds. No key is left behind.
 
-    A lock raises one of the two subclasses. This class itself says that a queue had no item to claim.
+    A lock raises one of the two subclasses, `LockTaken` or `LockUnreachable`. A queue raises this class itself when it
+    had no item to claim.
     """
 
 
@@ -633,15 +651,18 @@ class LockTaken(LockTimeout):
 
 
 class LockUnreachable(LockTimeout):
-    """The cluster has not answered in time, or is full, so the lock may be free; the message names the cause."""
+    """The cluster did not answer in time, or is out of space, so the lock may be free; the message names the cause."""
 
 
 class RunFailed(ClientError):
-    """A job refuses a run: it may have forgotten the period or id, or `at_most_once` forbids another."""
+    """A job refuses to run for a period or id, because it may have run for it already.
+
+    Either the record of that period or id may have been dropped, or `at_most_once` forbids another attempt.
+    """
 
 
 class NoInstance(ClientError):
-    """No instance of the service fits; the message says whether the list is current."""
+    """No instance of the service matches the request; the message says whether the list of instances is up to date."""
 
 
 class ProtocolViolation(CoordError):
@@ -665,11 +686,11 @@ class DataDirError(NodeError):
 
 
 class DataDirBusyError(DataDirError):
-    """A command works on the data directory, and will end by itself."""
+    """A `coord` command has locked the data directory for the moment, and will release it when it finishes."""
 
 
 class DataDirSettingError(DataDirError, ConfigError):
-    """The settings do not fit the data directory, so another start with them fails too."""
+    """The settings do not match the data directory, so restarting with the same settings would fail again."""
 
 
 class DamageError(NodeError):

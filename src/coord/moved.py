@@ -57,7 +57,7 @@ MOVED: Final[dict[str, str]] = {
     "testing.cluster_programs": "coord.testing.programs",
     "transport.certificates": "coord.transport.tls.context",
 }
-"""Each module of an old release that had a public name (without `coord.`), and the module that has the name today."""
+"""Maps each old module path that had a public name (without `coord.`) to the module that has that name today."""
 
 REGROUPED: Final[dict[str, str]] = {
     f"coord.client.recipes.{recipe}": f"coord.client.recipes.{subject}.{recipe}"
@@ -68,11 +68,14 @@ REGROUPED: Final[dict[str, str]] = {
     }.items()
     for recipe in recipes.split()
 }
-"""Each package of an old release, and the package that has its modules today."""
+"""Maps the old path of each recipe package that was moved into a subfolder to its path today."""
 
 
 class Finder:
-    """Imports an old path as today's module. It stands last in `sys.meta_path`, so only missing modules come here."""
+    """An import hook that resolves the module paths of earlier releases to today's modules.
+
+    It is last in `sys.meta_path`, so it is asked only for modules that Python did not find.
+    """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Return how to load `name`, if it is an old path."""
@@ -85,21 +88,27 @@ class Finder:
         """Let Python make the empty module that `exec_module` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Make the old path a second name of today's module."""
+        """Make the old path an alias of today's module in `sys.modules`."""
         if module.__name__ in REGROUPED:
-            # It stays an empty package. In today's folder, Python would find each module, and load it a second time.
+            # An old package path stays an empty package instead of becoming an alias. With an alias, Python would find
+            # its submodules in today's folder, and load each a second time under the old name.
             vars(module)["__getattr__"] = classes_of(module.__name__)
             return
         today = sys.modules[module.__name__] = import_module(_path_today(module.__name__))
-        # Another thread that imports the path meanwhile gets `module`, not its replacement.
+        # Another thread that imports the old path at the same time gets the placeholder `module` rather than the alias,
+        # so give the placeholder the same contents.
         vars(module).update(vars(today))
 
 
 def classes_of(package: str) -> Callable[[str], Any]:
-    """Return the `__getattr__` of a package that was a module. `Finder` is not asked for a path that exists."""
+    """Return a module `__getattr__` that finds the classes of an old module whose path is now a package.
+
+    `Finder` cannot redirect such a path, because it is asked only for paths that do not exist.
+    """
 
     def find(name: str) -> Any:
-        # `from package import sync` asks here first, and must not load the async module.
+        # Resolve only class names. `from package import sync` calls this function before it imports the submodule, and
+        # must not load the async module as a side effect.
         if not (name[:1].isupper() and (today := _path_today(package))):
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         return getattr(import_module(today), name)
@@ -108,7 +117,7 @@ def classes_of(package: str) -> Callable[[str], Any]:
 
 
 def _path_today(old: str) -> str:
-    """Return an empty string for a path that has not moved."""
+    """Return today's path of the module `old`, or an empty string if it has not moved."""
     if old.startswith("coord.") and (today := MOVED.get(old.removeprefix("coord."))):
         return today
     package, _, module = old.rpartition(".")

@@ -1,4 +1,4 @@
-"""The codes of the reasons in log events. People read the text of a reason, and programs decide by its code."""
+"""Machine-readable codes for the reasons in log events. People read a reason's text, and programs match its code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.errors import ConfigError
 
 
 class ReasonCode(StrEnum):
-    """The field `reason_code` of a line. A code never changes its meaning."""
+    """The values of the field `reason_code` in log lines. A code never changes its meaning."""
 
     ELECTION_TIMEOUT = "election-timeout"
     LEADER_SUSPECTED = "leader-suspected"
@@ -38,22 +38,28 @@ class ReasonCode(StrEnum):
 
 
 class Reason(str):
-    """A text with its code. It passes for any text, so only its origin and the log need to know of the code."""
+    """A string that also carries a `ReasonCode`.
+
+    It can be passed wherever a `str` is expected, so only the code that creates it and the logger need to know about
+    the reason code.
+    """
 
     code: ReasonCode | None
 
     def __new__(cls, text: str, code: ReasonCode | None = None) -> Self:
-        """Without a code, it is a plain text."""
+        """Create the string. With `code` None, it behaves like a plain `str`."""
         reason = super().__new__(cls, text)
         reason.code = code
         return reason
 
     def __str__(self) -> str:
-        # So the text of an exception keeps its code.
+        # Return this object rather than a plain copy, so that `str(error)` still carries the code if an exception's
+        # message is a `Reason`.
         return self
 
     def __reduce__(self) -> tuple[type[Self], tuple[str, ReasonCode | None]]:
-        # Pickle's older protocols ask `str` for the text, and would get this object again.
+        # Pickle's older protocols call `str()` to get the plain text, which returns this same object and would recurse.
+        # Slicing gives a plain `str`.
         return type(self), (self[:], self.code)
 
 

@@ -14,7 +14,7 @@ from attrs import frozen
 Revision = NewType("Revision", int)
 """A state of the store. An empty store is at revision 1; the first write makes revision 2."""
 LeaseId = NewType("LeaseId", int)
-"""A lease: 1 … 2⁶³−1."""
+"""The id of a lease, from 1 to 2⁶³−1."""
 
 FIRST_REVISION = Revision(1)
 """The revision of an empty store."""
@@ -55,7 +55,7 @@ class UsageKind(IntEnum):
     KEY = 0
     FOLDER = 1
     GROUP = 2
-    """Keys that begin with the row's name, and have no further `/`."""
+    """The row sums up the keys that begin with its name and have no further `/` after it."""
 
 
 class SortOrder(IntEnum):
@@ -109,7 +109,8 @@ class KeyValue(NamedTuple):
     without a lease.
     """
 
-    # A tuple, because a range can have ten thousand of them. Other immutable classes take three times as long.
+    # This is a named tuple because a range can return ten thousand of them, and other immutable classes take three
+    # times as long to create.
 
     key: bytes
     create_revision: Revision
@@ -119,8 +120,11 @@ class KeyValue(NamedTuple):
     value: bytes
 
     def json(self) -> Any:
-        """Return what the value says in JSON. Raises `ValueError`, which names the key, if it is no JSON."""
-        import json  # only for those who need it: it would delay each command
+        """Parse the value as JSON and return the result.
+
+        Raises `ValueError`, which names the key, if it is not JSON.
+        """
+        import json  # imported lazily, because it would slow the start of every CLI command
 
         try:
             return json.loads(self.value, parse_constant=_refuse_constant)
@@ -134,9 +138,9 @@ def _refuse_constant(name: str) -> NoReturn:
 
 
 def to_json(value: Any) -> bytes:
-    """Return `value` as JSON, to be put: `client.put("cfg/limits", coord.to_json({"rate": 10}))`.
+    """Encode `value` as JSON for a put: `client.put("cfg/limits", coord.to_json({"rate": 10}))`.
 
-    `KeyValue.json` reads it again. Raises `TypeError` or `ValueError` if JSON has no such value.
+    `KeyValue.json` decodes it again. Raises `TypeError` or `ValueError` if `value` cannot be represented in JSON.
     """
     import json
 
@@ -190,23 +194,26 @@ class Holder:
         return f"{who} from {self.address}" if self.address else who
 
     def to_wire(self) -> list[Any]:
-        """Return coord.cddl's `holder`."""
+        """Return the wire form, which is the rule `holder` in coord.cddl."""
         return [self.name, self.user, self.address, self.granted_ms]
 
     @staticmethod
     def from_wire(wire: Sequence[Any] | None) -> Holder | None:
-        """Read coord.cddl's `holder`, or null."""
+        """Build a `Holder` from its wire form (the rule `holder` in coord.cddl), or return None for null."""
         return Holder(*wire[:4]) if wire else None
 
 
 def host_of(address: str) -> str:
-    """Return the host of a client's address. A login knows only the host, and a connection the port too."""
+    """Return a client's address without its port.
+
+    The addresses of connections have a port, but those of logins do not.
+    """
     host, _, port = address.rpartition(":")
     return host if host and port.isdigit() else address
 
 
 def program_of(client_name: str) -> str:
-    """Return the program in a default name, `program[pid]@host`. Any other name is returned whole."""
+    """Return `program` from a default client name, `program[pid]@host`. Any other name is returned unchanged."""
     process, is_default, _ = client_name.rpartition("]@")
     program, _, pid = process.rpartition("[")
     return program if is_default and program and pid.isdigit() else client_name
