@@ -1,4 +1,9 @@
-"""The options of `coord serve`: their table, their sources, and the checked `ServeConfig`."""
+"""The options of `coord serve`: how they are declared, read and validated.
+
+Start with `serve.py`, where `ServeConfig` declares every option with its default and its help, and where combinations
+of options are checked. `load.py` merges a TOML file, environment variables and flags into a `ServeConfig`. `parse.py`
+and `addresses.py` parse single values, and `etcd/` translates etcd's own settings for `coord etcd`.
+"""
 
 from __future__ import annotations
 

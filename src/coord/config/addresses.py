@@ -1,4 +1,4 @@
-"""URLs of members, and the lists of them that options hold."""
+"""Parses the URLs of members, and the comma-separated lists of URLs, hosts and origins that options take."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ class Url:
     port: int
     is_tls: bool = False
     given: str = field(default="", eq=False, repr=False)
-    """As its author wrote it, with the scheme of etcd's URLs. Tools look for this text in the list of members."""
+    """The URL as the user wrote it, or its normal form if it did not start with `http://` or `https://`. It is kept
+    because tools search the member list for exactly the text that they passed."""
     path: str = ""
-    """The file of a Unix socket. Then the host is `localhost`, and the port is 0."""
+    """The path of the socket file if this is a Unix socket URL. `host` is then `localhost`, and `port` is 0."""
 
     def __str__(self) -> str:
         if self.path:
@@ -66,7 +67,7 @@ def _address(host: str) -> IPv4Address | IPv6Address | None:
 
 
 def is_certified(host: str, names: Iterable[str]) -> bool:
-    """Return whether one of the names in a certificate is for `host`. `*.` stands for one label."""
+    """Return whether one of a certificate's `names` matches `host`. A wildcard `*.` matches exactly one DNS label."""
     if (address := _address(host)) is not None:
         return address in map(_address, names)
     host = host.lower().removesuffix(".")
@@ -75,8 +76,7 @@ def is_certified(host: str, names: Iterable[str]) -> bool:
 
 
 def parse_url(text: str) -> Url:
-    """Return the URL that `http://host:port`, `https://host:port` or `host:port` names; `ws` and `wss` are accepted
-    too.
+    """Parse `http://host:port`, `https://host:port` or `host:port`. The schemes `ws` and `wss` are accepted too.
 
     Raises ValueError saying what is allowed.
     """
@@ -95,7 +95,10 @@ def parse_url(text: str) -> Url:
 
 
 def parse_client_url(text: str) -> Url:
-    """Do as `parse_url`, and take `unix://PATH` and `unixs://PATH` too. As in etcd, `unix://a:1` is the file `a:1`."""
+    """Parse a URL like `parse_url`, but also accept the Unix sockets `unix://PATH` and `unixs://PATH`.
+
+    As in etcd, `unix://a:1` means the socket file named `a:1`.
+    """
     scheme, _, rest = text.partition(":")
     if scheme not in ("unix", "unixs") or not rest.startswith("/"):
         return parse_url(text)
@@ -105,12 +108,12 @@ def parse_client_url(text: str) -> Url:
 
 
 def parse_client_urls(text: str) -> tuple[Url, ...]:
-    """Do as `parse_urls`, and take Unix sockets too."""
+    """Parse a comma-separated list of URLs like `parse_urls`, but also accept Unix sockets."""
     return parse_urls(text, parse_client_url)
 
 
 def parse_urls(text: str, parse: Callable[[str], Url] = parse_url) -> tuple[Url, ...]:
-    """Return the URLs of a comma-separated list; raise ValueError if there is none, or one twice."""
+    """Parse a comma-separated list of URLs. Raises ValueError if the list is empty or has a duplicate."""
     urls = tuple(parse(item.strip()) for item in text.split(","))
     if len(set(urls)) != len(urls):
         raise ValueError("each URL once")
@@ -118,12 +121,12 @@ def parse_urls(text: str, parse: Callable[[str], Url] = parse_url) -> tuple[Url,
 
 
 def parse_optional_urls(text: str) -> tuple[Url, ...]:
-    """Return no URL for an empty text; otherwise as `parse_client_urls`."""
+    """Parse a list of URLs like `parse_client_urls`, but return an empty tuple for an empty text."""
     return parse_client_urls(text) if text else ()
 
 
 def parse_peer_urls(text: str) -> tuple[Url, ...]:
-    """Return the URLs by which members are known; otherwise as `parse_urls`."""
+    """Parse a list of peer URLs and normalize them to `http://`, so that TLS does not affect a member's identity."""
     return tuple(url.plain for url in parse_urls(text))
 
 

@@ -1,4 +1,7 @@
-"""Finds advertised URLs that a node does not serve. They are no error, because a proxy or NAT may pass them on."""
+"""Finds URLs that a node advertises but does not appear to serve.
+
+Such a URL is not an error, because a proxy or NAT may forward it to the node.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ from coord.config.serve import ServeConfig
 
 
 def unserved_urls(config: ServeConfig, certified: Collection[str] | None) -> Iterator[tuple[Url, str]]:
-    """Yield each such URL with the reason. `certified` are the hosts in the certificate for clients, if known."""
+    """Yield each advertised URL that the node does not appear to serve, with the reason.
+
+    `certified` are the host names in the certificate that the node shows to clients, or None if they are unknown.
+    """
     for url in config.advertise_client_urls:
         listeners = _listeners(url, config.listen_client_urls)
         if not listeners:
@@ -21,7 +27,8 @@ def unserved_urls(config: ServeConfig, certified: Collection[str] | None) -> Ite
         elif url.is_tls and certified is not None and not is_certified(url.host, certified):
             yield url, f"the certificate in {config.cert_file} does not name {url.host}"
     for url in config.initial_advertise_peer_urls:
-        # On one machine, another port is a proxy that breaks links on purpose, as in `coord dev`.
+        # Loopback peer URLs are not reported. If one has another port than the listener, it is a local proxy that
+        # injects link failures, as in `coord dev`.
         if not url.is_loopback and not _listeners(url, config.listen_peer_urls):
             yield url, "listen-peer-urls has no such address"
 
@@ -37,5 +44,6 @@ def _may_be_same_host(url: Url, listener: Url) -> bool:
         return True
     if "localhost" in (url.host, listener.host):
         return url.is_loopback and listener.is_loopback
-    # No name is looked up. But the name by which others call a host does not lead to its loopback address.
+    # Host names are not resolved here, so assume that an advertised name may lead to any listener, except to one on a
+    # loopback address, which other machines cannot reach.
     return not url.is_bindable and not listener.is_loopback

@@ -28,7 +28,8 @@ _NUMBERS_IN_ETCD: Final = {
     "auth-token-ttl": 24 * _HOUR_MS,
     "auto-compaction-retention": 168 * _HOUR_MS,
 }
-"""etcd's files have these durations as bare numbers. Up to so many milliseconds, they get no warning."""
+"""The durations that etcd's config files usually give as bare numbers. Such a number causes no warning about a missing
+unit, as long as it amounts to at most this many milliseconds."""
 _FILE_BYTES_MAX: Final = 256 * KIB
 _PROBLEMS_MAX: Final = 50
 _YAML_LINE: Final = re.compile(r"""^[ {]*+["']?[a-z][\w-]*+["']? *+:""", re.MULTILINE)
@@ -54,7 +55,8 @@ _CLIENT_VARIABLES: Final = frozenset(
 )
 """Variables that client commands read; they mean nothing to a node and are not typos."""
 _WATCH_COMMAND_PREFIX: Final = ENVIRONMENT_PREFIX + "WATCH_"
-"""What `coord watch -- COMMAND` sets for its command, which may well be a node."""
+"""The prefix of the variables that `coord watch -- COMMAND` sets for its command. That command may start a node, which
+must not report them as typos."""
 
 
 @frozen
@@ -96,7 +98,11 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
 
 
 def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] = (), **notes: Any) -> ServeConfig:
-    """Return the checked configuration. `notes` are its fields that are no option. Raises as `load`."""
+    """Parse and validate the settings, and return the configuration.
+
+    `notes` are values for the fields of `ServeConfig` that are not options. Raises a `ConfigError` that lists every
+    mistake, including `earlier_problems`.
+    """
     values: dict[str, Any] = {}
     problems = list(earlier_problems)
     for name, setting in settings.items():
@@ -124,7 +130,7 @@ def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] =
 
 
 def _without_unit(settings: Mapping[str, Setting], values: Mapping[str, Any]) -> tuple[tuple[str, str, str], ...]:
-    """Return the name, text and meaning of each duration that is a bare number."""
+    """Return the name, the given text and the interpretation of each duration that lacks a unit and needs a warning."""
     found = []
     for name, setting in settings.items():
         option = _BY_NAME[name]
@@ -139,7 +145,7 @@ def _without_unit(settings: Mapping[str, Setting], values: Mapping[str, Any]) ->
 def _gather(
     flags: Mapping[str, object], environ: Mapping[str, str], read_file: Callable[[str], str]
 ) -> tuple[dict[str, Setting], list[str]]:
-    """Return the setting of each option from its highest source, and the problems in reading them."""
+    """Return each option's setting from the source with the highest precedence, and the errors found while reading."""
     settings: dict[str, Setting] = {}
     problems = [f"--{name} is no option{_suggestion(name)}" for name in flags if name not in _BY_NAME]
     for option in OPTIONS:
@@ -174,9 +180,10 @@ def _gather(
 
 
 def empty_file_problems(file: str, default_dir: str, advice: str) -> list[str]:
-    """Refuse an empty file of settings, unless a member lives by the defaults already.
+    """Return the error message for an empty config file, or none if the default data directory already has a member.
 
-    A failed template or a full disk leaves such a file. The node would found an empty cluster beside its real data.
+    A failed template or a full disk can leave the file empty. The node would then start with the defaults, and create a
+    new, empty cluster instead of using its real data.
     """
     if has_member(default_dir):
         return []
@@ -197,7 +204,10 @@ def _is_plain(value: object) -> bool:
 
 
 def _trimmed(name: str) -> str | None:
-    """Return what to strip from the text of an option: a blank around it is never meant, but may belong to a path."""
+    """Return the argument for `str.strip` on an option's value.
+
+    Surrounding whitespace is stripped (None), except from paths, where it may be part of the name ("").
+    """
     return "" if name in ("data-dir", "config-file", "backup-dir") else None
 
 
@@ -217,14 +227,14 @@ def _suggestion(name: str) -> str:
 
 
 def unrecognized_variables(environ: Mapping[str, str], options: Iterable[Option]) -> tuple[str, ...]:
-    """Return the variables `COORD_…` that are for none of these options, and not for clients."""
+    """Return the names of the `COORD_…` variables that belong neither to one of `options` nor to client commands."""
     known = {option.variable for option in options} | _CLIENT_VARIABLES
     ours = (name for name in environ if name.startswith(ENVIRONMENT_PREFIX))
     return tuple(sorted(name for name in ours if name not in known and not name.startswith(_WATCH_COMMAND_PREFIX)))
 
 
 def _retention(mode: Setting | None, text: str) -> int:
-    """Parse etcd's syntax: a plain number is hours or revisions, by mode."""
+    """Parse `--auto-compaction-retention` as etcd does: a plain number is hours, or revisions in revision mode."""
     if mode is not None and mode.text.lower() == "revision":
         if not (text.isascii() and text.isdigit()):
             raise ValueError("a number of revisions, since --auto-compaction-mode is revision")

@@ -1,7 +1,7 @@
-"""What an option of `coord serve` is, and how a field of `ServeConfig` declares one.
+"""Defines `Option`, and the helpers with which a field of `ServeConfig` declares an option of `coord serve`.
 
-`COORD_DATA_DIR` stands for `--data-dir`, and a TOML file has the same names as keys. A value has the same syntax in all
-three.
+Each option can be given as a flag (`--data-dir`), as an environment variable (`COORD_DATA_DIR`), or as a key in a TOML
+file (`data-dir`). Its value has the same syntax in all three.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ _UNITS: Final = ("_ms", "_years")
 class Option:
     """An option of `coord serve`.
 
-    `default` is what the help shows; `parse` raises ValueError that says what is allowed. One without a
-    `metavar` is true when it is given alone.
+    `default` is the text that the help shows. `parse` raises a ValueError that says what is allowed. An option without
+    a `metavar` is a boolean switch, which is true when it is given without a value.
     """
 
     name: str
@@ -32,7 +32,7 @@ class Option:
     help: str
     parse: Callable[[str], Any]
     unit: str = ""
-    """What the attribute's name adds to the option's, such as `_ms`."""
+    """The unit suffix, such as `_ms`, that the `ServeConfig` attribute has in addition to the option's name."""
 
     @property
     def attribute(self) -> str:
@@ -48,13 +48,16 @@ class Option:
 def option(
     group: str, metavar: str, default: str, parse: Callable[[str], Any], text: str, *, value: object = None
 ) -> Any:
-    """Declare a field as an option. `text` is its help. Give `value` only if `parse(default)` is not the default."""
+    """Declare a field of `ServeConfig` as an option, with `text` as its help.
+
+    The field's default is `parse(default)`. Pass `value` instead if `default` is only a description for the help.
+    """
     declared = {Option: (group, metavar, default, text, parse)}
     return field(default=parse(default) if value is None else value, metadata=declared)
 
 
 def switch(group: str, text: str, *, default: str = "false") -> Any:
-    """Declare an option that is true when it is given alone."""
+    """Declare a boolean option, which is true when its flag is given without a value."""
     return option(group, "", default, boolean, text)
 
 
@@ -69,7 +72,7 @@ def optional_list(group: str, metavar: str, parse: Callable[[str], tuple[Any, ..
 
 
 def options_in(config: type[AttrsInstance]) -> Iterator[Option]:
-    """Yield the options that a class declares. Each has the name of its field, without the unit."""
+    """Yield the options that a class declares. Each is named after its field, without a unit suffix such as `_ms`."""
     for one in fields(config):
         if Option in one.metadata:
             unit = next(filter(one.name.endswith, _UNITS), "")

@@ -10,7 +10,7 @@ from coord.helpers.sizes import size_bytes, size_text
 from coord.limits import QUOTA_BACKEND_BYTES_DEFAULT
 
 QUOTA_OFF: Final = -1
-"""`quota_backend_bytes` of a node without a quota."""
+"""The value of `quota_backend_bytes` that means that the quota is turned off."""
 _CIPHER_SUITES: Final = {
     f"TLS_ECDHE_{key}_WITH_{in_iana}": f"ECDHE-{key}-{in_openssl}"
     for key in ("ECDSA", "RSA")
@@ -44,19 +44,19 @@ def member_name(text: str) -> str:
 
 
 def token(text: str) -> str:
-    """Read the token of a cluster."""
+    """Validate the value of `--initial-cluster-token`."""
     if not text or not text.isprintable():
         raise ValueError("a text, not empty, without control character")
     return text
 
 
 def names(text: str) -> tuple[str, ...]:
-    """Read a list with commas."""
+    """Split a comma-separated list, and drop empty items."""
     return tuple(item.strip() for item in text.split(",") if item.strip())
 
 
 def choice(*choices: str) -> Callable[[str], str]:
-    """Return a parser for one of these words, in any case."""
+    """Return a parser that accepts one of these words, ignoring case."""
 
     def parse(text: str) -> str:
         if text.lower() not in choices:
@@ -98,7 +98,7 @@ def milliseconds(low: int, high: int) -> Callable[[str], int]:
 
 
 def token_ttl(text: str) -> int:
-    """Read the life of an auth token, as milliseconds."""
+    """Parse the lifetime of an auth token, and return it in milliseconds. A plain number is seconds."""
     value = duration_ms(text, plain_ms=1_000)
     if not 1_000 <= value <= 30 * 86_400_000:
         raise ValueError("from 1s to 720h")
@@ -134,7 +134,10 @@ def feature_gates(text: str) -> tuple[str, ...]:
 
 
 def cipher_suites(text: str) -> tuple[str, ...]:
-    """Return OpenSSL's names. Suites that coord never offers are left out, which only narrows the choice."""
+    """Convert a list of cipher suites from their IANA names to OpenSSL's names.
+
+    Suites that coord never offers are dropped, which is safe because it only narrows what is accepted.
+    """
     given = (f"{name}_SHA256" if name.endswith("POLY1305") else name for name in names(text))
     suites = tuple(_CIPHER_SUITES[name] for name in given if name in _CIPHER_SUITES)
     if text and not suites:
@@ -143,5 +146,5 @@ def cipher_suites(text: str) -> tuple[str, ...]:
 
 
 def retention_text(text: str) -> str:
-    """Keep the text. Its syntax depends on the mode, so `load` reads it."""
+    """Return the text unchanged. Its syntax depends on `--auto-compaction-mode`, so `load` parses it later."""
     return text

@@ -11,7 +11,7 @@ _MS_NS: Final = UNITS_NS["ms"]
 
 
 def duration_ms(text: str, *, plain_ms: int) -> int:
-    """Return whole milliseconds of a duration. `plain_ms` is the unit of a plain number.
+    """Parse a duration into whole milliseconds. A number without a unit is multiplied by `plain_ms`.
 
     Raises ValueError saying what is allowed. A duration above zero is at least one millisecond.
     """

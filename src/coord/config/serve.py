@@ -46,7 +46,8 @@ from coord.limits import (
 CLIENT_URL_DEFAULT: Final = Url("127.0.0.1", 7379)
 PEER_URL_DEFAULT: Final = Url("127.0.0.1", 7380)
 HEARTBEATS_PER_ELECTION_TIMEOUT = 5
-"""Fewer, and one late heartbeat would cost a leader its term (Raft thesis §9.2)."""
+"""The election timeout must be at least this many heartbeat intervals. With fewer, one late heartbeat could make a
+leader lose its leadership (Raft thesis §9.2)."""
 _RELOADED: Final = "If the file changes, the node reads it again."
 
 
@@ -67,17 +68,18 @@ def _default_cluster(config: ServeConfig) -> tuple[tuple[str, tuple[Url, ...]], 
 
 
 def _default_suspicion(config: ServeConfig) -> int:
-    # Whoever raises the election timeout expects a leader to survive a pause of that length.
+    # An operator who raises the election timeout expects a leader to survive a pause of that length, so followers must
+    # not suspect the leader any earlier.
     return int(SUSPICION_S_DEFAULT * 1000) if config.election_timeout_ms <= 1_000 else config.election_timeout_ms
 
 
 @frozen
 class ServeConfig:
-    """The settings of a node. `load` makes and checks them. Durations and sizes carry their unit in the name.
+    """The settings of a node, as `load` builds and validates them. Durations and sizes carry their unit in the name.
 
-    A single node on 127.0.0.1 by default. Unless given, the advertised URLs are those listened on, and the
-    initial cluster is this node alone. `auto_compaction_retention` is milliseconds if the mode is `periodic`
-    and revisions if it is `revision`; 0 is off.
+    The defaults describe a single node on 127.0.0.1. Unless given, the advertised URLs are the listen URLs, and the
+    initial cluster is this node alone. `auto_compaction_retention` is milliseconds if the mode is `periodic` and
+    revisions if it is `revision`; 0 is off.
     """
 
     config_file: str = optional_path(
@@ -362,22 +364,28 @@ class ServeConfig:
         "Logging", "Also export the metrics that etcd has under etcd's names, so that its alerts and dashboards work."
     )
     sources: Mapping[str, str] = field(factory=dict, eq=False)
-    """Option -> `flag`, `environment` or `file`, for those that were set."""
+    """Maps the name of each option that was set to where it came from, such as `flag`, `environment` or `file`."""
     unrecognized: tuple[str, ...] = field(default=(), eq=False)
-    """Variables `COORD_…` that are no option. The node warns of them, since a typo would be silent."""
+    """The `COORD_…` variables, and under `coord etcd` also etcd's variables and YAML keys, that match no option. The
+    node warns about them, because a typo would otherwise go unnoticed."""
     etcd_variables: tuple[str, ...] = field(default=(), eq=False)
-    """Variables `ETCD_…` that were not read. Whoever set them expects another cluster than this node's."""
+    """The `ETCD_…` variables that are set but were ignored. They deserve a warning, because whoever set them expects a
+    differently configured cluster."""
     without_effect: tuple[str, ...] = field(default=(), eq=False)
-    """Settings of etcd that were accepted, and mean nothing here."""
+    """The names of etcd's settings that were given and accepted, but have no effect in coord."""
     without_unit: tuple[tuple[str, str, str], ...] = field(default=(), eq=False)
-    """The name, text and meaning of durations that are bare numbers. Their writer may have meant another unit."""
+    """The name, the given text and the interpretation of each duration that was given without a unit. The node warns
+    about them, because the user may have meant another unit."""
     is_restart: bool = field(default=False, eq=False)
-    """True if `coord etcd` has found a member in the data directory. As in etcd, `--initial-…` may then differ."""
+    """True if `coord etcd` found an existing member in the data directory. As in etcd, the `--initial-…` flags then
+    need not describe the cluster correctly."""
     is_etcd: bool = field(default=False, eq=False)
-    """True under `coord etcd`. Readiness, CRLs and the data directory then follow etcd's rules."""
+    """True if the node was started by `coord etcd`. Readiness checks, certificate revocation lists and the data
+    directory then follow etcd's rules."""
     force_new_cluster: bool = field(default=False, eq=False)
     etcd_wal_dir: str = field(default="", eq=False)
-    """etcd's `--wal-dir`. It is only read, to recognize a restore."""
+    """The value of etcd's `--wal-dir`. coord keeps no log there, and only looks into that directory to detect that a
+    snapshot was restored with etcd's tools."""
 
     @property
     def has_own_client_certificate(self) -> bool:
@@ -391,7 +399,10 @@ class ServeConfig:
 
     @property
     def host_files(self) -> HostFiles | None:
-        """Where the host's key is, if the node signs its certificate for members, as after `coord init`."""
+        """The location of this host's key files if the node signs its own peer certificate, or None otherwise.
+
+        A node that was set up by `coord init` signs its own peer certificate.
+        """
         has_key = self.ca_key_file and self.members_file and not self.peer_cert_file
         return HostFiles(Path(self.members_file).absolute()) if has_key else None
 
@@ -412,7 +423,7 @@ OPTIONS: Final[tuple[Option, ...]] = tuple(options_in(ServeConfig))
 
 
 def check(config: ServeConfig) -> Iterator[tuple[str, str]]:
-    """Yield `(option, what is allowed)` for values that are each fine but do not go together."""
+    """Check combinations of options, and yield `(option, what is allowed)` for each one that is invalid."""
     least_ms = HEARTBEATS_PER_ELECTION_TIMEOUT * config.heartbeat_interval_ms
     if config.election_timeout_ms < least_ms:
         yield (
@@ -523,7 +534,10 @@ def _check_tls(config: ServeConfig) -> Iterator[tuple[str, str]]:
 
 
 def _check_ca_files(config: ServeConfig) -> Iterator[tuple[str, str]]:
-    """Without a CA, nobody is asked for a certificate. These settings would then keep nobody out."""
+    """Yield an error for each certificate setting that needs a trusted CA file if that file is not given.
+
+    Without a CA, the node asks nobody for a certificate, so these settings would silently keep nobody out.
+    """
     for name, is_set in (
         ("client-cert-optional", config.client_cert_optional),
         ("client-cert-auth", config.client_cert_auth),

@@ -1,4 +1,4 @@
-"""Finds etcd's data in a data directory, and says what to do with it."""
+"""Detects etcd's data in a data directory, and builds the instructions that tell the operator how to migrate it."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from typing import Final
 from coord.config.serve import ServeConfig
 
 MEMBER_DATA: Final = Path("member", "coord")
-"""Where `coord etcd` keeps the data of a new directory: see `store/member_folder.py`."""
+"""The subfolder in which `coord etcd` keeps its data in a new data directory. See `store/member_folder.py`."""
 GUARD_NAME: Final = "coord.wal"
-"""The one file among etcd's log segments that is coord's."""
+"""The name of the only file that coord itself puts into etcd's `member/wal` folder. It does not count as data of
+etcd."""
 
 
 def has_etcd_data(path: Path) -> bool:
     """Return whether a data directory has a database or a log of etcd. Raises `OSError` if `member` is unreadable."""
-    # This does not raise if the whole directory belongs to another user. The node then says so.
+    # `lexists` returns False instead of raising if the whole directory belongs to another user. The node reports that
+    # problem later, when it opens the directory.
     if not os.path.lexists(member := path / "member") or not member.is_dir():
         return False
     names = {one.name for one in member.iterdir()}
@@ -27,7 +29,10 @@ def has_etcd_data(path: Path) -> bool:
 
 
 def how_to_choose(path: Path, own: Iterable[Path], other: Path) -> list[str]:
-    """Return the lines for a directory with two sets of data. The node has served `own`, and `other` is new to it."""
+    """Return instructions for the operator about a data directory that holds two sets of data.
+
+    `own` are the files that the node has served so far, and `other` is the data that has newly appeared beside them.
+    """
     kept = str(_free_place(path, "replaced"))
     return [
         f"{path} holds data of coord, and in {other.relative_to(path)}/ other data. It is unclear which is meant.",
@@ -44,12 +49,13 @@ def _free_place(path: Path, suffix: str) -> Path:
 
 
 def how_to_move(config: ServeConfig) -> list[str]:
-    """Return the lines that say how to move etcd's data out of `--data-dir`."""
+    """Return instructions for the operator on how to migrate the etcd data in `--data-dir` to coord's format."""
     path = Path(config.data_dir).absolute()
     member = path / "member"
     kept = _free_place(path, "member")
     move = shlex.join(("mv", str(member), str(kept)))
-    # With --wal-dir, etcd's log may be beside `member`. The restore takes no directory that holds it.
+    # With --wal-dir, etcd's WAL may be in a folder next to `member`. It must be moved away too, because the restore
+    # refuses a directory that still holds it.
     for log in sorted({file.parent for file in path.glob("*/*.wal")}):
         move += f" && {shlex.join(('mv', str(log), str(kept)))}"
     advertised = ",".join(url.given or str(url) for url in config.initial_advertise_peer_urls)
@@ -76,7 +82,8 @@ def how_to_move(config: ServeConfig) -> list[str]:
 
 
 def has_member(data_dir: str) -> bool:
-    """Return whether a member of coord or of etcd lives in a directory."""
-    # This does not raise if the directory belongs to another user. The node then says so.
+    """Return whether a data directory already holds a member's data, of either coord or etcd."""
+    # `lexists` returns False instead of raising if the directory belongs to another user. The node reports that problem
+    # later, when it opens the directory.
     signs = ("identity", MEMBER_DATA / "identity", "member/snap")
     return any(os.path.lexists(Path(data_dir, name)) for name in signs)

@@ -11,13 +11,13 @@ from attrs import frozen
 from coord.config.quantities import duration_ms
 
 EXPERIMENTAL: Final = "experimental-"
-"""etcd gives many flags this prefix for some releases. It never changes their meaning."""
+"""Many of etcd's flags have this prefix in some releases. A flag means the same with and without it."""
 _GO_INTEGER: Final = re.compile(r"[+-]?0(?:[xX][0-9a-fA-F]{1,16}|(?P<octal>[0-7]{1,22}))")
 _PROGRESS_INTERVAL_MS_MIN: Final = 100
 
 
 def boolean(text: str) -> str:
-    """Return `true` or `false` for what Go or YAML takes for one. Raises `ValueError`."""
+    """Normalize any spelling of a boolean in Go or YAML to `true` or `false`. Raises `ValueError` for other texts."""
     if text.lower() in ("1", "t", "true", "y", "yes", "on"):
         return "true"
     if text.lower() in ("0", "f", "false", "n", "no", "off"):
@@ -77,9 +77,10 @@ SAME: Final = {
     "watch-progress-notify-interval": _progress_interval,
     "log-level": _log_level,
 }
-"""Flags that `coord serve` has too, and what converts the value. An empty result stands for the default."""
+"""etcd's flags that `coord serve` has under the same name, each with the function that converts its value. If the
+function returns an empty string, the default applies."""
 DURATIONS: Final = ("corrupt-check-time", "watch-progress-notify-interval")
-"""In a YAML file these are nanoseconds."""
+"""The duration flags for which a bare number in etcd's YAML file means nanoseconds."""
 
 TRANSLATED: Final = {
     "config-file": "etcd's YAML file. Other flags and variables of etcd are then ignored, as by etcd",
@@ -90,7 +91,7 @@ TRANSLATED: Final = {
     "auth-token": "the `ttl` of `jwt` is --auth-token-ttl. Tokens are always coord's own, and valid at every member, "
     "so `jwt` without `priv-key` is refused",
 }
-"""Flags that `coord serve` has in another form."""
+"""etcd's flags that `coord serve` supports in another form, each with a description of its equivalent."""
 
 _WITHOUT_EFFECT: Final = {
     "coord manages its log and its store itself, in --data-dir, and always syncs": (
@@ -143,12 +144,12 @@ WITHOUT_EFFECT: Final = {
     for why, names in (*_WITHOUT_EFFECT.items(), ("etcd ignores them too", _IGNORED_BY_ETCD))
     for name in names.split()
 }
-"""Flags that are accepted, and why they mean nothing here."""
+"""etcd's flags that are accepted but ignored, each with the reason why it has no effect in coord."""
 
 
 @frozen
 class Refusal:
-    """Why a flag cannot be ignored, and the values with which it asks for nothing."""
+    """Describes an etcd flag that coord refuses: `why` it cannot be ignored, and the `harmless` values that pass."""
 
     why: str
     harmless: tuple[str, ...] = ()
@@ -180,5 +181,6 @@ SWITCHES: Final = frozenset(
         f"{_IGNORED_BY_ETCD}"
     ).split()
 )
-"""Flags that are true when they stand alone. Their value can only follow an equals sign."""
+"""etcd's boolean flags, which are true when they are given without a value. An explicit value must follow an equals
+sign, as in `--auto-tls=false`."""
 NAMES: Final = frozenset((*SAME, *TRANSLATED, *WITHOUT_EFFECT, *REFUSED))

@@ -16,25 +16,26 @@ from coord.errors import ConfigError
 
 _PREFIX: Final = "ETCD_"
 OWN_OPTIONS: Final = {option.name: option for option in OPTIONS if option.name not in NAMES}
-"""The settings of `coord serve` that etcd lacks. They are taken as flags, and as `COORD_…` variables."""
+"""The options of `coord serve` that etcd does not have. `coord etcd` accepts them too, as flags and as `COORD_…`
+variables."""
 _QUERIES: Final = ("h", "help", "version")
 _SWITCHES: Final = SWITCHES | {*_QUERIES, *(name for name, option in OWN_OPTIONS.items() if not option.metavar)}
 
 
 @define
 class Given:
-    """The settings that were given, by the names of their flags, and what is not used of them."""
+    """The settings that the user gave, keyed by flag name, and notes about those that are ignored or unknown."""
 
     settings: dict[str, Setting] = field(factory=dict)
     written: dict[str, str] = field(factory=dict)
-    """The name of each setting as it was written, which may be with `experimental-`."""
+    """Maps each setting's name to the spelling that the user wrote, which may have the prefix `experimental-`."""
     ignored: list[str] = field(factory=list)
-    """Sentences about settings that others override."""
+    """Warnings for the user about settings that are ignored because another setting overrides them."""
     unrecognized: list[str] = field(factory=list)
     unread_variables: list[str] = field(factory=list)
 
     def add(self, written: str, setting: Setting) -> None:
-        """Take a setting. As in etcd, the last one counts."""
+        """Add a setting. As in etcd, the last value wins if a setting is given several times."""
         name = written.removeprefix(EXPERIMENTAL)
         if name in self.settings and self.settings[name].text != setting.text:
             self.ignored.append(f"--{name} is set several times, and only its last value counts")
@@ -70,8 +71,8 @@ def _why_no_flag(word: str) -> str:
 
 
 def gather(flags: Given, environ: Mapping[str, str], read_file: Callable[[str], str]) -> Given:
-    """Return the settings that count, by etcd's rules. Raises `ConfigError`."""
-    # A file of variables with Windows' line ends leaves a carriage return in each value.
+    """Combine flags, `ETCD_…` variables and the YAML file by etcd's rules of precedence. Raises `ConfigError`."""
+    # Strip the carriage return that an environment file with Windows line endings leaves at the end of each value.
     texts = ((name, text.rstrip("\r")) for name, text in sorted(environ.items()) if name.startswith(_PREFIX))
     variables = {name: text for name, text in texts if text}
     file = flags.settings.get("config-file")
@@ -101,7 +102,7 @@ def _from_file(path: str, read_file: Callable[[str], str]) -> Given:
         items = read_yaml(read_file(path))
     except (OSError, ValueError) as error:
         raise ConfigError(f'--config-file is "{path}"; it cannot be read: {error}') from None
-    # The flag --data-dir is no way out here, because it does not count beside a file.
+    # Unlike `coord serve`, do not advise passing --data-dir here: etcd's flags are ignored when a config file is given.
     if not items and (problems := empty_file_problems(path, "default.etcd", "write data-dir into it")):
         raise ConfigError(*problems)
     given = Given()

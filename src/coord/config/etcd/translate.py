@@ -29,10 +29,11 @@ DEFAULTS: Final = {
     "host-whitelist": "*",
     "insecure": "true",
     "etcd-metrics": "true",
-    # Whoever swaps etcd for coord has not asked for a form that edits the data.
+    # The web UI is read-only by default, because someone who just replaces etcd with coord does not expect a web page
+    # that can edit the data.
     "ui": "read-only",
 }
-"""Where etcd's defaults are not those of `coord serve`."""
+"""The defaults that `coord etcd` uses instead of those of `coord serve`, in order to behave like etcd."""
 _PEER_TLS: Final = tuple(name for name in SAME if name.startswith("peer-"))
 _ADVERTISED: Final = "initial-advertise-peer-urls"
 
@@ -42,7 +43,7 @@ Settings = dict[str, Setting]
 def load_etcd(
     flags: Given, environ: Mapping[str, str], read_file: Callable[[str], str]
 ) -> tuple[ServeConfig, list[str]]:
-    """Return the checked configuration, and sentences about what was overridden. Raises `ConfigError`."""
+    """Return the validated configuration, and warnings about settings that were overridden. Raises `ConfigError`."""
     given = gather(flags, environ, read_file)
     settings = {name: _default(text) for name, text in DEFAULTS.items()}
     for name, option in OWN_OPTIONS.items():
@@ -55,7 +56,8 @@ def load_etcd(
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
     is_restart = has_member(settings["data-dir"].text)
     unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
-    # `config_of` reports a URL that is none, with its place.
+    # An invalid URL raises ValueError in these steps. Ignore that here, because `config_of` then reports the URL
+    # together with where it was set.
     with suppress(ValueError):
         unused += _choose_peer_tls(settings)
         _advertise(settings)
@@ -74,7 +76,10 @@ def load_etcd(
 
 
 def _limit_requests(settings: Settings) -> list[str]:
-    """Lower `--max-request-bytes` to coord's limit, and return the warning. etcd starts with any size."""
+    """Cap `--max-request-bytes` at coord's maximum, and return a warning if it was higher.
+
+    A higher value is not an error, because etcd starts with any value.
+    """
     with suppress(KeyError, ValueError):
         given = settings["max-request-bytes"]
         if (int(given.text) if given.text.isdigit() else size_bytes(given.text)) > MAX_REQUEST_BYTES_MAX:
@@ -88,7 +93,10 @@ def _default(text: str) -> Setting:
 
 
 def _converted(given: Given) -> Settings:
-    """Return the settings that have an effect, in the syntax of `coord serve`. Raises `ConfigError` with all faults."""
+    """Convert the settings that have an effect to the syntax of `coord serve`.
+
+    Raises one `ConfigError` that lists all invalid and refused settings.
+    """
     settings = Settings()
     problems = []
     for name, setting in given.settings.items():
@@ -110,7 +118,7 @@ def _converted(given: Given) -> Settings:
 
 
 def _translate_others(settings: Settings) -> None:
-    """Replace the flags that `coord serve` has in another form."""
+    """Replace etcd's flags that have no namesake in `coord serve`, such as `--debug`, by their equivalents."""
     if more := settings.pop("listen-client-http-urls", None):
         urls = settings["listen-client-urls"]
         settings.setdefault("advertise-client-urls", urls)
@@ -131,7 +139,11 @@ def _translate_others(settings: Settings) -> None:
 
 
 def _choose_peer_tls(settings: Settings) -> list[str]:
-    """In etcd the URLs say whether members speak TLS, not the certificates. Return the flags that are left unused."""
+    """Choose the TLS mode between members from the schemes of the peer URLs, as etcd does.
+
+    In etcd, giving certificates does not turn TLS on. So if all peer URLs are `http://`, remove the peer TLS flags from
+    `settings`, and return their names so that they can be reported as unused.
+    """
     listening = [url.is_tls for url in parse_urls(settings["listen-peer-urls"].text)]
     dialed = (settings[name].text.lower() for name in (_ADVERTISED, "initial-cluster") if name in settings)
     if "peer-tls" in settings or all(listening):
@@ -145,7 +157,10 @@ def _choose_peer_tls(settings: Settings) -> list[str]:
 
 
 def _advertise(settings: Settings) -> None:
-    """Fill in the advertised URLs. etcd takes a wildcard there, which reaches the machine that dials it."""
+    """Fill in missing advertised URLs, and replace wildcard hosts such as `0.0.0.0` in them by `localhost`.
+
+    etcd accepts a wildcard in an advertised URL, and dialling it reaches the dialler's own machine.
+    """
     if cluster := settings.get("initial-cluster"):
         items = [item.partition("=")[::2] for item in cluster.text.split(",")]
         settings["initial-cluster"] = evolve(cluster, text=",".join(f"{name}={_dialable(url)}" for name, url in items))
@@ -153,7 +168,8 @@ def _advertise(settings: Settings) -> None:
             settings.setdefault(_ADVERTISED, evolve(cluster, text=",".join(own), kind="default"))
     for advertised, listened in (("advertise-client-urls", "listen-client-urls"), (_ADVERTISED, "listen-peer-urls")):
         if advertised not in settings:
-            # k3s names its peer URL at the first start only, and listens on a loopback address beside it.
+            # Default to the listen URLs, and prefer those that are not loopback. k3s needs this: it passes its
+            # advertised peer URL only at the first start, and listens on both that address and a loopback address.
             urls = parse_client_urls(settings[listened].text)
             urls = tuple(url for url in urls if not url.path) or urls
             settings[advertised] = _default(_joined([url for url in urls if not url.is_loopback] or urls))
@@ -167,7 +183,11 @@ def _dialable(text: str) -> str:
 
 
 def _agree_with_initial_cluster(settings: Settings, *, is_restart: bool) -> None:
-    """etcd compares this member's URLs in both flags by their addresses, and only at the first start."""
+    """Make this member's URLs in `--initial-cluster` equal its advertised peer URLs where etcd accepts a difference.
+
+    etcd compares the two flags by resolved addresses, and only at the first start. `coord serve` always requires the
+    same URLs in both.
+    """
     if (cluster := settings.get("initial-cluster")) is None:
         return
     name = settings["name"].text

@@ -1,4 +1,4 @@
-"""Reads etcd's YAML file into the names and texts of flags."""
+"""Reads etcd's YAML config file, and converts its settings to flag names and string values."""
 
 from __future__ import annotations
 
@@ -17,31 +17,34 @@ _SECTIONS: Final = {
     "socket-options": "socket-",
     "discovery-config": "discovery-",
 }
-"""Each mapping within the file, and how the flags of its keys begin."""
+"""Maps each nested section of etcd's YAML file to the prefix that turns its keys into flag names."""
 _RENAMED: Final = {
     "allowed-hostname": "client-cert-allowed-hostname",
     "peer-allowed-hostname": "peer-cert-allowed-hostname",
     "peer-allowed-cn": "peer-cert-allowed-cn",
 }
 _EXPONENTIAL: Final = re.compile(r"[0-9]\.?[0-9]{0,18}[eE]\+?[0-9]{1,2}")
-"""Helm writes large numbers like this."""
+"""Matches a number in exponent notation, such as `8.589934592e+09`, which is how Helm renders large integers."""
 _ANY_TEXT: Final = ("name", "initial-cluster-token")
 _WANTED: Final = "YAML is wanted, with lines such as name: n1. `coord serve` reads TOML"
 
 
 def read_yaml(text: str) -> list[tuple[str, str, str]]:
-    """Return the key, the name of the flag and the text of each setting. Raises `ValueError`."""
-    import yaml  # only `coord etcd` with a file needs it
+    """Parse etcd's YAML config, and return `(YAML key, flag name, value)` for each setting. Raises `ValueError`."""
+    import yaml  # imported lazily, because only `coord etcd` with a config file needs it
 
-    # YAML takes these for letters. A key that is indented with one would be unknown, though it may name the CA.
+    # Refuse typographic characters such as non-breaking spaces, which YAML treats as letters. A key that is indented
+    # with one would be ignored as unknown, even if it is the key that sets the trusted CA.
     if hint := typography_hint(text):
         raise ValueError(hint.removeprefix("; "))
     try:
-        # Nodes keep each text as it was written. As an object, the name `no` would be False, and `1.10` would be 1.1.
+        # Parse only into YAML nodes, which keep each value as it was written. Loading Python objects would turn the
+        # name `no` into False, and `1.10` into 1.1.
         documents = [node for node in yaml.compose_all(text, yaml.SafeLoader) if not _is_null(node)]
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
-        # A password that begins with * or ! is taken for an alias or a tag, and quoted.
+        # YAML takes a password that begins with * or ! for an alias or a tag, and quotes it in the error. Hide that
+        # part, so that the password is not printed.
         problem = re.sub(r"(alias|handle) .*", rf"\1 {HIDDEN}", str(error.problem))
         raise ValueError(f"line {line}: {problem}; {_WANTED}") from None
     except (yaml.YAMLError, RecursionError):
@@ -58,13 +61,14 @@ def _settings(document: Any) -> Iterator[tuple[str, str, str]]:
         elif not _is_null(node):
             for inner, value in _items(node, key):
                 name = _SECTIONS[key] + inner
-                # These hold the login for a discovery service, which is refused by its endpoints.
+                # Skip the two sections with the credentials for a discovery service. A file that really uses discovery
+                # is refused anyway, because it also sets the discovery endpoints.
                 if name not in ("discovery-secure", "discovery-auth"):
                     yield f"{key}.{inner}", _RENAMED.get(name, name), _text(inner, value)
 
 
 def _items(node: Any, what: str, *, may_merge: bool = True) -> Iterator[tuple[str, Any]]:
-    """Yield the keys and values of a mapping. Those that `<<` merges into it come first, so that its own count."""
+    """Yield the keys and values of a YAML mapping. Its own keys override those that it merges in with `<<`."""
     if node.id != "mapping" or any(key.id != "scalar" for key, _ in node.value):
         raise ValueError(f"line {node.start_mark.line + 1}: {what} has no keys with values; {_WANTED}")
     merged = [value for key, value in node.value if key.value == "<<"]
