@@ -1,7 +1,10 @@
 """Simulated clusters for tests: coord's own tests, and those of its users.
 
-`open_cluster` starts a cluster in virtual time, and `run_seeded` runs a test of it. Names are loaded when they are
-first used, because planted bugs must be in place before the code that they change is loaded.
+`open_cluster` starts a cluster in virtual time, and `run_seeded` runs a test of it reproducibly. Read `cluster.py`
+first, and then `pytest_plugin.py` for the fixtures. `sim/` has the simulated disks and networks, and `checks/` has what
+a simulation records and verifies.
+
+Names are imported on first use, because coord's mutation tests must plant their bugs before the affected modules load.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ _HOMES = {
 __all__ = ["Cluster", "Program", "open_cluster", "run_seeded"]
 
 
-if not TYPE_CHECKING:  # else type checkers would take any name, and know the type of none
+if not TYPE_CHECKING:  # hidden from type checkers, or they would accept any misspelled name as `Any`
 
     def __getattr__(name: str) -> Any:
         if name not in _HOMES:

@@ -1,7 +1,7 @@
-"""Runs a test on a simulated cluster, with its async fixtures.
+"""Runs a test on a simulated cluster, together with its async fixtures.
 
-pytest makes fixtures before the test, when Trio does not run yet. So it gets a `Deferred` for each fixture that needs
-Trio, and the run of the test makes their values.
+pytest sets up fixtures before the test, when Trio is not running yet. So pytest is handed a `Deferred` placeholder for
+each fixture that needs Trio, and the real values are created inside the Trio run of the test.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ASYNCIO: Final = "a test with coord_cluster runs on Trio; for asyncio, use the f
 
 @define(eq=False)
 class Deferred:
-    """Stands for the value of a fixture until the test runs."""
+    """A placeholder for the value of a fixture that can only be set up once the test runs in Trio."""
 
     make: Callable[..., Any]
     given: Mapping[str, Any]
@@ -34,7 +34,7 @@ class Deferred:
 
 
 def defer(make: Callable[..., Any], given: Mapping[str, Any]) -> Deferred | None:
-    """Return a `Deferred` for a fixture that needs Trio; None for others."""
+    """Return a `Deferred` for a fixture that is async or depends on a deferred fixture, and None for any other."""
     if (make.__module__, make.__name__) == ("pytest_trio.plugin", "nursery"):
         return Deferred(_nursery, {})
     is_async = iscoroutinefunction(make) or isasyncgenfunction(make)
@@ -51,7 +51,7 @@ async def _nursery() -> AsyncIterator[trio.Nursery]:
 def run_test(
     test: Callable[..., Awaitable[None]], names: Collection[str], given: Mapping[str, Any], seed: int, lasts_s: float
 ) -> None:
-    """Make the fixtures in `given`, and run `test` with those in `names`, on Trio and in virtual time."""
+    """Set up the fixtures in `given`, and call `test` with those listed in `names`, on Trio and in virtual time."""
 
     async def main() -> None:
         with trio.fail_after(lasts_s):
@@ -71,7 +71,10 @@ def run_test(
 
 
 async def _values(given: Mapping[str, Any], ends: AsyncExitStack) -> dict[str, Any]:
-    """Return `given` with values in place of each `Deferred`. Each is made once, and ended by `ends`."""
+    """Return `given` with each `Deferred` replaced by its fixture's value.
+
+    Each fixture is set up only once, and its teardown is registered on `ends`.
+    """
     made: dict[Deferred, Any] = {}
 
     async def value(one: Any) -> Any:
@@ -87,7 +90,7 @@ async def _values(given: Mapping[str, Any], ends: AsyncExitStack) -> dict[str, A
 
 @asynccontextmanager
 async def _opened(make: Callable[..., Any], arguments: Mapping[str, Any]) -> AsyncIterator[Any]:
-    """Run a fixture of any of the four kinds that pytest knows."""
+    """Run a fixture as a context manager, whether it is a function or a generator, and sync or async."""
     if isasyncgenfunction(make):
         async with asynccontextmanager(make)(**arguments) as value:
             yield value
@@ -105,9 +108,11 @@ async def _enter(fixture: AbstractAsyncContextManager[Any], ends: AsyncExitStack
         kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         if _is_cancelled(error):
-            # A nursery in the fixture has to see this: one of its tasks may have failed.
+            # Pass a cancellation into the fixture. It may come from a nursery in the fixture whose task has failed, and
+            # that nursery must catch it to report the failure.
             return await fixture.__aexit__(kind, error, trace)
-        # pytest's fixtures do not see how a test ends: what stands after `yield` always runs.
+        # As in pytest, the test's exception is not thrown into the fixture, so the teardown after its `yield` always
+        # runs.
         return await fixture.__aexit__(None, None, None)
 
     value = await fixture.__aenter__()

@@ -46,11 +46,13 @@ from coord.types import Role
 
 PING_TIMEOUTS: Final = PingTimeouts(PEER_PING_IDLE_S, PEER_PING_TIMEOUT_S)
 FAILURE_WITHIN_S: Final = 2.0
-"""A member that writes nothing within this time is killed instead."""
+"""How long `fail_disk` waits for a member to hit the injected sync failure. A member that has not hit it by then is
+killed instead."""
 STOP_WITHIN_S: Final = 10.0
-"""A member that is stopped or removed ends after this time, even if it has work left."""
+"""How long a stopped or removed member may take to shut down gracefully. After that its process is ended, even if it
+has work left."""
 LEADER_WAIT_S: Final = 30.0
-"""In virtual time. A cluster with a quorum has a leader long before."""
+"""How long `Cluster.leader` waits by default, in virtual time. A cluster with a quorum elects a leader much sooner."""
 
 
 class State(Enum):
@@ -85,17 +87,17 @@ class Member:
     host: SimHost
     state: State = State.DOWN
     node: Node | None = None
-    """The node while it serves."""
+    """The running node, or None while the member is down or still starting."""
     connections: dict[Connection, None] = field(factory=dict)
     starts: int = 0
     may_fail: bool = False
-    """Its disk was shown to fail, which ends the node (law 7)."""
+    """True while a disk failure is injected, so that the node is expected to exit with a `DiskError` (law 7)."""
     is_wiped: bool = False
-    """Its disk was emptied. The other members refuse it, which ends the node too (S1)."""
+    """True if the member's disk was wiped. The other members then refuse it, so its node is expected to exit (S1)."""
     disks_before_rollback: list[SimDisk] = field(factory=list)
-    """Its disks as they were before each rollback."""
+    """The disks that this member had just before each simulated rollback to an older copy."""
     is_silenced: bool = False
-    """Nothing passes between it and its clients."""
+    """True while all traffic between this member and its clients is held back."""
     unsilenced: trio.Event = field(factory=trio.Event)
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     ended: trio.Event = field(factory=trio.Event)
@@ -110,7 +112,10 @@ class Member:
 
 
 class _TestedNode(Node):
-    """Also has the names of its `service`, such as `status()`. Tests for 0.3 and before ask the node itself."""
+    """A `Node` that forwards unknown attributes, such as `status()`, to its `service`.
+
+    Tests written for release 0.3 and earlier call those methods on the node itself.
+    """
 
     __slots__ = ()
 
@@ -138,23 +143,23 @@ class Cluster:
         self.ledger = Ledger()
         self.freezer = Freezer()
         self.durability = DurabilityChecker()
-        # Their names in 0.1 and 0.2.
+        # Aliases for the attribute names that releases 0.1 and 0.2 used.
         self.chance = self.randomness
         self.witness = self.durability
         self.network = SimNetwork(fork(self.randomness), PING_TIMEOUTS, self._sent)
         self.programs = Programs(self.network, self.freezer, random.Random(seed))
         self.login = ANONYMOUS
-        """The user of each `connection`, as if a certificate named it."""
+        """The user that new connections from `connection()` act as, as if a client certificate had named that user."""
         self._nursery = nursery
         self._auto_rejoin: bool = options.pop("auto_rejoin", False)
-        self._options = {"founds_newest": True, **options}  # as `coord serve` does
+        self._options = {"founds_newest": True, **options}  # start at the newest cluster version, like `coord serve`
         self.happened: Counter[str] = Counter()
         """How often the nodes have logged each event."""
         names = tuple(f"n{number + 1}" for number in range(size))
         self._members_made = size
         self.members: dict[str, Member] = {}
         self.processes: list[Member] = []
-        """All members, for clients to choose from."""
+        """All members as a list, from which simulated clients choose one to connect to."""
         for name in names:
             self._make(name, names)
 
@@ -168,7 +173,7 @@ class Cluster:
         self.members[name] = member
         self.processes.append(member)
 
-    # -- members
+    # -- Methods that add and remove members.
 
     def new_name(self) -> str:
         """Return a name that no member has had."""
@@ -188,7 +193,7 @@ class Cluster:
             raise ValueError(f"{name} is {member.state.value}")
         self.processes.remove(member)
 
-    # -- processes
+    # -- Methods that start and stop processes, and inject disk faults.
 
     async def start(self, name: str) -> None:
         """Start a member's process on its disk, and return when it serves clients.
@@ -222,7 +227,7 @@ class Cluster:
             member.host.restart()
 
     async def kill(self, name: str, *, power: bool = True) -> None:
-        """End a process like SIGKILL. With `power`, a member's machine also loses what was not synced."""
+        """Kill a member or a program, like SIGKILL. With `power`, a member also loses the data that was not synced."""
         if name in self.programs:
             self.trace("kill", program=name)
             self.programs.kill(name)
@@ -275,7 +280,7 @@ class Cluster:
         self.members[name].is_wiped = True
 
     def put_back(self, name: str, copy: SimHost) -> None:
-        """Roll the disk of a member that is down back to an older copy, which its host's `image` made."""
+        """Roll the disk of a stopped member back to an older `copy`, which was made by `SimHost.image`."""
         self.trace("put back", member=name)
         member = self.members[name]
         member.disks_before_rollback.append(member.disk)
@@ -284,16 +289,16 @@ class Cluster:
     def slow_disk(
         self, name: str, delay_s_max: float | None = None, *, log_only: bool = False, delay_s_min: float = 0.0
     ) -> None:
-        """Delay a member's writes, or only those of its log, by `delay_s_min` to `delay_s_max` seconds.
+        """Delay a member's disk writes, or only those of its log, by `delay_s_min` to `delay_s_max` seconds.
 
-        A write waits that long before it takes effect, and again before it returns. None makes writes as fast as usual;
-        so does a new start.
+        A write waits that long before it takes effect, and again before it returns. Passing None restores the usual
+        speed, and so does restarting the member.
         """
         self.trace("slow disk", member=name, delay_s_max=delay_s_max, log_only=log_only)
         self.members[name].host.slow_down(delay_s_max, log_only=log_only, delay_s_min=delay_s_min)
 
     def hang_disk(self, name: str, *, log: bool = True, store: bool = True) -> None:
-        """Let no write of a member's log or store return, until `repair_disk` or a new start."""
+        """Make all writes to a member's log or store hang, until `repair_disk` is called or the member restarts."""
         self.trace("hang disk", member=name, log=log, store=store)
         self.members[name].host.hang_disk(log=log, store=store)
 
@@ -325,7 +330,7 @@ class Cluster:
         member.may_fail = False
         member.host.lose_power()
 
-    # -- network
+    # -- Methods that inject network faults.
 
     def cut(self, sender: str, receiver: str) -> None:
         """Hold back everything that one process sends to another."""
@@ -333,7 +338,10 @@ class Cluster:
         self.network.cut(sender, receiver)
 
     def partition(self, *groups: Collection[str]) -> None:
-        """Hold back everything between the groups. A member in no group is alone; a program in no group reaches all."""
+        """Block all traffic between the groups.
+
+        A member that is in no group is isolated. A program that is in no group still reaches everyone.
+        """
         sides = [set(group) for group in groups]
         names = dict.fromkeys([*self.members, *(name for group in groups for name in group)])
         for one in names:
@@ -362,7 +370,7 @@ class Cluster:
                 connection.deliver_held()
 
     def reset(self, one: str, other: str) -> None:
-        """Break all links between two processes. What is on its way is lost."""
+        """Break all links between two processes. Data in flight is lost."""
         self.trace("reset", one=one, other=other)
         self.network.reset(one, other)
 
@@ -377,12 +385,15 @@ class Cluster:
         self.network.narrow(sender, receiver, bytes_per_s)
 
     def drop_flows(self, one: str, other: str) -> None:
-        """Silence the present links between two processes for good, as a NAT does that forgets them. New links work."""
+        """Make the existing links between two processes go silent forever, as when a NAT forgets them.
+
+        New links work.
+        """
         self.trace("drop flows", one=one, other=other)
         self.network.drop_flows(one, other)
 
     def heal(self) -> None:
-        """Undo all cuts, delays and limits of rates."""
+        """Undo all network cuts, delays and bandwidth limits."""
         self.trace("heal")
         self.network.widen()
         self.network.heal()
@@ -392,7 +403,7 @@ class Cluster:
         for one, other in self.network.slowed:
             self.network.slow(one, other, 0.0)
 
-    # -- time and state
+    # -- Methods that advance virtual time and inspect the cluster.
 
     async def advance(self, seconds: float) -> None:
         """Let virtual time pass."""
@@ -406,7 +417,7 @@ class Cluster:
         return name
 
     def leader_now(self) -> str | None:
-        """Return the name of the leader, or None. If there are several, the highest term counts."""
+        """Return the name of the leader, or None. If several members think they lead, the highest term wins."""
         leading = [
             (member.node.raft.term, member.name)
             for member in self.members.values()
@@ -422,18 +433,19 @@ class Cluster:
         return node
 
     def connection(self, name: str) -> Connection:
-        """Return a bare connection to a member. It repeats nothing, and ends with the member's process."""
+        """Return a low-level connection to a member. It never retries, and it ends with the member's process."""
         return Connection(self.members[name], fork(self.randomness), login=self.login)
 
-    # -- clients
+    # -- Methods that open clients and launch programs.
 
     def client(
         self, name: str = "", *, endpoints: Sequence[str] = (), **options: Any
     ) -> AbstractAsyncContextManager[Client]:
         """Return a client of the cluster: `async with cluster.client() as client`.
 
-        `endpoints` are names of members, by default all. `options` are those of `coord.connect`. The links go through
-        the simulated network. They belong to the program that makes this call, or outside of programs to `name`.
+        `endpoints` are names of members, by default all. `options` are those of `coord.connect`. The client's links go
+        through the simulated network. Faults address them by the name of the launched program that makes this call, or
+        by `name` if the call is made outside of any program.
         """
         return self.programs.client(endpoints or self.names, name, **options)
 
@@ -463,7 +475,7 @@ class Cluster:
             with member.scope:
                 async with trio.open_nursery() as nursery:
                     node = await nursery.start(member.host.run)
-                    node.__class__ = _TestedNode  # in `Node`, a `__getattr__` would slow down every request
+                    node.__class__ = _TestedNode  # adds a `__getattr__` for tests, too slow for `Node` itself
                     member.node = node
                     task_status.started()
                     await node.removed.wait()
@@ -488,7 +500,7 @@ class Cluster:
             member.scope.cancel()
 
     def _die(self, member: Member) -> None:
-        """Show the others that a process has ended."""
+        """Mark a member's process as down, and break its network links and client connections."""
         member.state = State.DOWN
         self.network.kill(member.name)
         for connection in tuple(member.connections):
@@ -512,7 +524,8 @@ class Cluster:
 
     def _sent(self, link: MemoryLink, message: bytes) -> None:
         member = self.members.get(link.name)
-        # A message in the name of a dead member is not its own.
+        # Skip messages that carry the name of a member that is down, because that member's process cannot have sent
+        # them.
         if member is not None and member.state is not State.DOWN:
             self.durability.sent(member, link, message)
 
@@ -535,9 +548,10 @@ def leaves(error: BaseException) -> list[BaseException]:
 async def open_cluster(
     size: int = 3, *, seed: int = 0, trace: Callable[..., None] = lambda what, **fields: None, **options: Any
 ) -> AsyncIterator[Cluster]:
-    """Start a cluster of `size` members, which ends with the block; `options` are those of a node.
+    """Start a cluster of `size` members, which runs until the `async with` block ends; `options` are those of a node.
 
-    An exception in the block, a member or a program comes out as it is. Only several at once come out in a group.
+    A single exception from the block, a member or a program is raised unwrapped. An exception group is raised only if
+    there are several at once.
     """
     try:
         async with trio.open_nursery() as nursery:

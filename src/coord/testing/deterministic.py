@@ -1,12 +1,12 @@
-"""Runs of Trio that a seed repeats. Only this module knows how to make Trio's scheduler deterministic.
+"""Makes Trio runs reproducible from a seed. Only this module knows how to make Trio's scheduler deterministic.
 
-Trio shuffles the tasks that can run, so that nobody relies on their order. With a seed, the shuffle tries different
-orders, and can repeat each. This uses private hooks of Trio. `tests/simulation` checks that one seed gives one trace,
-and another seed another one.
+Trio shuffles the runnable tasks, so that nobody relies on their order. Seeding that shuffle lets tests explore
+different orders and replay each of them. This uses private hooks of Trio. `tests/simulation` checks that the same seed
+gives the same trace, and that different seeds give different traces.
 
-A run must not use what no seed controls: threads, sockets, the wall clock, and orders that depend on `id()` or
-`hash()`. One such order is that of a set of strings or bytes: it changes with each process, unless `PYTHONHASHSEED` is
-set. The simulators iterate over no such set. Set the variable if the code under test might.
+A run must not use anything that the seed does not control: threads, sockets, the wall clock, and orders that depend on
+`id()` or `hash()`. For example, the iteration order of a set of strings or bytes changes with each process, unless
+`PYTHONHASHSEED` is set. The simulators iterate over no such set. Set the variable if the code under test might.
 """
 
 from __future__ import annotations
@@ -61,14 +61,15 @@ def run_seeded(seed: int, main: Callable[[], Awaitable[Result]]) -> Result:
 
 
 process: ContextVar[str] = ContextVar("process", default="")
-"""The simulated process of a task, which tasks inherit from the one that starts them."""
+"""The name of the simulated process that the current task belongs to. A task inherits it from the task that starts
+it."""
 
 
 class Freezer(deque[Any]):
-    """Trio's queue of tasks that can run. It can also stop a process, like SIGSTOP.
+    """Replaces Trio's run queue, so that all tasks of a simulated process can be frozen, like SIGSTOP.
 
-    The tasks of a frozen process stay where they are, even if their deadlines pass or their events are set. They
-    continue when the process thaws.
+    The tasks of a frozen process do not run, even if their deadlines pass or their events are set. They continue when
+    the process is thawed.
     """
 
     def __init__(self) -> None:
@@ -85,7 +86,7 @@ class Freezer(deque[Any]):
             super().append(task)
 
     def freeze(self, name: str) -> None:
-        """Stop a process. One of its tasks may still finish its step."""
+        """Freeze a simulated process. A task of it that is already scheduled may still run up to its next await."""
         self._frozen.setdefault(name, [])
 
     def thaw(self, name: str) -> None:
@@ -108,7 +109,7 @@ class Trace:
         self.lines = 0
 
     def __call__(self, what: str, **fields: Any) -> None:
-        """Note `what` happened, with the virtual time."""
+        """Append a line for the event `what` and its fields to the trace, stamped with the virtual time."""
         shown = " ".join(f"{name}={value!r}" for name, value in fields.items())
         line = f"{current_loop().now():.6f} {what} {shown}".rstrip()
         self.lines += 1
@@ -140,5 +141,5 @@ def run_traced(
 
 
 def fork(randomness: random.Random) -> random.Random:
-    """Return a new generator, so that the draws of one part do not change those of another."""
+    """Derive an independent random generator, so that one component's draws do not shift those of another."""
     return random.Random(randomness.getrandbits(64))

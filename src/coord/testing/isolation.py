@@ -1,7 +1,8 @@
 """Keeps the clients in a test away from the developer's own cluster.
 
-To hide the shell's variables is not enough. A module may have read them at its import, and even have connected. Such a
-client is redirected if it is a blocking one and the test has a real node. Otherwise it is refused.
+Hiding the shell's `COORD_…` variables is not enough, because a module may have read them when it was imported, and may
+even have connected already. Such a client is redirected to the test's node if it is a blocking client and the test has
+a real node. Otherwise its calls raise `ConnectionFailed`.
 """
 
 from __future__ import annotations
@@ -28,12 +29,13 @@ from coord.runtime.on_threads.scheduler import Scheduler
 from coord.testing.redirect import Redirect, existing, pause_views
 
 Patch = Callable[[type, str, object], None]
-"""Sets an attribute for the time of a test."""
+"""A function like `monkeypatch.setattr`, which replaces an attribute until the test ends."""
 _OF_ASYNC: Final = "open the async client inside a test or a fixture that takes coord_endpoints"
 _OF_BLOCKING: Final = "take coord_endpoints before the client's first use, or coord_node in a fixture of a wider scope"
 _OF_EARLIER: Final = "this session, lock or watch is from before the test, so open another one inside the test"
 _of_earlier_tests: Final[WeakSet[BlockingDriver]] = WeakSet()
-"""The clients that tests have made for the node, and that the program may have kept."""
+"""The blocking clients that earlier tests created for the fixtures' node. The code under test may have cached them, so
+each later test resets them."""
 
 
 def endpoints_of_clients() -> set[str]:
@@ -42,7 +44,7 @@ def endpoints_of_clients() -> set[str]:
 
 
 def endpoints_named_by(variables: Mapping[str, str]) -> set[str]:
-    """Return the endpoints that a client without arguments may use, with these variables or without them."""
+    """Return the endpoints that a client without arguments could use: the default, and any that `variables` name."""
     found = parse_endpoints(endpoints.ENDPOINTS_DEFAULT)
     with suppress(KeyError, ValueError):
         found += parse_endpoints(variables[endpoints.VARIABLE])
@@ -52,9 +54,11 @@ def endpoints_named_by(variables: Mapping[str, str]) -> set[str]:
 
 
 def watch_imports(forbid: Callable[[set[str]], None], node: Callable[[], str], patch: Patch) -> None:
-    """Call `forbid` with the endpoints that a module names by setting a variable while it is imported.
+    """Patch `os.environ` to call `forbid` when a module sets `COORD_ENDPOINTS` or `COORD_PROFILE` during its import.
 
-    Afterwards, nothing tells that from a test that has named a server of its own. `node` returns the fixtures' node.
+    `forbid` gets the endpoints that the new value leads to. This must be caught as it happens, because later it looks
+    the same as a test that points the variable at a server of its own. `node` returns the endpoint of the fixtures'
+    node, which is never forbidden.
     """
     set_variable = type(os.environ).__setitem__
 
@@ -63,7 +67,7 @@ def watch_imports(forbid: Callable[[set[str]], None], node: Callable[[], str], p
         if names_cluster and value != variables.get(name) and is_importing():
             forbid(endpoints_named_by({name: value}) - {node()})
             if node() and variables.get(name) == node():
-                return  # the programs that the test starts have no other protection
+                return  # keep the test's node: only this variable protects subprocesses from the real cluster
         set_variable(variables, name, value)
 
     patch(type(os.environ), "__setitem__", note_and_set)
@@ -74,7 +78,10 @@ def _names(rotation: Rotation) -> set[str]:
 
 
 class Isolation:
-    """Guards one test. `forbidden` are endpoints that may be a real cluster's, as are those of each module's client."""
+    """Keeps the clients in one test from reaching endpoints that may belong to a real cluster.
+
+    Those endpoints are the ones in `forbidden`, and those of each blocking client that a module created at import time.
+    """
 
     def __init__(self, forbidden: Collection[str], shell_namespace: str, patch: Patch) -> None:
         self._forbidden = set(forbidden)
@@ -90,11 +97,15 @@ class Isolation:
         self._guard(patch)
 
     def forbid(self, names: Collection[str]) -> None:
-        """Take further endpoints for those of a real cluster."""
+        """Add endpoints that may belong to a real cluster, and that the test therefore must not reach."""
         self._forbidden.update(names)
 
     def redirect_to(self, node: str) -> None:
-        """Let the blocking clients that would be refused, and those of earlier tests, begin anew at the node."""
+        """Reset blocking clients and point them at the test's `node`.
+
+        This applies to clients with a forbidden endpoint, to those created at import time, and to those of earlier
+        tests.
+        """
         self.end_redirect()
         self._forbidden.discard(node)
         self._redirect = Redirect(node, self._shell_namespace)
@@ -104,7 +115,7 @@ class Isolation:
                 self._redirect.add(driver)
 
     def end_redirect(self) -> None:
-        """End what these clients hold at the node. They are refused again."""
+        """Close the redirected clients' sessions on the test's node, and restore their original endpoints."""
         if self._redirect is not None:
             self._redirect.end()
             self._redirect = None
@@ -115,14 +126,14 @@ class Isolation:
         is_for_node = self._redirect is not None and names == {self._redirect.node}
         if driver.is_of_module and not is_for_node:
             if is_of_variable and not names & self._forbidden:
-                driver.is_of_module = False  # the test has named a server of its own
+                driver.is_of_module = False  # the test has pointed it at its own server, so allow it
             else:
                 self._forbidden |= names
         if self._redirect is None:
             return
         if driver.is_of_module or names & self._forbidden:
             self._redirect.add(driver)
-        elif is_for_node and is_of_variable:  # without the variable, a fixture of a wider scope may have made it
+        elif is_for_node and is_of_variable:  # otherwise a longer-lived fixture may own it, so leave it
             _of_earlier_tests.add(driver)
             self._redirect.add_new(driver)
 
@@ -135,13 +146,15 @@ class Isolation:
         """Make each call that would reach a forbidden endpoint raise `ConnectionFailed`."""
 
         def check_opening(opening: connect) -> None:
-            # A simulated node may have the name of a real one.
+            # A client with a custom dialler talks to a simulated node. Exempt it from the check, because that node may
+            # have the same name as a forbidden real one.
             if getattr(opening._dial, "func", opening._dial) is not dial_websocket and opening._profile is None:
                 self._simulated.add(opening._core.rotation)
             self._check(opening._core.rotation, _OF_ASYNC)
 
         def check_async(driver: Driver) -> None:
-            # A blocking client's own thread goes on renewing its sessions, which later tests may need.
+            # Calls from a blocking client's own background thread are allowed. That thread must keep renewing the
+            # client's sessions, which later tests may need.
             if not isinstance(driver.loop.run(), Scheduler):
                 self._check(driver.core.rotation, _OF_ASYNC)
 
@@ -168,7 +181,8 @@ class Isolation:
         precede(Driver, "require_own_run", check_async)
         precede(BlockingDriver, "_usable_portal", lambda driver: self._check(driver.rotation, _OF_BLOCKING))
         precede(BlockingInformer, "resume", lambda informer: self._check(informer._driver.rotation, _OF_BLOCKING))
-        # These stay with the portal on which they were opened, also while their client is redirected.
+        # Sessions, locks and watches from before the test stay bound to the original cluster even while their client is
+        # redirected, so their calls need checks of their own.
         for name in ("run", "run_async", "begin"):
             precede(Portal, name, lambda portal: check_earlier(portal.driver))
         precede(BlockingLeaseHolder, "_holder_on", lambda one: check_earlier(one._inner and one._inner.driver))

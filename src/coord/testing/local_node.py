@@ -1,6 +1,6 @@
-"""A real node on this machine for tests that need one: with asyncio, with threads, or in another language.
+"""Runs a real node on this machine, for tests that use asyncio, threads, or another language.
 
-It is a process of its own, with free ports and a temporary directory. It ends when its standard input does, and so
+The node is a subprocess with free ports and a temporary directory. It exits when its standard input is closed, so it
 never outlives the tests.
 """
 
@@ -26,7 +26,7 @@ from coord.helpers.windows import refuse_windows
 _URL: Final = "http://127.0.0.1:0"
 _POLL_S: Final = 0.01
 START_WITHIN_S: Final = 120.0
-"""A node takes about a second. A busy machine may take much longer."""
+"""How long to wait for the node to start. It usually takes about a second, but much longer on a busy machine."""
 
 
 @contextmanager
@@ -36,7 +36,7 @@ def local_node() -> Iterator[str]:
     with TemporaryDirectory(prefix="coord-") as name:
         log = Path(name, "log")
         command = [sys.executable, "-m", __name__, str(Path(name, "data"))]
-        # Ctrl-C is for the tests alone: in its own process group, the node does not get it.
+        # Start the node in its own process group, so that Ctrl-C interrupts only the tests and not the node.
         with (
             log.open("wb") as output,
             subprocess.Popen(command, stdin=subprocess.PIPE, stderr=output, process_group=0) as process,
@@ -60,7 +60,7 @@ def _endpoint(process: subprocess.Popen[bytes], log: Path) -> str:
 
 
 def empty(endpoint: str) -> None:
-    """Delete all keys and leases, so that a test finds nothing of the one before."""
+    """Delete all keys and leases on the node, so that a test sees no leftovers from the previous test."""
     with connect_sync(endpoint, profile="", namespace="") as client:
         for lease in client.leases():
             with suppress(NotFound):

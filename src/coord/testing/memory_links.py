@@ -22,7 +22,8 @@ from coord.transport.timer import LinkTimer, current_link_timer, ticks
 from coord.transport.websocket.frames import close_reason
 
 WINDOW_BYTES: Final = 256 * 1024
-"""How much an end accepts without a reader, like a socket's buffers. The rest stays with the sender."""
+"""How many unread bytes one end of a link accepts, like a socket's receive buffer. Further messages stay queued at the
+sender."""
 
 
 class _Control(Enum):
@@ -57,13 +58,13 @@ class MemoryLink(Link):
         self.other: MemoryLink = self
         """The other end. The wire sets it."""
         self.own_key = b""
-        """What the other end sees as its `key`."""
+        """The certificate key that this end presents, which the other end reads from its `key` property."""
         self.delay_s = 0.0
         """How long sent messages take to arrive."""
         self.is_held = False
-        """If True, sent messages stay in the buffer."""
+        """If True, sent messages are not delivered but stay in this end's send buffer, as during a partition."""
         self.is_stopped = False
-        """The process is paused, and counts no ticks (S11)."""
+        """True while the process at this end is paused. That time does not count toward the ping timeout (S11)."""
         self._outbox: deque[tuple[float, bytes | LinkClosed | _Control]] = deque()
         self._outbox_bytes = 0
         self._inbox: list[bytes] = []
@@ -87,12 +88,12 @@ class MemoryLink(Link):
 
     @property
     def key(self) -> bytes:
-        """See `Link.key`."""
+        """The certificate key that the other end presents. See `Link.key`."""
         return self.other.own_key
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that the socket has not taken yet."""
+        """The size of the sent messages that have not been delivered to the other end yet."""
         return self._outbox_bytes
 
     def is_receiving(self) -> bool:
@@ -100,7 +101,7 @@ class MemoryLink(Link):
         return self.other.buffered_bytes > 0 and not self.other.is_held
 
     def peek(self, size_bytes: int) -> bytes:
-        """See `Link`."""
+        """Return the first `size_bytes` of the next message that is still on its way here. See `Link`."""
         return next((item[:size_bytes] for _, item in self.other._outbox if isinstance(item, bytes)), b"")
 
     def send(self, message: bytes) -> None:
@@ -109,12 +110,12 @@ class MemoryLink(Link):
             self._post(message, len(message))
 
     def pong(self) -> None:
-        """See `Link`."""
+        """Send an unsolicited pong, to show the other end that this end is alive. See `Link`."""
         if self.closed is None:
             self._post(_Control.PONG, 0)
 
     def measure_round_trips(self, observe: Callable[[float], None]) -> None:
-        """See `Link`."""
+        """Send timed pings from now on, and call `observe` with each round-trip time. See `Link`."""
         self._observe_round_trip = observe
         self._send_timed_ping()
 
@@ -132,7 +133,7 @@ class MemoryLink(Link):
         self.transmit()
 
     def transmit(self) -> None:
-        """Deliver what can arrive now. A task delivers delayed messages later."""
+        """Deliver the queued messages that are due now. A background task delivers delayed messages later."""
         while self._can_transmit():
             _, item = self._outbox.popleft()
             if isinstance(item, bytes):
@@ -186,7 +187,10 @@ class MemoryLink(Link):
             self._timed_ping_at = None
 
     def on_tick(self, tick: int) -> None:
-        """Ping the other end, or give it up, if it was silent for too long. The timer calls this."""
+        """Ping the other end if it has been silent, and close the link if the silence lasts.
+
+        The link timer calls this.
+        """
         assert self._timer is not None
         assert self._ping_timeouts is not None
         if self.closed is not None:
@@ -211,7 +215,7 @@ class MemoryLink(Link):
             self._reader = None
 
     async def recv_many(self) -> list[bytes]:
-        """Return all messages that one read completed. Raises `LinkClosed`."""
+        """Wait for a message, and return all messages that have arrived. Raises `LinkClosed`."""
         await self._loop.checkpoint_if_cancelled()
         while self._due_pongs:
             self._post(self._due_pongs.popitem()[0], 0)
@@ -283,7 +287,7 @@ class MemoryLink(Link):
         self._post(LinkClosed(CLOSE_ABNORMAL, "end of stream", LinkEnd.BROKEN), 0)
 
     async def aclose(self, code: int = CLOSE_NORMAL, reason: str = "") -> None:
-        """Close the link, and wait briefly until the sent data is gone."""
+        """Close the link and yield to the event loop once. Data that was already sent is still delivered."""
         self.close(code, reason)
         await self._loop.checkpoint()
 

@@ -22,7 +22,7 @@ from coord.testing.sim.node import client_url
 from coord.transport.link import CLIENT_PING_TIMEOUTS, Link, LinkFailed
 
 OUTSIDE: Final = "test"
-"""The name in the network for clients that belong to no program."""
+"""The name under which the simulated network knows clients that were opened outside of any launched program."""
 
 
 @define(eq=False)
@@ -31,7 +31,8 @@ class Program:
 
     name: str
     process: str
-    """The name with the number of the run. A killed run stays frozen while the next one starts."""
+    """A unique name for this run, such as `worker#2`. It is needed because the tasks of a killed run stay frozen while
+    the next run of the same program executes."""
     is_paused: bool = False
     is_killed: bool = False
     ended: trio.Event = field(factory=trio.Event)
@@ -52,7 +53,7 @@ class Programs:
         return name in self.by_name
 
     def make(self, name: str) -> Program:
-        """Make a run of the program `name`. The last run must have ended."""
+        """Register a new run of the program `name`. Raises `ValueError` if its previous run has not ended."""
         before = self.by_name.get(name)
         if before is not None and not before.ended.is_set():
             raise ValueError(f"{name} is running")
@@ -61,7 +62,7 @@ class Programs:
         return program
 
     async def run(self, program: Program, main: Callable[[], Awaitable[object]]) -> None:
-        """Run a program to its end. Its exceptions come out, unless it was killed."""
+        """Run a program to its end. Its exceptions propagate, unless the program was killed."""
         process.set(program.process)
         try:
             await main()
@@ -97,7 +98,7 @@ class Programs:
             program.ended.set()
 
     def client(self, endpoints: Sequence[str], name: str, **options: Any) -> connect:
-        """Return a client for the program that calls this, or outside of programs one called `name`."""
+        """Return a client on the simulated network. Its links belong to the calling program, or else to `name`."""
         program = process.get().partition("#")[0] or name or OUTSIDE
         endpoint = self.network.endpoint(program, SUBPROTOCOL, CLIENT_PING_TIMEOUTS)
 

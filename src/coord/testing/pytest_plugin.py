@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from coord.testing.isolation import Isolation
 
 LASTS_S_MAX: Final = 600.0
-"""In virtual time. A cluster is never idle, so a test that hangs would never end."""
+"""The default timeout of a test, in virtual time. A cluster's timers never stop, so a test that hangs would otherwise
+run forever."""
 _OF_OTHER_CLUSTERS: Final = ("ENDPOINTS", "PROFILE", "NAMESPACE", "USER", "PASSWORD", "CACERT", "CERT", "KEY")
 
 
@@ -39,7 +40,7 @@ def _variables() -> dict[str, str]:
 
 
 class _DevelopersCluster:
-    """What leads to a cluster that is not the tests' own."""
+    """Tracks the variables and clients that point at the developer's real cluster, and hides them during tests."""
 
     def __init__(self) -> None:
         self.inherited = _variables()
@@ -53,7 +54,10 @@ class _DevelopersCluster:
         self._watching: pytest.MonkeyPatch | None = None
 
     def watch_imports(self) -> None:
-        """Note the clusters that modules name from now on, also in tests without coord's fixtures."""
+        """From now on, record the endpoints that modules put into the environment while they are imported.
+
+        This also covers imports during tests that do not use coord's fixtures.
+        """
         from coord.testing.isolation import watch_imports
 
         if self._watching is None:
@@ -71,13 +75,13 @@ class _DevelopersCluster:
             self._isolation.forbid(endpoints)
 
     def hide(self) -> Isolation:
-        """Hide it until `show`."""
+        """Hide the developer's cluster until `show` is called: unset its variables, and block its endpoints."""
         from coord.testing.isolation import Isolation, endpoints_named_by
 
         self.watch_imports()
         if self._isolation is None:
             for name, value in self.inherited.items():
-                if os.environ.get(name) == value:  # what the tests have set stays
+                if os.environ.get(name) == value:  # keep a variable that the tests have changed
                     self._patch.delenv(name)
             named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports) | self._of_late_imports
             namespace = self.inherited.get("COORD_NAMESPACE", "").strip()
@@ -85,7 +89,7 @@ class _DevelopersCluster:
         return self._isolation
 
     def end_redirect(self) -> None:
-        """End what the clients of modules hold at the node."""
+        """Close the sessions that redirected clients hold on the test's node, and restore their original endpoints."""
         if self._isolation is not None:
             self._isolation.end_redirect()
 
@@ -120,7 +124,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def coord_seed(request: pytest.FixtureRequest) -> int:
-    """The seed that decides everything in a test. Parametrize it to run a test with several."""
+    """The seed that determines all randomness in a simulated cluster.
+
+    Parametrize it to run a test with several seeds.
+    """
     chosen: int | None = request.config.getoption("--coord-seed")
     return _settings(request.node).get("seed", 0) if chosen is None else chosen
 
@@ -145,7 +152,7 @@ def coord_node(request: pytest.FixtureRequest) -> Iterator[str]:
     with local_node() as developer.node:
         developer.hide().redirect_to(developer.node)
         yield developer.node
-        developer.end_redirect()  # without the node, the clients would wait for the end of their sessions
+        developer.end_redirect()  # before the node stops, or clients would wait for their sessions to expire
 
 
 @pytest.fixture
@@ -155,7 +162,8 @@ def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch
 
     if "coord_cluster" in request.fixturenames:
         pytest.fail("use coord_cluster or coord_endpoints: simulated time does not wait for a real node", pytrace=False)
-    # The test may have asked by `getfixturevalue`. And a fixture may have opened a session, which would now be lost.
+    # Redirect the clients again here, for two reasons. The test may have requested this fixture by `getfixturevalue`,
+    # which the hooks do not see. And an earlier fixture may have opened a session, whose lease is about to be revoked.
     request.config.stash[_DEVELOPER].hide().redirect_to(coord_node)
     empty(coord_node)
     monkeypatch.setenv("COORD_ENDPOINTS", coord_node)
@@ -163,7 +171,7 @@ def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Note what the imports have left: clients, and variables such as those of a `.env` file."""
+    """Record the clients and the variables, as from a `.env` file, that importing the test modules has created."""
     developer = session.config.stash[_DEVELOPER]
     developer.after_imports = _variables()
     if any({"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())) for item in session.items):
@@ -176,7 +184,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Hide the developer's cluster from a test with a node or a cluster, and from its fixtures of every scope."""
+    """Hide the developer's cluster during a test that uses `coord_node` or `coord_cluster`, and during its fixtures."""
     developer = item.config.stash[_DEVELOPER]
     fixtures = getattr(item, "fixturenames", ())
     try:
@@ -189,12 +197,13 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         developer.show()
 
 
-# Other plugins run async tests and fixtures too, and in some modes all of them. The hooks below come before theirs.
+# Other plugins also run async tests and fixtures, and in their auto modes they claim all of them. The following hooks
+# use `tryfirst` to run before the hooks of those plugins.
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Run a test of anyio's on Trio only, and not on each event loop."""
+    """Run an anyio test that uses `coord_cluster` on Trio only, instead of once for each anyio backend."""
     if {"coord_cluster", "anyio_backend"} <= set(metafunc.fixturenames):
         test = metafunc.definition
         if not any("anyio_backend" in marker.args[0] for marker in test.iter_markers("parametrize")):
@@ -238,7 +247,7 @@ def _run(item: Any, test: Any) -> None:
         pytest.fail(f"{item.name} uses coord_cluster, so it must be an `async def`", pytrace=False)
     from coord.testing.async_fixtures import run_test
 
-    item.obj = test  # another plugin may have wrapped it, and pytest cuts tracebacks by it
+    item.obj = test  # undo other plugins' wrappers, because pytest trims tracebacks to this function
     seed = item.funcargs["coord_seed"]
     item.add_report_section("call", "coord", f"replay with --coord-seed={seed} {item.nodeid}")
     run_test(test, item._fixtureinfo.argnames, item.funcargs, seed, _settings(item).get("lasts_s", LASTS_S_MAX))

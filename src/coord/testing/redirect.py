@@ -1,7 +1,8 @@
-"""Lets blocking clients talk to the node of the fixtures for one test, and then puts them back as they were.
+"""Points existing blocking clients at the fixtures' node for one test, and restores them afterwards.
 
-All that a blocking client holds in a cluster lives on its `Portal`. So the client gets a new portal for the test, while
-the one from before goes on renewing its sessions, which a later test without the fixtures may need.
+A blocking client's connections, sessions and watches all live on its `Portal`, the bridge to its background thread. So
+the client gets a new portal for the test. The original portal keeps renewing its sessions, which a later test without
+the fixtures may need.
 """
 
 from __future__ import annotations
@@ -28,12 +29,18 @@ _POLL_S: Final = 0.001
 
 
 def existing(kind: type[Kind]) -> list[Kind]:
-    """Return this process's objects of a kind that registers for forks. `gc.get_objects` is too slow for each test."""
+    """Return all live instances of `kind`, which must be a class that registers its instances for fork handling.
+
+    That registry is used because `gc.get_objects` is too slow to call for each test.
+    """
     return [one for one in forks.registered() if isinstance(one, kind)]
 
 
 class Redirect:
-    """The clients that talk to `node` until `end`. `shell_namespace` is the developer's `COORD_NAMESPACE`."""
+    """Points blocking clients at the test's `node` until `end` is called.
+
+    `shell_namespace` is the developer's `COORD_NAMESPACE`, which redirected clients stop using.
+    """
 
     def __init__(self, node: str, shell_namespace: str) -> None:
         self.node = node
@@ -41,7 +48,7 @@ class Redirect:
         self._before: WeakKeyDictionary[BlockingDriver, Mapping[str, Any]] = WeakKeyDictionary()
 
     def add(self, driver: BlockingDriver) -> None:
-        """Let a client begin anew, at the node."""
+        """Save a client's state, and reset the client so that its next call connects to the test's node."""
         self._before[driver] = {name: getattr(driver, name) for name in _REPLACED}
         with _changing(driver):
             if [str(endpoint) for endpoint in driver.rotation.endpoints] != [self.node]:
@@ -51,11 +58,15 @@ class Redirect:
             driver._portal = None
 
     def add_new(self, driver: BlockingDriver) -> None:
-        """Have `end` release what a client holds that the test has made for the node. If it is closed, it stays so."""
+        """Track a client that the test itself created for the node, so that `end` closes its sessions too.
+
+        No state is restored for such a client, so it stays closed if the test closes it.
+        """
         self._before[driver] = {}
 
     def _forget_cluster(self, driver: BlockingDriver) -> None:
-        # The test's other clients see neither the profile's namespace nor the shell's, and must meet the same locks.
+        # Drop a namespace that came from the developer's profile or shell. The test's other clients do not use that
+        # namespace, and all clients must compete for the same locks.
         is_of_profile = driver.profile is not None and driver.profile.given.namespace is None
         if is_of_profile or driver.namespace == self._shell_namespace:
             driver.namespace = ""
@@ -65,7 +76,7 @@ class Redirect:
         driver.profile = None
 
     def end(self) -> None:
-        """End the clients' sessions at the node, and give each client back its cluster."""
+        """Close the clients' sessions on the test's node, and point each client back at its original cluster."""
         while self._before:
             driver, before = self._before.popitem()
             with _changing(driver):
@@ -79,23 +90,29 @@ class Redirect:
 
 @contextmanager
 def _changing(driver: BlockingDriver) -> Iterator[None]:
-    """Let a client's views and queues forget the cluster that the client leaves in the block."""
+    """Wrap code that switches a client to another cluster.
+
+    The client's cached views are paused before the block, and the state of its queues is reset after it.
+    """
     pause_views(driver)
     yield
-    # Each queue object refers to this state, so it cannot be replaced.
+    # Reinitialize the state in place instead of replacing it, because each existing queue object holds a reference to
+    # it.
     state = state_of(driver, driver.clock, driver.rotation.random, "")
     QueueState.__init__(state, state.clock, state.random, state.unix_time, driver.credentials.user)
 
 
 def pause_views(driver: BlockingDriver) -> None:
-    """End the threads of a client's settings and lists of services. As after a fork, their next use reads again.
+    """Stop the threads that keep a client's cached settings and service lists up to date.
 
-    A thread that went on would be refused, end for good with the test's portal, or go on to the real cluster.
+    As after a fork, each view reloads on its next use. A thread that kept running would be refused by the test's
+    isolation, die for good when the test's portal closes, or reconnect to the real cluster.
     """
     for informer in existing(BlockingInformer):
         if informer._driver is driver and not informer._is_stopped:
             informer._is_stopped = True
-            # `_is_running` would miss a thread that is just starting.
+            # Wait for pending thread starts, and then search the live threads, because the informer's `_is_running`
+            # would miss a thread that is just starting.
             threads.await_starts()
             while any(getattr(one, "_target", None) == informer._run for one in threading.enumerate()):
                 if (inner := informer.cache._inner) is not None:

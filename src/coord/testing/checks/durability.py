@@ -1,11 +1,12 @@
-"""Checks that what members say of their logs would survive a power failure.
+"""Checks that every vote, acknowledgement and commit would survive a power failure.
 
-Law 2, I7: if an acknowledgement leaves before its sync, a crash can take back what others already count on. Without
-this check, only a crash in that very moment would show the bug. At each acknowledgement, vote and commit, it reads what
-the disks would hold after the worst power failure of all members at once. It asks no node what it believes.
+If a member sends an acknowledgement before its sync, a crash can lose data that others already rely on (law 2, I7).
+Without this check, only a crash at exactly that moment would reveal the bug. So at each acknowledgement, vote and
+commit, the checker reads what the disks would hold after the worst power failure of all members at once. It does not
+trust any node's in-memory state.
 
-    a vote, an acknowledgement of entries:   the member's own disk must have it
-    a commit, and so each answer to a write: the disks of a quorum must have the entry
+- A vote, or an acknowledgement of entries, must be on the member's own disk.
+- A committed entry, and so each write that is answered, must be on the disks of a quorum.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _WAL: Final = Path("/data/wal")
 
 
 class NotDurable(AssertionError):
-    """A member said what its disk, or the disks of a quorum, would not confirm after a power failure."""
+    """A member voted, acknowledged or committed something that a power failure could still erase from the disks."""
 
 
 @define(eq=False)
@@ -47,7 +48,7 @@ class DurableLog:
     _segment: int = 0
     _batch: int = 0
     _parsed: bytes = b""
-    """The part of the last segment that was read. It is not parsed again while it stays the same."""
+    """The prefix of the newest WAL segment that has been parsed already. It is skipped next time if it is unchanged."""
 
     def catch_up(self) -> None:
         """Read what has become durable since the last call."""
@@ -59,8 +60,8 @@ class DurableLog:
                 self._segment = number
                 self.hard_state = header.hard_state
                 if header.previous_batch != self._batch:
-                    # The segments in between were released before they were read here: the store has their entries
-                    # (S4).
+                    # Some WAL segments were deleted before this checker read them. A segment is deleted only after the
+                    # store has its entries (S4), so count those as durable.
                     self._start_at(header.last_index)
                     self._batch = header.previous_batch
             end = len(self._parsed) if self._parsed and data.startswith(self._parsed) else WAL_BLOCK_BYTES
@@ -72,7 +73,7 @@ class DurableLog:
             self._parsed = data[:end]
 
     def holds(self, index: int, term: int) -> bool:
-        """Return whether it has this entry."""
+        """Return whether the entry with this index and term is durable on this disk."""
         return index <= self._start_index or self._terms.get(index) == term
 
     def _add_batch(self, batch: Batch) -> None:
@@ -100,11 +101,11 @@ class Machine(Protocol):
 
     @property
     def disk(self) -> SimDisk:
-        """Its present disk."""
+        """The machine's current disk."""
 
     @property
     def disks_before_rollback(self) -> Sequence[SimDisk]:
-        """Its disks as they were before each rollback."""
+        """The disks that the machine had just before each simulated rollback to an older copy."""
 
     @property
     def member_id(self) -> int:
@@ -113,7 +114,7 @@ class Machine(Protocol):
 
 @define(eq=False)
 class DurabilityChecker:
-    """Checks what members say, and raises at the first violation; see the module's docstring."""
+    """Checks that members' votes, acknowledgements and commits are on disk, and raises at the first one that is not."""
 
     checked: int = 0
     """The number of acknowledgements, votes and commits that were checked."""
@@ -126,7 +127,7 @@ class DurabilityChecker:
         try:
             messages = decode_frame(frame)
         except DecodeError:
-            # This is a hello, or a chunk of a snapshot.
+            # Frames that do not decode as Raft messages are hellos or snapshot chunks, and need no check.
             return
         for message in messages:
             if isinstance(message, AppendReply) and not message.is_rejected:
@@ -144,10 +145,11 @@ class DurabilityChecker:
                     )
 
     def committed(self, machines: Iterable[Machine], configuration: Configuration, index: int, term: int) -> None:
-        """Check an entry when the first member learns that it is committed. Raises `NotDurable`."""
-        # A wiped disk cannot be checked, and no promise covers it. But its member may have been counted.
+        """Check that a newly committed entry is durable on a quorum of disks. Raises `NotDurable`."""
+        # Assume that members whose disk is wiped or gone had the entry. Their disks cannot be checked, and durability
+        # is not promised for them, but they may have been part of the quorum.
         gone = configuration.members - {machine.member_id for machine in machines if not machine.is_wiped}
-        # A rolled-back disk counts with what it had before.
+        # A member whose disk was rolled back also counts if its disk had the entry before the rollback.
         holders = {
             machine.member_id
             for machine in machines

@@ -1,7 +1,8 @@
 """What clients saw of a cluster: each call with its times and outcome, and each watch with all that it received.
 
-A history knows nothing of nodes. It is recorded in a simulation or from real processes, and the checkers verify it. All
-times are from one clock. `order` counts calls and returns, and shows which came first if the times are equal.
+A history holds no internal state of nodes. It is recorded in a simulation or from real processes, and the checkers
+verify it. All times come from one clock. The `*_order` fields number all calls and returns consecutively, which shows
+what came first when the times are equal.
 """
 
 from __future__ import annotations
@@ -18,23 +19,23 @@ class Kind(Enum):
     """The kind of an operation, which says what `Operation.request` holds."""
 
     WRITE = "write"
-    """`[number, op, guard, arguments]`."""
+    """A write. Its `request` is `[sequence number, op code, fence, arguments]`."""
     READ = "read"
-    """The arguments of a linearizable range."""
+    """A linearizable read. Its `request` holds the arguments of the range."""
     LOCAL_READ = "local read"
-    """The arguments of a serializable range."""
+    """A serializable read. Its `request` holds the arguments of the range."""
     RENEWAL = "renewal"
-    """A list of lease ids."""
+    """A lease keep-alive. Its `request` is a list of lease ids."""
 
 
 class Outcome(Enum):
     """What the client knows of an operation."""
 
     UNKNOWN = "unknown"
-    """There was no clear answer. It may have happened, or may still."""
+    """The client got no definite answer. The operation may have taken effect, or may still take effect later."""
     DONE = "done"
     REFUSED = "refused"
-    """An error said that nothing was done."""
+    """The client got an error which guarantees that the operation had no effect."""
 
 
 @define(eq=False)
@@ -45,14 +46,14 @@ class Operation:
     kind: Kind
     request: list[Any]
     session: int
-    """The id of the registered client that sent a write, else 0."""
+    """For a write, the id under which its client registered with the cluster for deduplication. Otherwise 0."""
     called_at: float
     called_order: int
     outcome: Outcome = Outcome.UNKNOWN
     revision: int = 0
     result: Any = None
     error: tuple[str, str] = ("", "")
-    """Code and text."""
+    """The gRPC code and the message of the error, or empty strings if there was no error."""
     returned_at: float = float("inf")
     returned_order: float = float("inf")
 
@@ -62,7 +63,7 @@ class Operation:
         return self.outcome is Outcome.DONE
 
     def precedes(self, other: Operation) -> bool:
-        """Return whether this one was answered before the other was called."""
+        """Return whether this operation returned before `other` was called."""
         return self.returned_order < other.called_order
 
     def __str__(self) -> str:
@@ -85,7 +86,7 @@ class WatchEvents:
 
 @define
 class WatchProgress:
-    """A message that everything up to `revision` was sent."""
+    """A progress notification, which says that all events up to `revision` were sent."""
 
     revision: int
 
@@ -112,19 +113,19 @@ class WatchRecord:
     no_delete: bool = False
     prev_kv: bool = False
     start: int = 0
-    """The start revision in the node's answer; 0 without an answer."""
+    """The start revision that the node confirmed when it created the watch, or 0 if no confirmation arrived."""
     created_order: float = float("inf")
     created_at: float = float("inf")
     received: list[WatchEvents | WatchProgress | WatchEnd] = field(factory=list)
 
     @property
     def has_ended(self) -> bool:
-        """True if the node ended it."""
+        """True if the node has cancelled this watch."""
         return any(isinstance(item, WatchEnd) for item in self.received)
 
     @property
     def next_revision(self) -> int:
-        """The revision at which a client resumes: after the last whole one (S30)."""
+        """The revision from which a client would resume this watch: the one after the last fully received one (S30)."""
         following = self.start or self.requested_start
         for item in self.received:
             if (isinstance(item, WatchEvents) and not item.is_fragment) or isinstance(item, WatchProgress):
@@ -141,13 +142,13 @@ class History:
     _order: int = 0
 
     def call(self, client: str, kind: Kind, request: list[Any], now: float, session: int = 0) -> Operation:
-        """Note a call, before it is sent."""
+        """Record a new operation, just before its request is sent."""
         operation = Operation(client, kind, request, session, now, self.tick())
         self.operations.append(operation)
         return operation
 
     def done(self, operation: Operation, revision: int, result: Any, now: float) -> None:
-        """Note an answer."""
+        """Record that an operation succeeded, with its revision and result."""
         operation.outcome = Outcome.DONE
         operation.revision = revision
         operation.result = result
@@ -155,7 +156,7 @@ class History:
         operation.returned_order = self.tick()
 
     def failed(self, operation: Operation, error: ApiError, now: float) -> None:
-        """Note an error. If it leaves the outcome open, the operation stays open too."""
+        """Record an operation's error. After `OutcomeUnknown` it stays pending, because it may still take effect."""
         operation.error = (str(error.code), error.text)
         if not isinstance(error, OutcomeUnknown):
             operation.outcome = Outcome.REFUSED
@@ -163,12 +164,12 @@ class History:
             operation.returned_order = self.tick()
 
     def watch(self, record: WatchRecord) -> WatchRecord:
-        """Note a watch, before it is requested."""
+        """Record a new watch, just before it is requested from the node."""
         self.watches.append(record)
         return record
 
     def tick(self) -> int:
-        """Return the next place in the order of calls and returns."""
+        """Advance the logical clock that orders all calls and returns, and return its new value."""
         self._order += 1
         return self._order
 

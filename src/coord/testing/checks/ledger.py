@@ -17,11 +17,11 @@ class Ledger:
 
     entries: dict[int, tuple[int, bytes]] = field(factory=dict)
     committed_at: dict[int, float] = field(factory=dict)
-    """When the first member learned of each commit."""
+    """For each log index, the time at which the first member learned that the entry was committed."""
     knows: dict[int, int] = field(factory=dict)
-    """For each entry, the cluster version of the oldest release that has applied it."""
+    """For each log index, the newest cluster version that every release which has applied the entry supports."""
     first_index: int = 1
-    """It is higher in a restored cluster."""
+    """The index of the cluster's first log entry. It is above 1 in a cluster that was restored from a backup."""
 
     def commit(self, member: str, index: int, term: int, data: bytes, now: float, knows: int = NEWEST) -> None:
         """Note that a member committed an entry. Raises `LogDivergence`."""

@@ -1,11 +1,11 @@
-"""A store in memory. A power failure can undo the last commits that no explicit sync has covered (S4).
+"""An in-memory replacement for LMDB. A power failure can undo the commits since the last explicit sync (S4).
 
-`SimBackend` is the medium. Like a disk, it outlives the `Store` objects that are opened on it. The store is the real
-one, with its overlay and its jobs; only the engine is simulated. A crash undoes a random number of unsynced commits.
-LMDB would undo one at most, so the simulation is harsher.
+`SimBackend` is the storage medium. Like a disk, it outlives the `Store` objects that are opened on it. The `Store` is
+the real one, with its overlay and its jobs, and only its engine is simulated. A crash undoes a random number of
+unsynced commits. LMDB would undo one at most, so the simulation is harsher.
 
-The removals of a compaction take several flushes, whose boundaries depend on time. So after a crash, or in a snapshot,
-any number of the last removals may still be missing.
+A real compaction removes records over several flushes, whose boundaries depend on timing. To model that, a crash or a
+snapshot may undo any number of the most recent removals.
 """
 
 from __future__ import annotations
@@ -41,9 +41,11 @@ class SimState:
     rows: dict[Table, dict[bytes, bytes]] = field(factory=lambda: {table: {} for table in Table})
     applied: tuple[int, int] = (0, 0)
     removed: tuple[tuple[int, bytes], ...] = ()
-    """The records that were removed last, in the order of the compaction."""
+    """The records that the latest compaction step removed, in order. They are kept so that a simulated crash can put
+    some of them back."""
     spilled: int = 0
-    """The key of the first record of a half-written entry, or 0."""
+    """If a large log entry is being flushed in several commits and is not complete yet, the key of its first record.
+    Otherwise 0."""
 
     def copy(self) -> SimState:
         """Return a copy that is independent of this state."""
@@ -51,7 +53,7 @@ class SimState:
         return SimState(dict(self.records), list(self.keys), rows, self.applied, self.removed, self.spilled)
 
     def write(self, segment: Segment) -> Undo:
-        """Apply a segment, and return how to undo it."""
+        """Write a batch of changes into this state, and return the information needed to undo it."""
         undo = Undo(self.applied, self.removed, self.spilled)
         self.spilled = (self.spilled or next(iter(segment.records))) if segment.is_spill else 0
         for key, record in segment.records.items():
@@ -75,7 +77,7 @@ class SimState:
         return undo
 
     def set_record(self, key: int, record: bytes | None) -> None:
-        """Set or remove a record at any position."""
+        """Insert or remove a record anywhere in the key order, not only at the end. None removes it."""
         if record is None:
             del self.records[key]
             del self.keys[bisect_left(self.keys, key)]
@@ -127,7 +129,7 @@ class Undo:
 
 @define
 class SimView:
-    """A state at one moment."""
+    """A read-only copy of the simulated store at one moment, from which a snapshot is written."""
 
     _state: SimState
 
@@ -150,7 +152,7 @@ class SimView:
 
 @define
 class SimStage:
-    """A state that is still being built."""
+    """A new store state that is being filled from a snapshot, and will replace the current state."""
 
     _medium: SimBackend
     _state: SimState = field(factory=SimState)
@@ -169,17 +171,17 @@ class SimStage:
         self._medium.staged = self._state
 
     def close(self) -> None:
-        """There is nothing to do in a simulation."""
+        """Do nothing, because a staged state in memory has no resources to release."""
 
 
 @define
 class SimEngine:
-    """An `Engine` over a `SimBackend`. After a crash it is dead."""
+    """A store `Engine` on top of a `SimBackend`. After a crash or `close`, using it raises `DiskError`."""
 
     _medium: SimBackend
     _generation: int
     may_be_sparse: bool = False
-    """Dicts have no gaps."""
+    """Always False, because the simulated store is made of dicts, and has no partly empty pages to repack."""
 
     def _live(self) -> SimState:
         if self._generation != self._medium.generation:
@@ -265,7 +267,7 @@ class SimEngine:
         yield self.switch
 
     def end_views(self) -> None:
-        """A view is a copy here, and holds nothing."""
+        """Do nothing, because a simulated view is a copy and holds no resources of the store."""
 
     def close(self) -> None:
         self._medium.generation += 1
@@ -273,9 +275,10 @@ class SimEngine:
 
 @define
 class SimBackend:
-    """The medium of simulated stores. `capacity_bytes` is its size, of which `reserve_bytes` are kept free.
+    """The simulated storage that outlives a node's process, and on which stores are opened.
 
-    With `stops_within_compactions`, a crash or a snapshot can come between any two flushes of a compaction.
+    `capacity_bytes` is its size, of which `reserve_bytes` are kept free. With `stops_within_compactions`, a crash or a
+    snapshot can come between any two flushes of a compaction.
     """
 
     disk: Disk
@@ -297,7 +300,10 @@ class SimBackend:
         self._random = random.Random(self.seed)
 
     def open(self, marker: tuple[int, int] | None = None) -> Store:
-        """Open the store; `marker` is as for `open_store`. A store that was opened before is dead."""
+        """Open a `Store` on this storage, which makes any store opened earlier unusable.
+
+        As in `open_store`, `marker` is the index and term of the last snapshot that the log records as installed.
+        """
         self.generation += 1
         is_newer = marker is not None and marker[0] > self.state.applied[0]
         if is_newer and self.staged is not None and self.staged.applied == marker:
@@ -316,9 +322,9 @@ class SimBackend:
         return Store(engine, self.disk, self.directory, reserve)
 
     def crash(self, undone: int | None = None) -> int:
-        """Lose power, and return how many commits were undone.
+        """Simulate a power failure, and return how many commits it undid.
 
-        These are the last `undone` ones without a sync; None means a random number.
+        It undoes the last `undone` unsynced commits, or a random number of them if `undone` is None.
         """
         self.generation += 1
         count = self._random.randint(0, len(self.unsynced)) if undone is None else undone
@@ -330,21 +336,21 @@ class SimBackend:
         return count
 
     def stop_within_compaction(self, state: SimState, cause: str) -> None:
-        """Undo a random number of the last removals in a state."""
+        """Put back a random number of the last removed records, as if `cause` had interrupted the compaction."""
         if self.stops_within_compactions and state.removed:
             count = self._random.randint(0, len(state.removed))
             state.undo_removals(count)
             self.stopped[cause] += count > 0
 
     def switch(self) -> None:
-        """Replace the state by the staged one, for good."""
+        """Durably replace the current state by the one that was staged from a snapshot."""
         if self.staged is None:
             raise DiskError("nothing is staged")
         self.state, self.staged = self.staged, None
         self.unsynced.clear()
 
     def image(self, disk: Disk) -> SimBackend:
-        """Return a copy of this medium as it is at this moment, on a copy of its disk."""
+        """Return a copy of this storage as it is now. `disk` is the copy of its disk, which the caller has made."""
         medium = SimBackend(
             disk,
             self.directory,

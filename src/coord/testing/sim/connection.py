@@ -1,6 +1,7 @@
-"""A client's connection to a simulated process: requests in, answers and notifications out, with a delay each way.
+"""A client's connection to a simulated node, with a random delay on each request and each response.
 
-It calls the node's port like `coord.server`, and ends with its process. The outcome of open calls is then unknown.
+It calls the node's `NodePort` directly, as `coord.server` does. The connection ends when the node's process does, and
+the outcome of pending calls is then unknown.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ DELAY_S_MAX = 0.002
 
 
 class ConnectionLost(CoordError):
-    """The process has ended, or there is none."""
+    """The simulated node's process ended during the call, or was not running."""
 
 
 class Process(Protocol):
@@ -39,7 +40,7 @@ class Process(Protocol):
 
     @property
     def node(self) -> Node | None:
-        """The node while it serves."""
+        """The running node, or None while the process is down or still starting."""
 
 
 @define(eq=False)
@@ -50,7 +51,7 @@ class Connection:
     randomness: random.Random
     watches: dict[int, WatchRecord] = field(factory=dict)
     is_slow_reader: bool = False
-    """If True, its watches are fed from history."""
+    """If True, the node treats this client as too slow, so its watches become unsynced and catch up from history."""
     is_lost: bool = False
     login: Login = ANONYMOUS
     _answers: dict[int, list[Any] | None] = field(factory=dict)
@@ -58,7 +59,7 @@ class Connection:
     _on_answer: dict[int, Callable[[list[Any]], None]] = field(factory=dict)
     _last_id: int = 0
     _held: list[Callable[[], None]] = field(factory=list)
-    """What the node sent while the member was silenced."""
+    """The deliveries of replies and notifications that are held back while the member is cut off from its clients."""
 
     def __attrs_post_init__(self) -> None:
         self.process.connections[self] = None
@@ -80,7 +81,10 @@ class Connection:
         timeout_s: float,
         on_answer: Callable[[list[Any]], None] | None = None,
     ) -> tuple[int, Any]:
-        """Send any other request, like `write`. `on_answer` gets the answer in order with the notifications."""
+        """Send a request that is not a write, and return its revision and result. Raises what `write` raises.
+
+        `on_answer` is called as soon as the reply arrives, so it sees the reply in order with the watch notifications.
+        """
         timeout_ms = max(1, int(timeout_s * 1000))
 
         def send(node: NodePort, request_id: int) -> None:
@@ -106,7 +110,8 @@ class Connection:
         try:
             _, made = await self.request(Method.WATCH_CREATE, [*arguments, record.prev_kv], 5.0)
         except BaseException:
-            # It is not known whether the watch was created. Without a start revision, its events cannot be checked.
+            # The call failed, so it is unknown whether the watch was created. Its events cannot be checked without a
+            # start revision, so collect them in a throwaway record.
             self.watches[watch_id] = WatchRecord(record.client, b"", b"", 0, 0)
             record.received = []
             raise
@@ -115,7 +120,7 @@ class Connection:
         record.created_at = trio.current_time()
 
     async def progress(self) -> None:
-        """Ask how far all watches of this connection have come, and note the answer for each."""
+        """Request a progress notification, and record its revision for every active watch of this connection."""
 
         def note(answer: list[Any]) -> None:
             if len(answer) == 3:
@@ -148,12 +153,12 @@ class Connection:
             event.set()
 
     def deliver_held(self) -> None:
-        """Deliver what the node sent while the member was silenced."""
+        """Deliver the replies and notifications that were held back while the member was cut off from its clients."""
         held, self._held = self._held, []
         for deliver in held:
             deliver()
 
-    # -- what the node calls
+    # -- The `Sink` methods, which the node calls.
 
     def reply(self, reply: bytes) -> None:
         if self.process.is_silenced:
@@ -189,7 +194,7 @@ class Connection:
                 self.watches[watch_id].received.append(item)
 
     def flush(self) -> None:
-        """There is nothing to do in a simulation."""
+        """Do nothing, because this simulated connection delivers each message at once and buffers no output."""
 
     def is_slow(self) -> bool:
         return self.is_slow_reader

@@ -1,10 +1,10 @@
-"""A disk in memory that forgets what was not synced, in the worst ways that a real disk allows.
+"""An in-memory disk that loses unsynced data in the worst ways that a real disk allows.
 
-Fault model: a file has one image that its readers see, and one that is durable. For each block of 512 bytes, the disk
-keeps all versions written since the last sync. A power failure leaves any one of them, or the durable one. It leaves
-any size that the file has had since then. Of the names made, changed or removed since the last directory sync, it
-leaves any subset. So writes can be torn, lost and reordered, and names and data are independent. But a block is never
-half written, and `write_synced` makes durable what it wrote.
+Each file has two images: the one that readers see, and the durable one. For each block of 512 bytes, the disk keeps all
+versions written since the last sync. After a power failure, each block has any one of those versions or the durable
+one, and the file has any size that it has had since that sync. Any subset of the creations, renames and removals since
+the last directory sync survives. So writes can be torn, lost and reordered, and file names and data are independent.
+But a block is never half written, and `write_synced` makes durable what it wrote.
 
 A failed sync makes some of its blocks durable, and forgets that the others are dirty. Depending on the kernel, readers
 then still see the new bytes, which never reach the disk, or they see the old ones again.
@@ -27,7 +27,8 @@ from coord.errors import DataDirError, DiskError, DiskFullError
 BLOCK: Final = 512
 
 Choose = Callable[[int], int]
-"""Given n, returns 0 … n−1: which of n states a power failure leaves. 0 is the durable one, n−1 the newest."""
+"""A function that picks which of n possible states survives a power failure. Given n, it returns 0 for the last synced
+state, up to n−1 for the newest state."""
 
 
 class SyncFailure(Enum):
@@ -39,7 +40,10 @@ class SyncFailure(Enum):
 
 @define(eq=False)
 class _Inode:
-    """A file's two images. `pending` has the versions of each dirty block since the last sync, oldest first."""
+    """The contents of a file: `image` is what readers see, and `durable` is what survives a power failure for sure.
+
+    `pending` has the versions of each dirty block since the last sync, oldest first.
+    """
 
     image: bytearray = Factory(bytearray)
     durable: bytearray = Factory(bytearray)
@@ -101,7 +105,7 @@ class _Inode:
         return left
 
     def fail_sync(self, blocks: Sequence[int] | range, style: SyncFailure, choose: Choose) -> None:
-        """Make some blocks durable, and forget that the others are dirty."""
+        """Simulate a failed sync: make a random subset of `blocks` durable, and forget that the rest are dirty."""
         self.make_durable([number for number in blocks if choose(2)])
         for number in blocks:
             if self.pending.pop(number, None) is not None and style is SyncFailure.DROPS:
@@ -199,15 +203,15 @@ class SimLock:
 class SimDisk:
     """A `coord.disk.Disk` in memory.
 
-    Faults are attributes, which can be set at any time:
+    Faults are injected through attributes, which can be set at any time:
 
-    - `fail_sync_at`: the sync with this number fails, counted from 1 and from now on, for files and directories.
-    - `sync_failure`: how it fails.
-    - `capacity_bytes`: the limit for the sum of all sizes.
+    - `fail_sync_at`: set it to n to make the n-th sync from now fail, counting syncs of both files and directories.
+    - `sync_failure`: what readers see after that sync has failed.
+    - `capacity_bytes`: the limit for the sum of all file sizes.
     - `write_budget_bytes`: how many more bytes can be written before the disk is full.
 
-    `observer` is called at each change, with its name in `operations`. The change is then visible but not durable, so
-    `image` shows what a power failure would leave.
+    At each change, a description is appended to `operations` and passed to `observer`. The change is then visible but
+    not yet durable, so the observer can call `image` to see what a power failure at that point would leave.
     """
 
     def __init__(self, seed: int = 0) -> None:
@@ -218,12 +222,13 @@ class SimDisk:
         self.capacity_bytes: int | None = None
         self.write_budget_bytes: int | None = None
         self.generation = 0
-        """The number of processes that have used the disk."""
+        """Counts the restarts of the process that uses this disk. Files that were opened before a restart can no longer
+        be used."""
         self._random = random.Random(seed)
         self._directories: dict[Path, _Directory] = {}
         self._locks: set[Path] = set()
 
-    # What a process does.
+    # The `Disk` operations, which the simulated process calls.
 
     def create(self, path: Path) -> SimFile:
         directory = self._parent("create", path)
@@ -242,7 +247,7 @@ class SimDisk:
         return path in self._directories or (directory is not None and path.name in directory.names)
 
     def rename(self, source: Path, target: Path) -> None:
-        """Only within one directory."""
+        """Rename a file. The simulated disk supports this only within one directory."""
         inode = self._inode("rename", source)
         assert source.parent == target.parent, "the simulated disk renames within one directory"
         self._parent("rename", source).change(source.name, target.name, inode)
@@ -254,7 +259,7 @@ class SimDisk:
         self._record(f"remove {path.name}")
 
     def make_directory(self, path: Path) -> None:
-        """A directory is durable at once."""
+        """Create a directory. Unlike a file, it is durable at once, without a sync."""
         self._directories.setdefault(path, _Directory())
 
     def sync_directory(self, path: Path) -> None:
@@ -271,7 +276,7 @@ class SimDisk:
         return sorted(self._directories[path].names)
 
     def free_bytes(self, path: Path) -> int:
-        """Without a capacity there is always a terabyte."""
+        """Return the free space, or one terabyte if `capacity_bytes` is not set."""
         return 2**40 if self.capacity_bytes is None else max(self.capacity_bytes - self._used_bytes(), 0)
 
     def lock(self, path: Path, command: str = "") -> SimLock:
@@ -280,10 +285,10 @@ class SimDisk:
         self._locks.add(path)
         return SimLock(self._locks, path)
 
-    # What happens to a disk.
+    # Fault injection and inspection, which tests call.
 
     def fill(self, free_bytes: int) -> None:
-        """Leave only so much space, as if another program had taken the rest."""
+        """Leave only `free_bytes` of free space, as if another program had taken the rest."""
         self.capacity_bytes = self._used_bytes() + free_bytes
 
     def restart(self) -> None:
@@ -292,23 +297,23 @@ class SimDisk:
         self._locks.clear()
 
     def crash(self, choose: Choose | None = None) -> None:
-        """End the process and lose power. `choose` decides what is left of unsynced changes, by default the seed."""
+        """End the process and lose power. `choose` picks which unsynced changes survive; by default that is random."""
         self.restart()
         self._directories = self._after_power_failure(choose or self._random.randrange)
 
     def image(self, choose: Choose | None = None) -> SimDisk:
-        """Return the disk that a power failure at this moment would leave; this one stays as it is."""
+        """Return a new disk with what a power failure at this moment would leave. This disk is not changed."""
         disk = SimDisk(self._random.getrandbits(64))
         disk._directories = self._after_power_failure(choose or self._random.randrange)
         return disk
 
     def durable_files(self, path: Path) -> dict[str, bytes]:
-        """Return the names and bytes that no power failure can take from a directory, sorted by name."""
+        """Return the files of a directory as of their last syncs, as a dict from name to contents, sorted by name."""
         files = self._directories[path].durable if path in self._directories else {}
         return {name: bytes(files[name].durable) for name in sorted(files)}
 
     def corrupt(self, path: Path, offset: int, data: bytes) -> None:
-        """Overwrite stored bytes without anybody noticing."""
+        """Overwrite stored bytes in place, to simulate silent corruption of the disk."""
         inode = self._inode("corrupt", path)
         inode.image[offset : offset + len(data)] = data
         inode.durable[offset : offset + len(data)] = data

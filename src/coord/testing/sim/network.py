@@ -1,7 +1,7 @@
-"""A network in memory. Processes can be cut off from each other, in each direction alone.
+"""A network in memory. Processes can be cut off from each other, in each direction separately.
 
-What is sent over a cut link is not lost, and causes no error. It waits, like the bytes of TCP, until the cut heals or
-an end gives up the link. If a process dies, those that can reach it see a reset, and its port refuses connections.
+Data that is sent over a cut link is not lost, and causes no error. As with TCP, it waits until the cut heals or one end
+gives up the link. If a process dies, the processes that can reach it see a reset, and its ports refuse connections.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from coord.transport.link import Link, LinkFailed, PingTimeouts
 
 DELAY_S_MIN: Final = 0.0002
 DELAY_S_MAX: Final = 0.003
-"""The bounds of the one-way delay of a normal link."""
+"""The one-way delay of a normal link is drawn at random between `DELAY_S_MIN` and this value."""
 HTTP2: Final = "h2"
 """The subprotocol of etcd's gRPC clients."""
 
@@ -50,7 +50,7 @@ class _SimLink(MemoryLink):
         super().__init__(name, peer, subprotocol, ping_timeouts)
         self._network = network
         self._busy_until = 0.0
-        """When the last byte that was sent will have passed a narrow link."""
+        """On a link with a bandwidth limit, the time at which everything sent so far will have been transmitted."""
 
     def send(self, message: bytes) -> None:
         if self.closed is None:
@@ -66,7 +66,8 @@ class _SimLink(MemoryLink):
     def on_tick(self, tick: int) -> None:
         other = self.other
         assert isinstance(other, _SimLink)
-        # A socket hears the first bytes of a message long before its last.
+        # While a large message is still crossing a slow link, count the other end as alive, because a real socket
+        # receives the first bytes of a message long before the last.
         if other.buffered_bytes and not other.is_held and trio.current_time() < other._busy_until:
             self._heard_at = tick
             if self.on_partial is not None and self.closed is None and not self.is_stopped:
@@ -76,13 +77,16 @@ class _SimLink(MemoryLink):
 
 @ByteLink.register
 class _SimByteLink(_SimLink):
-    """One end of a link with HTTP/2. The gateway takes it for a `ByteLink`, and so serves etcd's API on it."""
+    """One end of a simulated HTTP/2 link.
+
+    It is registered as a `ByteLink`, so the node serves etcd's gRPC API on it.
+    """
 
     def wake(self) -> None:
-        """A simulated link never sleeps."""
+        """Do nothing, because a simulated link gets every timer tick and never needs to be woken."""
 
     def each_tick(self) -> None:
-        """There is nothing to do in a simulation."""
+        """Do nothing by default. This is the `ByteLink` hook that is called on each timer tick."""
 
     def on_tick(self, tick: int) -> None:
         if self.closed is None and not self.is_stopped:
@@ -100,12 +104,13 @@ class SimNetwork:
     """Called with each message that leaves its process."""
     ports: dict[str, Port] = field(factory=dict)
     keys: dict[str, bytes] = field(factory=dict)
-    """By process: the key of the certificate that it shows on new links."""
+    """Maps the name of a process to the key of the certificate that it presents on new links."""
     dialed: int = 0
     handshake_timeout_s: float | None = None
-    """If set, a dial waits so long for a stopped process, as the handshake of a real link does."""
+    """If set, a dial to a paused process waits this long for it to resume and then fails, like the handshake of a real
+    link. If None, the dial succeeds at once."""
     _links: dict[MemoryLink, str] = field(factory=dict)
-    """Both ends of every link that may still carry something, with the port that was dialed."""
+    """Maps both ends of every link that may still carry data to the URL that was dialled."""
     _cuts: set[tuple[str, str]] = field(factory=set)
     _stopped: set[str] = field(factory=set)
     _silenced: set[str] = field(factory=set)
@@ -148,7 +153,7 @@ class SimNetwork:
         self._update()
 
     def stop(self, name: str) -> None:
-        """Stop a process: nothing leaves it, and what arrives waits."""
+        """Pause a process: nothing that it sent is delivered, and data sent to it waits until it resumes."""
         self._stopped.add(name)
         self._update()
 
@@ -158,7 +163,7 @@ class SimNetwork:
         self._update()
 
     def silence(self, url: str) -> None:
-        """Hold back everything through a port, in both directions."""
+        """Hold back all traffic, in both directions, on the links that were dialled to the port at `url`."""
         self._silenced.add(url)
         self._update()
 
@@ -182,7 +187,7 @@ class SimNetwork:
                 link.delay_s = self._delay_s(link)
 
     def narrow(self, sender: str, receiver: str, bytes_per_s: float) -> None:
-        """Limit each link from one process to another to a rate; 0 undoes it. Pings wait behind the data."""
+        """Limit the bandwidth of each link from `sender` to `receiver`; 0 undoes it. Pings queue behind the data."""
         self._bytes_per_s[sender, receiver] = bytes_per_s
 
     def widen(self) -> None:
@@ -194,13 +199,13 @@ class SimNetwork:
         return self._bytes_per_s.get((sender, receiver), 0.0)
 
     def drop_flows(self, one: str, other: str) -> None:
-        """Let the present links between two processes carry nothing ever again. New links work."""
+        """Make the existing links between two processes go silent forever. New links between them work."""
         self._dropped.update(link for link in self._links if {link.name, link.peer} == {one, other})
         self._update()
 
     @property
     def slowed(self) -> list[tuple[str, str]]:
-        """The pairs of sender and receiver with a delay."""
+        """The `(sender, receiver)` pairs whose traffic is currently delayed by `slow`."""
         return [pair for pair, delay_s in self._slow_s.items() if delay_s]
 
     def is_cut(self, sender: str, receiver: str) -> bool:
@@ -212,8 +217,8 @@ class SimNetwork:
     async def dial(self, name: str, url: str, subprotocol: str, ping_timeouts: PingTimeouts | None = None) -> Link:
         """Return a link from the process `name` to the one that listens at `url`. Raises `LinkFailed`.
 
-        If a direction is cut, it waits like TCP, for as long as its caller does. The port of a stopped process accepts
-        links, because its kernel still runs.
+        If either direction is cut, the dial hangs like a TCP connect, until the cut heals or the caller gives up. The
+        port of a paused process still accepts links, because its kernel still runs.
         """
         await trio.sleep(self.randomness.uniform(DELAY_S_MIN, 2 * DELAY_S_MAX))
         owner = self._owner(url)
@@ -251,7 +256,7 @@ class SimNetwork:
         raise LinkFailed(f"{url}: no answer within {timeout_s:g} s", is_unanswered=True)
 
     def _owner(self, url: str) -> str:
-        """Return the host part of a URL. Even a dead process keeps its place in the network."""
+        """Return the name of the process that `url` belongs to (its host part), even if it is dead."""
         return url.split("//")[-1].split(":")[0]
 
     def _delay_s(self, link: MemoryLink) -> float:

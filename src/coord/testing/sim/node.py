@@ -1,7 +1,7 @@
-"""A node in virtual time: the real actors over a simulated disk, a simulated store and simulated workers.
+"""Runs the real node code in virtual time, on a simulated disk, a simulated store and simulated worker threads.
 
-`SimHost` is the machine, which outlives its process. `SimClient` is a client without a connection: it calls the node's
-port directly.
+`SimHost` is the machine, which outlives the node's process. `SimClient` is a client without a connection, which calls
+the node's request handlers directly.
 """
 
 from __future__ import annotations
@@ -59,7 +59,8 @@ _SNAPSHOTS = Path("/data/snapshots")
 AUTHORS = Path("/data/authors")
 
 Workers = tuple[SimWorker, SimWorker, SimWorker, SimWorker]
-"""For the log, the store, the next segment of the log, and snapshots."""
+"""A node's four simulated worker threads: for writing the WAL, flushing the store, preparing the next WAL segment, and
+snapshots."""
 
 
 def peer_url(name: str) -> str:
@@ -91,8 +92,9 @@ class _Nowhere:
 class SimSettings:
     """The settings of a simulated member. `names` are the members of the initial cluster, including this one.
 
-    `location` is where its process runs in the network. It differs from `name` for a clone of a machine. `options`
-    are those of `coord.node.core.options.Options`. `on_node` gets each node of the machine before it runs.
+    `location` is the name of its process in the simulated network, which differs from `name` only for a cloned machine.
+    `options` are those of `coord.node.core.options.Options`. `on_node` is called with each newly built node before that
+    node runs.
     """
 
     name: str = "sim"
@@ -108,9 +110,9 @@ class SimSettings:
     location: str = field(default=Factory(lambda settings: settings.name, takes_self=True))
     auto_rejoin: bool = False
     moved_to: str = ""
-    """Its peer URL after `coord renumber`."""
+    """The member's new peer URL if `coord renumber` has moved it to another address, or empty otherwise."""
     beside: Callable[[Node], Awaitable[None]] | None = None
-    """A further task of its process, which starts with the node."""
+    """An optional extra task that runs in the member's process. It is started together with the node."""
     epoch_s: float = 0.0
     """The Unix time at which the virtual time began."""
 
@@ -138,13 +140,16 @@ class SimHost:
     directory: DataDirectory = field(init=False)
     listener: ClientListener = field(init=False)
     release: Release = OWN
-    """The release of its next process. An old one does not start on a directory that needs a newer one."""
+    """The coord release that this machine runs at its next start. An old release refuses a data directory that needs a
+    newer one."""
     member_keys: MemberKeys | None = None
-    """Its file with the keys of the members, which outlasts the disk."""
+    """Simulates the file with the members' registered keys. It is outside the data directory, so it survives a wipe of
+    the disk."""
     backup: Path | None = None
-    """A backup of this member on another disk."""
+    """The path of a backup of this member on another disk, if there is one. It keeps an empty node from founding a new
+    cluster."""
     _empty_at: float = 0.0
-    """When a node last began without a log on this disk."""
+    """The virtual time at which a node last started on this disk with an empty Raft log."""
     _start: Start = field(init=False)
     _metrics: Metrics = field(init=False)
     _workers: tuple[SimWorker, ...] = ()
@@ -165,7 +170,7 @@ class SimHost:
         return self.settings.epoch_s + _virtual_s()
 
     def open_directory(self) -> None:
-        """Start a boot. Raises `NodeError`."""
+        """Open the data directory and prepare the startup, as the first step of a new process. Raises `NodeError`."""
         flags = self.settings.flags
         self.directory = open_data_directory(
             self.disk,
@@ -263,7 +268,7 @@ class SimHost:
         return log, store, prepare, snapshot
 
     def slow_down(self, delay_s_max: float | None, *, log_only: bool, delay_s_min: float = 0.0) -> None:
-        """Make each job of this process take up to `delay_s_max` before and after its effect; None means as usual.
+        """Delay each disk job by up to `delay_s_max`, both before and after it takes effect. None restores the default.
 
         With `log_only`, only the syncs of the log are slow, as if log and store had separate disks.
         """
@@ -272,7 +277,7 @@ class SimHost:
             worker.delay_s_max = DELAY_S_MAX if delay_s_max is None else delay_s_max
 
     def hang_disk(self, *, log: bool, store: bool) -> None:
-        """Let no job of this process end that writes the log, or the store and snapshots."""
+        """Make disk jobs hang: those that write the WAL if `log`, and those for the store and snapshots if `store`."""
         for worker, hangs in zip(self._workers, (log, store, log, store), strict=True):
             if hangs:
                 worker.hang()
@@ -291,12 +296,15 @@ class SimHost:
             worker.resume()
 
     async def run(self, task_status: trio.TaskStatus[Node]) -> None:
-        """Run a process until it is cancelled or fails. Reports its node once that serves."""
+        """Run the node's process until it is cancelled or fails.
+
+        Pass the node to `task_status` once it serves clients.
+        """
         settings = self.settings
         workers = self.workers()
         self.log.begin(_virtual_ns, _virtual_s)
         self.open_directory()
-        # Older releases lack the setting.
+        # --auto-rejoin is turned off when an older release is simulated, because those releases do not have it.
         flags = evolve(settings.flags, auto_rejoin=settings.auto_rejoin and self.release is OWN)
         await evolve(self._start, flags=flags).wait_for_cluster(self._listen, FoundingGuard(self._why_not_found))
         node = self.recover_node(workers)
@@ -312,7 +320,8 @@ class SimHost:
                 nursery.start_soon(
                     self._accept, node.peers.accept, at.listen(name, settings.moved_to or peer_url(name))
                 )
-                # Clients wait in the backlog meanwhile.
+                # Open the client port now, but accept from it only after the startup. Clients that connect earlier wait
+                # in the backlog.
                 clients = at.listen(name, client_url(name))
             await self._start.run(node, nursery, partial(self._start_beside, nursery, node))
             if at is not None:
@@ -356,7 +365,7 @@ class SimHost:
         self.medium.crash(undone=0)
 
     def image(self) -> SimHost:
-        """Return the machine that a power failure at this moment would leave; this one stays as it is."""
+        """Return a new host with what a power failure at this moment would leave on disk. This host is not changed."""
         host = SimHost(self.randomness.getrandbits(64), self.settings)
         host.disk = self.disk.image()
         host.medium = self.medium.image(host.disk)
@@ -395,9 +404,9 @@ class SimClient:
     low: int = 0
     slow: bool = False
     notifications: list[list[Any]] = field(factory=list)
-    """Notifications that name their watches."""
+    """The received watch notifications that are addressed to specific watch ids."""
     progress: list[int] = field(factory=list)
-    """The revisions up to which all watches have come, each time the node reports one."""
+    """The revision of each received progress notification that applies to all watches of this client."""
     acknowledged: list[int] = field(factory=list)
     """The revisions of successful writes, in the order of their answers."""
     answered: Callable[[list[Any]], None] = lambda reply: None
@@ -451,7 +460,7 @@ class SimClient:
             self.progress.append(decoded[2])
 
     def flush(self) -> None:
-        """There is nothing to do in a simulation."""
+        """Do nothing, because this simulated client receives each message at once and has no output buffer."""
 
     def is_slow(self) -> bool:
         return self.slow

@@ -1,7 +1,7 @@
-"""A worker whose jobs end after a random delay, in virtual time.
+"""A simulated worker thread, whose jobs finish after a random delay in virtual time.
 
-There is also a delay between the effect of a job and its completion. So everything that a real thread allows in between
-can happen here.
+There is a second delay between a job's effect and its completion callback. So every interleaving that a real thread
+allows between the two can happen here too.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ class SimWorker:
         self.delay_s_min = 0.0
         self.took_s = 0.0
         self._began = self._ends = 0.0
-        """When the current job began and ends. A paused process notices the end later."""
+        """The virtual times at which the current job began and at which it ends. A paused process notices the end only
+        later."""
         self._is_busy = False
         self._jobs: deque[tuple[Job, Done]] = deque()
         self._arrived = trio.Event()
@@ -40,7 +41,7 @@ class SimWorker:
         return now - self._began if now < self._ends else 0.0
 
     def hang(self) -> None:
-        """Do no job until `resume`."""
+        """Simulate a hung disk: run no further job until `resume` is called."""
         if self._resumed is None:
             self._resumed = trio.Event()
 
@@ -55,7 +56,7 @@ class SimWorker:
         self._arrived.set()
 
     def close(self) -> bool:
-        """The task ends with its nursery."""
+        """Return True without doing anything, because the worker's task is cancelled together with its nursery."""
         return True
 
     async def run(self) -> None:
@@ -88,6 +89,6 @@ class SimWorker:
         self.finished += 1
         try:
             job()
-        except Exception as caught:  # the actor that submitted the job handles it
+        except Exception as caught:  # passed to the `done` callback of whoever submitted the job
             return caught
         return None
