@@ -1,4 +1,6 @@
-"""The protocols and the entry format: functions from bytes to tuples and back.
+"""The wire formats: the client protocol, the protocol between members, and the entries of the replicated log.
 
-`coord.cddl` and `peer.cddl` are the schemas.
+The modules here encode, decode and validate messages, and do no I/O. Read the schema `coord.cddl` first. Then `ops.py`
+has the numeric codes, and `requests.py` describes each request. `client_protocol.py` and `server_protocol.py` are the
+two sides of a client's connection, `entries.py` is the format of log entries, and `peer/` implements `peer.cddl`.
 """

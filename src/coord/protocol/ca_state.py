@@ -1,6 +1,7 @@
-"""The CAs of a cluster from `coord init`, and the steps of a rotation. docs/internals/trust.md says why they are safe.
+"""The certificate authorities (CAs) of a cluster made by `coord init`, and the steps that rotate to a new CA.
 
-Members can link while their states are one step apart. Certificates and keys are texts in PEM format.
+Two members can still connect to each other while their states are one step apart. docs/internals/trust.md explains why
+the steps are safe. Certificates and keys are strings in PEM format.
 """
 
 from __future__ import annotations
@@ -17,52 +18,60 @@ _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----\n.*?-----END \1-----",
 
 
 class Phase(IntEnum):
-    """How far a rotation has come."""
+    """How far a rotation from an old CA to a new CA has progressed."""
 
     DONE = 0
     TRUSTED = 1
-    """Members trust both CAs, and the old one signs for them."""
+    """Members trust both the old and the new CA, and their own certificates are still signed by the old CA."""
     SIGNING = 2
-    """Members trust both CAs, and the new one signs for them."""
+    """Members trust both the old and the new CA, and their own certificates are now signed by the new CA."""
 
 
 def phase_of(step: int) -> Phase:
-    """Return the phase of a step."""
+    """Return the rotation phase for a step number. The steps count up forever, and cycle through the phases."""
     return Phase(step % len(Phase))
 
 
 @frozen
 class CaState:
-    """What one host has. In `certificates` and `keys`, the newest comes first."""
+    """The CA certificates and CA private keys that one host holds. In both tuples, the newest comes first."""
 
     step: int
     certificates: tuple[str, ...]
     keys: tuple[str, ...] = field(repr=False)
     cross: str = ""
-    """The new CA's certificate as the old CA has signed it. By it, clients of the old CA verify the members."""
+    """The new CA's certificate, cross-signed by the old CA, or empty. It lets clients that trust only the old CA verify
+    members whose certificates come from the new CA."""
 
     @property
     def phase(self) -> Phase:
-        """How far its rotation has come."""
+        """The phase of the CA rotation that this state is in."""
         return phase_of(self.step)
 
     @property
     def rank(self) -> tuple[int, bytes]:
-        """The step, and the hash of the newest CA. Members take the highest, also of two rotations begun at once."""
+        """A sort key for CA states: the step number, then the hash of the newest CA certificate.
+
+        Members adopt the state with the highest rank. The hash breaks the tie if two rotations began at the same time.
+        """
         return self.step, sha256(self.certificates[0].encode()).digest()
 
     @property
     def signing_key(self) -> str:
-        """The key that signs the certificate of the node."""
+        """The private key of the CA that currently signs this node's certificate."""
         return self.keys[-1]
 
     @property
     def for_clients(self) -> str:
-        """The CA file of a client. It has the old CA only while that signs."""
+        """The contents of the CA file to give to clients. It includes the old CA only while the old CA still signs."""
         return "".join(self.certificates[:1] if self.phase is Phase.SIGNING else self.certificates)
 
     def begun(self, certificate: str, key: str, cross: str) -> CaState:
-        """Return the first state of a rotation. Without `cross`, the old CA has to go on signing."""
+        """Return the first state of a rotation to the new CA with this `certificate` and `key`.
+
+        With a cross-signed certificate in `cross`, the new CA can sign at once. Without it, the old CA has to go on
+        signing until all members trust the new CA.
+        """
         assert self.phase is Phase.DONE
         certificates = (certificate, *self.certificates)
         if cross:
@@ -70,19 +79,26 @@ class CaState:
         return CaState(self.step + Phase.TRUSTED, certificates, (key, self.signing_key))
 
     def advanced(self) -> CaState:
-        """Return the next state of a rotation. It is safe only when all members have this one."""
+        """Return the next state of the rotation. Moving to it is safe only when all members have the current state."""
         assert self.phase is not Phase.DONE
         kept = self.certificates if self.phase is Phase.TRUSTED else self.certificates[:1]
         return evolve(self, step=self.step + 1, certificates=kept, keys=self.keys[:1], cross="")
 
     def text(self) -> str:
-        """Return the key file. It has the whole state, so one write changes that. Release 0.4 reads its first key."""
+        """Return the contents of the CA's key file.
+
+        The file holds the whole state, so that a single write changes the state atomically. Release 0.4 reads only the
+        first key in the file, so the signing key comes first.
+        """
         head = f"# coord CA, step {self.step}{', cross-signed' * bool(self.cross)}\n"
         return "".join((head, *reversed(self.keys), *self.certificates, self.cross))
 
 
 def parse_ca_state(key_file: str, ca_file: str = "") -> CaState:
-    """Return the state in the texts of a CA's files. `ca_file` counts only before a rotation. Raises `ValueError`."""
+    """Parse the CA state from the contents of the CA's key file and certificate file. Raises `ValueError`.
+
+    `ca_file` is used only if no rotation has begun yet. From then on, the key file holds the certificates too.
+    """
     head = _HEAD.match(key_file)
     keys = _blocks(key_file, "PRIVATE KEY")
     certificates = _blocks(key_file if head else ca_file, "CERTIFICATE")

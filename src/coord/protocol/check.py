@@ -1,7 +1,7 @@
-"""The validation of a write that does not depend on the state. It runs before the proposal and again at apply (S15).
+"""Validates a write without looking at the store: its types, its limits, and fixed rules.
 
-It checks types, limits and fixed rules. Both runs get the same bytes, and the limits of the proposer from the entry's
-header. So all members get the same result.
+The validation runs before the write is proposed, and again when it is applied (S15). Both runs see the same bytes, and
+the second uses the proposer's limits from the entry's header, so all members reach the same result.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ _TARGET_MAX: Final = max(map(int, CompareTarget))
 
 
 def check_write(write: list[Any], max_txn_ops: int) -> ApiError | None:
-    """Return why this write is always refused, or None.
+    """Return the error for a write that is invalid whatever the store holds, or None if the write is valid.
 
-    `write` is from a body that passed `check_body`. A transaction may have `max_txn_ops` compares, and as many
+    `write` comes from a body that passed `check_body`. A transaction may have `max_txn_ops` compares, and as many
     operations in each branch. Nested transactions count as in etcd.
     """
     _, op, guard, arguments = write
@@ -74,7 +74,8 @@ def _check_guard(op: int, guard: Any) -> None:
 
 def _check_put(arguments: Any) -> None:
     if type(arguments) is list and 2 <= (count := len(arguments)) <= 3:
-        # A fast path for most puts. The checks below would accept them too, in four times the time.
+        # This is a fast path for the common put. The general checks below would accept it too, but take four times as
+        # long.
         key = arguments[0]
         value = arguments[1]
         lease = arguments[2] if count == 3 else 0
@@ -107,13 +108,14 @@ def _check_range(arguments: Any) -> None:
 
 
 def check_txn(arguments: Any, max_txn_ops: int) -> None:
-    """Check a transaction with its nested ones. It may also be one that only reads.
+    """Validate a transaction and those nested in it. Read-only transactions are validated here too.
 
     Raises `ApiError`.
     """
     _check_txn_level(arguments, max_txn_ops, TXN_DEPTH_MAX)
     for branch in arguments[1:]:
-        # A single operation cannot change a key twice, unless it is a transaction.
+        # Look for keys that the branch changes twice. A branch with a single operation cannot do that, unless the
+        # operation is a nested transaction.
         if len(branch) > 1 or (branch and branch[0][0] == _CODE_TXN):
             check_intervals(branch)
 
@@ -128,7 +130,8 @@ def _check_txn_level(arguments: Any, ops_left: int, levels_left: int) -> None:
             raise InvalidArgument("coord: compares, success and failure of a txn must be arrays")
     if levels_left == 0:
         raise InvalidArgument(f"coord: transactions nest deeper than {TXN_DEPTH_MAX} levels")
-    # This is how etcd counts: a level costs the length of its longest list, and nested levels get the rest.
+    # Count operations against the limit as etcd does: a transaction costs the length of its longest list (compares,
+    # success or failure), and its nested transactions may use what is left of the limit.
     cost = max(map(len, arguments))
     if cost > ops_left:
         raise errors.too_many_ops()
@@ -141,7 +144,7 @@ def _check_txn_level(arguments: Any, ops_left: int, levels_left: int) -> None:
 
 def _check_operation(operation: Any, ops_left: int, levels_left: int) -> None:
     if type(operation) is not list or not operation:
-        raise errors.key_not_found()  # etcd's answer to a missing operation
+        raise errors.key_not_found()  # etcd returns this error for an empty operation
     op = operation[0]
     if type(op) is not int:
         raise InvalidArgument(f"coord: the op of an operation must be an integer, not {name_of(op)}")
@@ -223,13 +226,13 @@ def _check_auth(op: int, arguments: Any) -> None:
 
 
 def check_fingerprint(key: bytes) -> None:
-    """Raise `InvalidArgument` unless this can be the SHA-256 of a public key."""
+    """Raise `InvalidArgument` unless `key` has the length of a fingerprint, which is the SHA-256 of a public key."""
     if len(key) != FINGERPRINT_BYTES:
         raise InvalidArgument(f"coord: the fingerprint of a key has {FINGERPRINT_BYTES} bytes")
 
 
 def check_name(what: str, name: str) -> None:
-    """Raise `InvalidArgument` unless this can be the name of a user or a role."""
+    """Raise `InvalidArgument` unless `name` is valid for a user or a role. `what` says which, for the message."""
     if not name:
         raise InvalidArgument(f"etcdserver: {what} name is empty")
     if len(name.encode()) > USER_NAME_BYTES_MAX or not name.isprintable():
@@ -271,7 +274,7 @@ def _check_revert(arguments: Any) -> None:
 
 
 def check_quota(arguments: Any) -> None:
-    """Raise `InvalidArgument` unless this is `quota-set` of coord.cddl."""
+    """Validate the arguments of a write that sets a quota (`quota-set` in coord.cddl). Raises `InvalidArgument`."""
     check_request(Op.QUOTA_SET, arguments)
     prefix, *limits = arguments
     if not prefix:

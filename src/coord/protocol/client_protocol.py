@@ -1,7 +1,7 @@
-"""The client's side of `coord.v1`: encodes what it sends, and decodes what a node sends.
+"""The client's side of the protocol `coord.v1`: encodes what a client sends, and decodes what a node sends.
 
-`coord.cddl` is the schema. Nodes may be newer than this client. So it ignores extra items at the end of their messages,
-and messages of an unknown kind.
+`coord.cddl` is the schema. A node may be newer than the client, so the client ignores extra items at the end of a
+message, and messages of an unknown kind.
 """
 
 from __future__ import annotations
@@ -26,11 +26,14 @@ WriteId = tuple[int, int]
 """`(request id, timeout_ms)` of a write."""
 
 FRAME_BYTES_AIM: Final = 256 * 1024
-"""A larger batch is split, because a node reads a whole frame before it serves any of it."""
+"""The target size of a frame. The client splits a larger batch of requests, because a node reads a whole frame before
+it serves any request in it."""
 
 _ANSWER_SHARE: Final = 0.1
 _ANSWER_S_MIN: Final = 0.2
-"""A node checks its deadlines about ten times a second."""
+"""The smallest margin by which the timeout sent to a node is shorter than the client's own, unless that is more than
+half of the timeout. It lets the node's timeout error arrive first, although a node checks its deadlines only about ten
+times a second."""
 _ANSWER_S_MAX: Final = 0.3
 
 _HELLO: Final = int(ServerMessage.HELLO)
@@ -49,7 +52,7 @@ _WAITING_WRITES_HEAD: Final = b"\x86" + _WRITES_HEAD[1:]
 
 @frozen
 class ServerHello:
-    """The first message of every connection: the node, its cluster and its limits."""
+    """The first message that a node sends on every connection. It describes the node, its cluster and its limits."""
 
     version: int
     cluster_id: int
@@ -61,9 +64,11 @@ class ServerHello:
     window: int
     has_lock_wait: bool = False
     choices: tuple[tuple[int, int], ...] = ()
-    """The clusters over which this one was chosen, each with the number of that choice (S49)."""
+    """Pairs of `(cluster id, choice number)` for the clusters that this cluster has displaced after a recovery or a
+    restore. If two decisions conflict, the higher number wins (S49)."""
     first_revision: int = 0
-    """Where a recovered or restored cluster began, or 0: see `cluster_ids.replaces`."""
+    """The revision at which the cluster began, if it was recovered or restored, and otherwise 0. `cluster_ids.replaces`
+    uses it to tell which of two related clusters is newer."""
 
 
 class Frame(NamedTuple):
@@ -83,34 +88,35 @@ _FRAME_ITEMS: Final = len(Frame._fields)
 
 @frozen
 class ShutdownNotice:
-    """The node shuts down. Use another endpoint."""
+    """A message in which the node announces that it is shutting down. The client should use another endpoint."""
 
     reason: str
 
 
 @frozen
 class LeaderNotice:
-    """Who leads now."""
+    """A message in which the node tells the client which member is now the leader."""
 
     raft_term: int
     leader_id: int
     spread_from: int
-    """Unless it is 0, a client with so many open calls should read from other members too."""
+    """If this is not 0, the node is a busy leader. A client with at least this many pending calls should then spread
+    its reads over the other members too."""
 
 
 @frozen
 class MembersNotice:
-    """The members after a change, as `member-list` has them."""
+    """A message with the new member list after a membership change, in the format of a `member-list` result."""
 
     members: list[Any]
 
 
 @frozen
 class ReceivingNotice:
-    """Long messages of this client keep arriving at the node."""
+    """A message in which the node confirms that it is still receiving this client's long messages."""
 
     open_ids: list[int]
-    """The requests that have arrived whole, and are not answered yet."""
+    """The ids of the requests that the node has received completely, but has not answered yet."""
 
 
 Notice = ShutdownNotice | LeaderNotice | MembersNotice | ReceivingNotice
@@ -122,10 +128,11 @@ def bad_timeout(timeout: object) -> TypeError:
 
 
 def milliseconds(seconds: float) -> int:
-    """Return the timeout to send to a node. It is a little shorter, so that the node's answer comes in time.
+    """Convert a call's timeout to the milliseconds to send to the node, less a small margin.
 
-    The node knows why it was too slow, and whether a write was proposed. The client does not. Raises `TypeError` if the
-    timeout is not a number.
+    The margin lets the node's timeout error arrive before the client gives up. That error is more useful than the
+    client's own, because only the node knows why it was slow, and whether a write was proposed. Raises `TypeError` if
+    the timeout is not a number.
     """
     try:
         reserve_s = min(max(seconds * _ANSWER_SHARE, _ANSWER_S_MIN), _ANSWER_S_MAX, seconds / 2)
@@ -135,7 +142,7 @@ def milliseconds(seconds: float) -> int:
 
 
 def hello(name: str, cluster_id: int, version: int = PROTOCOL_VERSION) -> bytes:
-    """Return the hello of a client called `name`. `cluster_id` is 0 if it does not know its cluster yet."""
+    """Encode the hello message of a client called `name`. `cluster_id` is 0 if it does not know its cluster yet."""
     message = [int(ClientMessage.HELLO), version, name]
     return encode([*message, cluster_id] if cluster_id else message)
 
@@ -151,7 +158,8 @@ def requests_frame(requests: Sequence[Request], bytes_max: int = FRAME_BYTES_MAX
     for request_id, method, timeout_ms, arguments in requests:
         parts += (b"\x84", uint(request_id), uint(method), uint(timeout_ms))
         if len(arguments) == 1 and type(arguments[0]) is bytes:
-            # Most requests read one key. This takes half the time of `encode`.
+            # Most requests have a single key as their only argument. Encoding that by hand takes half the time of
+            # `encode`.
             parts += (b"\x81", bytes_head(len(arguments[0])), arguments[0])
         else:
             parts.append(encode(arguments))
@@ -169,9 +177,11 @@ def writes_frame(
     bytes_max: int = FRAME_BYTES_MAX,
     waits: Sequence[Sequence[int]] = (),
 ) -> bytes:
-    """Return the frame with `writes`, in order. Their body is one byte string, which the node keeps unchanged.
+    """Encode a frame with `writes`, in order.
 
-    Each of `waits` is a `put-wait`. Raises `InvalidArgument` if the frame is too large for a node.
+    The writes are encoded as one byte string, which the node copies unchanged into the log. Each item of `waits` is a
+    `put-wait` of coord.cddl, which asks the node to wait for a lock after one of the puts. Raises `InvalidArgument` if
+    the frame is too large for a node.
     """
     body = encode_body(writes)
     parts = [_WAITING_WRITES_HEAD if waits else _WRITES_HEAD, uint(client), uint(low)]
@@ -194,15 +204,20 @@ def writes_frame(
 
 def is_notifications(data: bytes) -> bool:
     """Return True if a message is a frame of notifications."""
-    # The head of the array is one byte, even if a later release adds items.
+    # The second byte is the kind of the message, because the CBOR array header before it takes one byte, even if a
+    # later release adds items.
     return data[1:2] == _NOTIFICATIONS_KIND
 
 
 def first_reply_id(start: bytes) -> int | None:
-    """Return the id of the first reply, if these are the first bytes of a frame of replies."""
+    """Return the request id of the first reply in a frame, given only the frame's first bytes.
+
+    Return None if `start` is too short, or is not the beginning of a frame of replies.
+    """
     numbers: list[int] = []
     offset = 0
-    # These heads are those of the frame, its items, the first reply and its id.
+    # Read CBOR headers up to the id: one for the frame's array, one for each item of the frame, one for the first
+    # reply's array, and one for the id itself.
     while len(numbers) < _FRAME_ITEMS + 3:
         if offset >= len(start):
             return None

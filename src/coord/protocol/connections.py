@@ -1,4 +1,4 @@
-"""A client's connection as `connection` of coord.cddl has it, and the orders of a list of them."""
+"""The statistics of a client's connection (`connection` in coord.cddl), and the ways to sort a list of them."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Final, NamedTuple
 
 
 class Connection(NamedTuple):
-    """One connection of a client to the member `node`. Requests and bytes are those of the last `window_ms`.
+    """Statistics of one client connection to the member `node`.
 
-    `leases` were granted or renewed on it. `behind_revisions` is how far its slowest watch lags, and `unsent_bytes` is
-    what the node holds because the client has not read it.
+    The counts of requests and bytes cover the last `window_ms`. `leases` counts the leases that were granted or renewed
+    on the connection. `behind_revisions` is how far its slowest watch lags, and `unsent_bytes` is what the node has
+    buffered because the client has not read it.
     """
 
     name: str
@@ -30,12 +31,12 @@ class Connection(NamedTuple):
 
     @property
     def requests_per_s(self) -> float:
-        """Requests a second."""
+        """The number of requests per second."""
         return self.requests * 1000 / self.window_ms
 
     @property
     def bytes_per_s(self) -> float:
-        """Bytes a second, in both directions together."""
+        """The number of bytes per second, sent and received together."""
         return (self.received_bytes + self.sent_bytes) * 1000 / self.window_ms
 
 
@@ -51,10 +52,14 @@ ORDERS: Final[Mapping[str, Callable[[Connection], tuple[str | float, ...]]]] = {
     "leases": lambda one: (-one.leases,),
     "behind": lambda one: (-one.behind_revisions, -one.unsent_bytes),
 }
-"""Texts go upwards. Numbers go downwards, because people look for the largest."""
+"""The sort key for each column. Text columns sort in ascending order. Numeric columns sort in descending order, because
+people look for the largest values."""
 
 
 def sort_connections(connections: list[Connection], column: str, is_reversed: bool) -> None:
-    """Sort by one of `ORDERS`. Equal ones keep their places from one answer to the next."""
+    """Sort the connections in place by `column`, which is a key of `ORDERS`.
+
+    Ties are broken by name, node and address, so that rows do not swap places from one listing to the next.
+    """
     order = ORDERS[column]
     connections.sort(key=lambda one: (order(one), one.name, one.node, one.address), reverse=is_reversed)

@@ -1,7 +1,7 @@
-"""Entries of the replicated log: `[format, kind, header, body]` (coord.cddl).
+"""Encodes and decodes the entries of the replicated log: `[format, kind, header, body]` (coord.cddl).
 
-An entry of writes holds frames of one or more clients, with the bytes that the clients sent. They are never encoded
-again. So the log, every follower and the digest of a retry use the same bytes.
+An entry of writes holds frames from one or more clients, as the very bytes that the clients sent. These are never
+re-encoded, so the log, every follower, and the digest that recognizes a retried write all use the same bytes.
 """
 
 from __future__ import annotations
@@ -32,19 +32,22 @@ _NONE: Final = encode([])
 
 
 Resolutions = Mapping[int, tuple[Any, ...]]
-"""What the proposer resolved, by the position of a write in its frame: `(Resolved.REFUSED, [code, text, details])` or
-`(Resolved.LEASE, lease_id, ttl_s)`."""
+"""Decisions that the proposing member made about writes, keyed by each write's position in its frame.
+
+They are stored in the entry, so that all members apply the same decision. Examples are a refusal, `(Resolved.REFUSED,
+[code, text, details])`, and the id and TTL of a new lease, `(Resolved.LEASE, lease_id, ttl_s)`."""
 
 NOTHING: Final[Resolutions] = {}
-"""Most frames need no resolution."""
+"""The shared empty value for the common case, a frame for whose writes the proposer had nothing to decide."""
 
 
 @frozen
 class Member:
     """A member of the cluster.
 
-    `incarnation` identifies its data directory (S1). It is 0 until the member has joined. Until then, its name and
-    client URLs can be unknown too. The leader promotes a learner with `becomes_voter` when it has caught up.
+    `incarnation` is the random id of its data directory (S1). It is 0 until the member has joined, and until then the
+    name and the client URLs can be unknown too. If a learner has `becomes_voter` set, the leader promotes it once it
+    has caught up.
     """
 
     id: int
@@ -55,12 +58,13 @@ class Member:
     incarnation: int = 0
     becomes_voter: bool = False
     given_urls: tuple[str, ...] = ()
-    """`peer_urls` as `member add` or `member update` gave them, if that is known. Only lists of members use them."""
+    """The peer URLs as they were written in `member add` or `member update`, before normalization, if that is known.
+    They are used only for display in member lists."""
     key: bytes = b""
-    """The SHA-256 of its host's public key, if that is registered (S52)."""
+    """The SHA-256 of the public key of the member's host, or empty if no key is registered (S52)."""
 
     def to_wire(self) -> list[Any]:
-        """Return coord.cddl's `member`."""
+        """Return the member as a list for encoding, in the format `member` of coord.cddl."""
         return [
             self.id,
             self.name,
@@ -75,27 +79,28 @@ class Member:
 
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Member:
-        """Read coord.cddl's `member`. The items after the URLs may be missing."""
+        """Build a member from a decoded `member` of coord.cddl. The items after the URLs may be missing."""
         rest: list[Any] = [*wire[4:7], *map(tuple, wire[7:8]), *wire[8:9]]
         return Member(wire[0], wire[1], tuple(wire[2]), tuple(wire[3]), *rest)
 
 
 @frozen
 class Membership:
-    """Who belongs to the cluster. It changes only as a whole (S15).
+    """The members of the cluster. A log entry always replaces the whole membership (S15).
 
-    `outgoing` holds the old voters while two configurations are joint (thesis §4.3). `removed` holds ids that are never
-    used again (S1). A member with such an id is leaving, and votes only among the outgoing.
+    `outgoing` holds the ids of the old voters during joint consensus (thesis §4.3). `removed` holds the ids of removed
+    members, which are never used again (S1). A member that is in both `members` and `removed` is leaving, and votes
+    only in the outgoing configuration.
     """
 
     members: tuple[Member, ...] = ()
     outgoing: frozenset[int] = frozenset()
     removed: frozenset[int] = frozenset()
     requires_keys: bool = False
-    """S52: a certificate counts only if its key is registered."""
+    """If True, a certificate from the cluster's CA is accepted only if its public key is registered too (S52)."""
 
     def at_version(self, cluster_version: int) -> Membership:
-        """Return the membership without what this cluster version does not keep."""
+        """Return the membership without the fields that the formats of `cluster_version` do not have yet."""
         if REGISTERED_KEYS.is_on(cluster_version):
             return self
         members = [evolve(member, key=b"") for member in self.members]
@@ -104,24 +109,24 @@ class Membership:
         return evolve(self, members=tuple(members), requires_keys=False)
 
     def to_wire(self) -> list[Any]:
-        """Return coord.cddl's `members-body`."""
+        """Return the membership as a list for encoding, in the format `members-body` of coord.cddl."""
         members = sorted(self.members, key=lambda member: member.id)
         more = [True] if self.requires_keys else []
         return [[member.to_wire() for member in members], sorted(self.outgoing), sorted(self.removed), *more]
 
     @staticmethod
     def from_wire(wire: Sequence[Any]) -> Membership:
-        """Read coord.cddl's `members-body`."""
+        """Build a membership from a decoded `members-body` of coord.cddl."""
         return Membership(tuple(map(Member.from_wire, wire[0])), frozenset(wire[1]), frozenset(wire[2]), *wire[3:4])
 
 
 @define
 class WritesHeader:
-    """The header of an entry of writes, from the member that took them.
+    """The header of a log entry of writes, filled in by the member `origin`, which received them from clients.
 
-    `number` is the member's number for the entry, unique over all its boots (S14). `time_ms` is the member's Unix time,
-    or 0 if an older release wrote the entry. It dates the entry's revisions, and finds a point in time in an
-    archive.
+    `number` is that member's serial number for the entry, and is unique even across its restarts (S14). `time_ms` is
+    that member's Unix time, or 0 if an older release wrote the entry. The time dates the entry's revisions, and is used
+    to find a point in time in a log archive.
     """
 
     origin: int
@@ -131,7 +136,10 @@ class WritesHeader:
 
 
 class HashRequest(NamedTuple):
-    """A no-op by which a leader asks all members for hashes of their state. It names the leader's process."""
+    """The content of a no-op entry by which the leader asks all members for hashes of their state.
+
+    The fields identify the leader's process, to which the members send their hashes.
+    """
 
     member: int
     incarnation: int
@@ -139,10 +147,11 @@ class HashRequest(NamedTuple):
 
 
 class Frame(NamedTuple):
-    """A client's writes from one frame. Only `client`, `low` and `body` come from the client.
+    """The writes that a client sent in one frame, as they are stored in a log entry.
 
-    `decoded` is the decoded `body`, or None if it cannot be read. Then all members refuse the whole frame (S15).
-    `is_checked` is True if this member has checked the writes, and resolved the refusals.
+    Only `client`, `low` and `body` come from the client. `decoded` is the decoded `body`, or None if the body cannot be
+    decoded, in which case all members refuse the whole frame (S15). `is_checked` is True if this member has already
+    validated the writes, and recorded any refusals in `resolved`.
     """
 
     client: int
@@ -155,9 +164,10 @@ class Frame(NamedTuple):
 
 
 def initial_member_id(token: str, name: str, peer_urls: Sequence[str]) -> int:
-    """Return the id of a member from its flags. Equal flags give the same id on all nodes (S1).
+    """Derive the id of an initial member from its flags, so that all nodes compute the same id (S1).
 
-    It is the first 8 bytes of the SHA-256 of token, name and sorted peer URLs, each with its length before it.
+    The id is the first 8 bytes of the SHA-256 of the token, the name and the sorted peer URLs, each prefixed with its
+    length.
     """
     digest = hashlib.sha256()
     for text in (token, name, *sorted(peer_urls)):
@@ -167,7 +177,7 @@ def initial_member_id(token: str, name: str, peer_urls: Sequence[str]) -> int:
 
 
 def encode_entry(kind: EntryKind, header: Any, body: bytes) -> bytes:
-    """Return an entry with an encoded `body`."""
+    """Encode a log entry whose `body` is already encoded."""
     return b"".join((_PREFIX[kind], encode(header), bytes_head(len(body)), body))
 
 
@@ -196,42 +206,54 @@ def encode_cluster(cluster_id: int, max_client_records: int, members: Sequence[M
 
 
 def encode_version(cluster_version: int, auth_revision: int = 0) -> bytes:
-    """Return the entry that sets the cluster version. With `auth_revision`, authentication starts over from that."""
+    """Encode the log entry that sets the cluster version.
+
+    A nonzero `auth_revision` is for raising the version from one that does not support users. It resets any leftover
+    authentication state, whose revision then starts over at that number.
+    """
     more = [auth_revision] if auth_revision else []
     return encode_entry(EntryKind.NOOP, [NOOP_VERSION, cluster_version, *more], b"")
 
 
 def encode_floor(revision: int, restored_ms: int = 0) -> bytes:
-    """Return the entry that raises the revision to this one, unless it is there already (S55).
+    """Encode the log entry that raises the store's revision to `revision`, unless it is that high already (S55).
 
-    It also stores the time of the restore, if the revision rises or the cluster has no such time.
+    The entry also records `restored_ms` as the time of the restore, if the revision rises or the cluster has no such
+    time yet.
     """
     more = [restored_ms] if restored_ms else []
     return encode_entry(EntryKind.NOOP, [NOOP_FLOOR, revision, *more], b"")
 
 
 def encode_issued_tokens(issued: Sequence[Any]) -> bytes:
-    """Return the entry that records tokens of logins, each as `[hash, expiry]`."""
+    """Encode the log entry that records issued login tokens, each as `[hash, expiry]`."""
     return encode_entry(EntryKind.NOOP, [NOOP_ISSUED, issued], b"")
 
 
 def encode_token_key(term: int, removed_count: int, token_key: bytes) -> bytes:
-    """Return the entry by which the leader of a term sets a missing key for tokens."""
+    """Encode the log entry by which the leader of `term` sets the secret key for login tokens, if there is none.
+
+    The entry is ignored if the term or the number of removed members has changed by the time it is applied. A member
+    that was removed in between may have seen the key (S52).
+    """
     return encode_entry(EntryKind.NOOP, [NOOP_KEY, term, removed_count, token_key], b"")
 
 
 def encode_import_step(lease: int, number: int, time_ms: int) -> bytes:
-    """Return the entry that applies a part of a committed import."""
+    """Encode the log entry that applies part `number` of a bulk import, which is identified by its `lease`."""
     return encode_entry(EntryKind.IMPORT_STEP, [time_ms], encode([lease, number]))
 
 
 def encode_count_step() -> bytes:
-    """Return the no-op that counts the next keys of a new quota. It may follow the entry that lowers the version."""
+    """Encode the no-op entry that counts the next batch of existing keys towards a newly set quota.
+
+    Because it is a no-op, it may safely follow an entry that lowers the cluster version.
+    """
     return encode_entry(EntryKind.NOOP, [NOOP_COUNT], b"")
 
 
 def encode_hash_request(request: HashRequest) -> bytes:
-    """Return the no-op that starts a hash check. Releases without hash checks ignore it."""
+    """Encode the no-op entry that asks all members to hash their state. Older releases ignore it."""
     return encode_entry(EntryKind.NOOP, [NOOP_CHECK, *request], b"")
 
 
@@ -246,7 +268,8 @@ def decode_entry(data: bytes) -> tuple[int, Any, Any]:
     Raises `DecodeError` if the bytes are not an entry of this format. The node must then stop, because skipping an
     entry would make this member differ from the others.
     """
-    # The size was checked when the frame came in. What is in the log must be applied.
+    # Do not limit the number of items. The size was checked when the client's frame arrived, and an entry that is in
+    # the log must be applied.
     entry = decode(data, is_counted=False)
     if type(entry) is not list or len(entry) < 4 or type(entry[1]) is not int:
         raise DecodeError("not an entry of the replicated log")
@@ -268,9 +291,10 @@ def read_writes(header: Sequence[Any], body: Sequence[Any]) -> tuple[WritesHeade
 
 
 def proposed_at_ms(kind: int, header: Any) -> int | None:
-    """Return the Unix time at which an entry was proposed, or 0 if an older release wrote it.
+    """Return the Unix time in milliseconds at which an entry was proposed, or 0 if an older release wrote it.
 
-    `header` is that of `decode_entry`, for writes that of `read_writes`. None is for entries that change no key.
+    Return None for the kinds of entries that carry no time, such as no-ops and membership changes. `header` comes from
+    `read_writes` for an entry of writes, and otherwise from `decode_entry`.
     """
     if kind == EntryKind.WRITES:
         return int(header.time_ms)

@@ -1,8 +1,8 @@
-"""The cluster version from which on each format may be written.
+"""For each format change, the lowest cluster version at which members may write the new format.
 
-A release reads the formats of all cluster versions from `OLDEST` to `NEWEST`, and writes those of its cluster's
-version. The cluster version rises only when all members know the next one. Until then, any node can go back to the
-release before. `docs/internals/upgrades.md` says how to add a feature.
+A release reads the formats of all cluster versions from `OLDEST` to `NEWEST`, but writes only those of its cluster's
+current version. The cluster version rises only when all members support the next version. Until then, any node can be
+downgraded to the previous release. `docs/internals/upgrades.md` says how to add a feature.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5", 5:
 
 @frozen
 class Feature:
-    """A change of the formats. `since` is the lowest cluster version at which it may be written.
+    """A format change. `since` is the lowest cluster version at which the new format may be written.
 
-    Only the features that the code asks for are here. `tests/protocol/features.py` lists all, with their formats.
+    This module defines only the features that the code checks for. `tests/protocol/features.py` lists all of them, with
+    their formats.
     """
 
     name: str
     since: int
 
     def is_on(self, cluster_version: int) -> bool:
-        """Return True if the feature may be written."""
+        """Return True if the feature's format may be written at `cluster_version`."""
         return cluster_version >= self.since
 
 
@@ -61,9 +62,9 @@ SPILLED_KINDS: Final = Feature("spilled-kinds-of-locks", 6)
 
 
 def why_unreadable(needs: int, release: str, oldest: int = OLDEST, newest: int = NEWEST) -> str:
-    """Return why this release cannot read a data directory that needs a cluster version, or an empty string.
+    """Explain why this release cannot read a data directory, or return an empty string if it can.
 
-    `release` is the one that the directory names.
+    `needs` is the cluster version that the directory requires, and `release` is the release name recorded in it.
     """
     if needs > newest:
         return f"it needs coord {release} or later: start that on it, or go back with 'coord upgrade lower' first"

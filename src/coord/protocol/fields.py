@@ -61,14 +61,15 @@ class Field:
     type: type[Any] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        # Stored here, because the hash of an enumeration's member is slow.
+        # Look the type up once and store it, because hashing an enum member for every check would be slow.
         object.__setattr__(self, "type", _TYPE[self.kind])
 
 
 def check_fields(what: str, items: Any, fields: tuple[Field, ...], required: int) -> None:
-    """Check that `items` is a list with the kinds of `fields`, and at least `required` items.
+    """Check that `items` is a list of at least `required` items, whose types match `fields`.
 
-    Raises `InvalidArgument`, or `Unimplemented` for the first item too many.
+    Raises `InvalidArgument`, or `Unimplemented` if there are more items than fields. `what` names the list in the error
+    message.
     """
     if type(items) is not list:
         raise InvalidArgument(f"coord: the arguments of {what} must be an array, not {name_of(items)}")
@@ -88,9 +89,10 @@ def check_fields(what: str, items: Any, fields: tuple[Field, ...], required: int
 
 
 def read_fields(what: str, items: Any, fields: tuple[Field, ...]) -> list[Any]:
-    """Check what a peer sent as `what`, and return the items that this release knows.
+    """Check a list from another member against `fields`, and return the items that this release knows.
 
-    A newer peer may send more items. Raises `DecodeError`.
+    Extra items at the end are dropped, because a newer release may send more. Raises `DecodeError`, in whose message
+    `what` names the list.
     """
     if type(items) is not list:
         raise DecodeError(f"{what} must be an array, not {name_of(items)}")

@@ -1,7 +1,8 @@
-"""Consecutive request ids, and one reply to all of them (coord.cddl's `id-run` and `reply-run`).
+"""A compact form for consecutive request ids, and for one reply to all of them (`id-run` and `reply-run`).
 
-Most frames of writes hold calls that were made at once. Their ids are consecutive, their timeouts are equal, and their
-puts get consecutive revisions. To send these once is cheaper for both sides.
+Most frames of writes hold calls that were made at the same time. Their ids are consecutive, their timeouts are equal,
+and their puts get consecutive revisions. Sending only the first value and a count is cheaper for both sides. See
+coord.cddl for the formats.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from coord.errors import ProtocolViolation
 from coord.limits import REQUESTS_OPEN_PER_CONNECTION
 
 REPLY_RUN_HEAD: Final = 0x85
-"""The first byte of a `reply-run`, an array of five items. Other replies have three or four."""
+"""The first CBOR byte of a `reply-run`, the combined reply to consecutive puts. It starts an array of five items, while
+ordinary replies have three or four."""
 _ITEMS: Final = 5
 
 
 @frozen
 class IdRun:
-    """Yields `(id, each)` for each id. `each` is their common timeout or deadline."""
+    """Consecutive request ids that share one timeout or deadline, `each`. Iterating yields `(id, each)` pairs."""
 
     ids: range
     each: float
@@ -40,14 +42,18 @@ Ids = Sequence[tuple[int, int]] | IdRun
 
 
 def reply_run(ids: range, revision: int) -> bytes:
-    """Return the reply to all `ids`. The first put was done in `revision`, and each later one in the next revision."""
+    """Encode one reply that answers all the puts `ids`.
+
+    The first put was applied at `revision`, and each later put at the next revision.
+    """
     return b"".join((b"\x85", uint(ids[0]), uint(revision), NULL, NULL, uint(len(ids))))
 
 
 def each_reply(replies: list[Any]) -> list[Any]:
-    """Return decoded replies with all runs expanded. A later release may add items to both kinds.
+    """Return the decoded replies, with each combined reply (`reply-run`) expanded into one reply per request.
 
-    Raises `ProtocolViolation` for a run that is longer than a connection allows, because it could take any amount of
+    Extra items at the end of a reply are tolerated, because a later release may add some. Raises `ProtocolViolation` if
+    a run answers more requests than a connection can have pending, because expanding it could take any amount of
     memory.
     """
     if not replies or max(map(len, replies)) < _ITEMS:

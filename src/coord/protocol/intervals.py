@@ -14,7 +14,7 @@ from coord.protocol.ops import Op
 from coord.types import prefix_end
 
 FROM_KEY: Final = b"\0"
-"""The `range_end` for the end of the keyspace."""
+"""The special `range_end` that means "up to the end of the keyspace", as in etcd."""
 
 Interval = tuple[bytes, bytes | None]
 """`[start, end)`. An end of None is the end of the keyspace."""
@@ -38,9 +38,9 @@ def prefix_interval(prefix: bytes) -> Interval:
 
 @define
 class IntervalSet:
-    """The keys of several intervals, kept as disjoint intervals in order.
+    """A set of keys, stored as sorted, disjoint intervals.
 
-    A lookup is a binary search. Comparing each key of a large request with each interval would take minutes.
+    A lookup is a binary search, because comparing each key of a large request with each interval would take minutes.
     """
 
     _starts: list[bytes] = field(factory=list)
@@ -64,11 +64,11 @@ class IntervalSet:
 
     @property
     def first(self) -> Interval:
-        """The first of the disjoint intervals, or an empty one."""
+        """The lowest interval in the set, or an empty interval if the set is empty."""
         return (self._starts[0], self._ends[0]) if self._starts else (b"", b"")
 
     def update(self, other: IntervalSet) -> None:
-        """Add all of another union."""
+        """Add all intervals of `other` to this set."""
         for start, end in zip(other._starts, other._ends, strict=True):
             self.add(start, end)
 
@@ -80,7 +80,7 @@ class IntervalSet:
         return end is None or key < end
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
-        """Return True if all keys of an interval are in it."""
+        """Return True if every key of the interval `[start, end)` is in this set."""
         position = bisect_right(self._starts, start) - 1
         if position < 0:
             return False
@@ -88,7 +88,10 @@ class IntervalSet:
         return their_end is None or (end is not None and end <= their_end)
 
     def within(self, start: bytes, end: bytes | None) -> Iterator[Interval]:
-        """Yield the parts of an interval that are in it, in order. Intervals may be added between two of them."""
+        """Yield the parts of the interval `[start, end)` that are in this set, in order.
+
+        The caller may add intervals to the set while it iterates.
+        """
         while end is None or start < end:
             position = bisect_right(self._starts, start) - (start in self)
             if position == len(self._starts) or (end is not None and end <= self._starts[position]):
@@ -106,10 +109,11 @@ class IntervalSet:
 
 
 def check_intervals(operations: list[Any]) -> None:
-    """Check that no key is put twice, or put and deleted. Raises `duplicate_key`.
+    """Check that a transaction's branch puts no key twice, and does not both put and delete a key.
 
-    The two branches of a nested transaction may change the same key, since only one of them runs. As in etcd, a put of
-    a nested transaction is compared with the deletes of this level and of the nested transactions before it.
+    Raises `duplicate_key`. The two branches of a nested transaction may change the same key, since only one of them
+    runs. As in etcd, a put in a nested transaction is compared with the deletes of the enclosing branch, and with those
+    of the nested transactions before it.
     """
     keys: list[bytes] = []
     has_deletes = False
@@ -125,14 +129,16 @@ def check_intervals(operations: list[Any]) -> None:
 
 
 def _changed(operations: list[Any], keys: list[bytes], positions: dict[bytes, int]) -> tuple[int, int]:
-    """Check a branch, and return which of the sorted `keys` it may put and delete, as bits at their `positions`.
+    """Check a branch for duplicate keys, and return two bitmasks: the keys that it may put, and that it may delete.
 
-    Each level passes on all changes below it. With sets, a hundred levels above many writes would take seconds.
+    `positions` maps each of the sorted `keys` to its bit. Each nesting level merges the changes of all levels below it.
+    With sets instead of bitmasks, that would take seconds for many writes nested a hundred levels deep.
     """
     puts = deletes = 0
     for op, arguments in operations:
         range_end = arguments[1] if op == _DELETE and len(arguments) > 1 else b""
-        # As in etcd, a delete to the end of the keyspace is not checked. The order of the operations decides.
+        # As in etcd, a delete that extends to the end of the keyspace is not checked for overlap with puts. The order
+        # of the operations then decides the result.
         if op == _DELETE and range_end != FROM_KEY:
             first = bisect_left(keys, arguments[0])
             end = range_end or arguments[0] + b"\0"
@@ -156,9 +162,9 @@ def _changed(operations: list[Any], keys: list[bytes], positions: dict[bytes, in
 
 
 def each_operation(*branches: list[Any]) -> Iterator[list[Any]]:
-    """Yield the operations of checked branches in order. Those of a nested transaction follow it.
+    """Yield the operations of validated branches in order, each nested transaction followed by its own operations.
 
-    Recursive generators would pass each operation through every level above it.
+    This uses an explicit stack, because recursive generators would pass each operation up through every nesting level.
     """
     rest = [chain(*branches)]
     while rest:
@@ -172,7 +178,7 @@ def each_operation(*branches: list[Any]) -> Iterator[list[Any]]:
 
 
 def format_interval(start: bytes, end: bytes | None) -> str:
-    """Return a key or an interval for the log."""
+    """Format a key or a key range as text for a log message."""
     first = start.decode("utf-8", "backslashreplace")
     if end == start + b"\0":
         return first

@@ -1,7 +1,8 @@
-"""Join tokens, and how a cluster records them. docs/internals/joining.md has the exchange.
+"""Join tokens, which let a new host join the cluster, and the records that the cluster keeps of them.
 
-An open token is a role without permissions, whose name has the token's hash. Only root can make or list roles, and
-every release stores them. A used token also has a user of that name.
+An unused token is recorded as a role without permissions, whose name contains the token's hash. Roles suit this because
+only root can create or list them, and every release stores them. Using the token also creates a user of the same name.
+docs/internals/joining.md describes the exchange.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ _TAG_CHARACTERS: Final = 11
 
 @frozen
 class Token:
-    """Lets one host become the member `name`, in place of the member `replaces` unless that is 0."""
+    """A join token, which lets one host join the cluster as the member `name`.
+
+    If `replaces` is not 0, the new member takes the place of the member with that id.
+    """
 
     name: str
     expires_at: int
@@ -37,7 +41,8 @@ class Token:
     endpoints: list[str]
     replaces: int
     maker: int = 0
-    """The member on whose host the token was made, or 0 if that is unknown. Release 0.4 reads only those with 0."""
+    """The id of the member on whose host the token was made, or 0 if that is unknown. Release 0.4 can parse a token
+    only if this is 0."""
 
     def text(self) -> str:
         """Return the token as one word of letters and digits."""
@@ -45,13 +50,17 @@ class Token:
         return TOKEN_PREFIX + b32encode(body + sha256(body).digest()[:_CHECKSUM_BYTES]).decode().rstrip("=").lower()
 
     def record(self, cluster_id: int) -> str:
-        """Return the name of its role. A restored cluster has another id, so a backup revives no used token."""
+        """Return the name of the role that records this token in the cluster.
+
+        The name depends on the cluster id. A restored cluster has a new id, so restoring a backup cannot make a used
+        token valid again.
+        """
         digest = sha256(f"{cluster_id} {self.text()}".encode()).hexdigest()
         return f"invite:{self.name}:{self.expires_at}:{digest[:32]}" + (f"-{self.maker:x}" if self.maker else "")
 
 
 def parse_token(text: str) -> Token | None:
-    """Return the token, or None if the text is cut or changed."""
+    """Parse a join token. Return None if the text is truncated or altered."""
     digits = text.removeprefix(TOKEN_PREFIX).upper()
     try:
         items = decode(b32decode(digits + "=" * (-len(digits) % 8))[:-_CHECKSUM_BYTES])
@@ -64,33 +73,44 @@ def parse_token(text: str) -> Token | None:
 
 
 def parse_record(role: str) -> tuple[str, int] | None:
-    """Return the member's name and the expiry in the name of a token's role or user. Other names give None."""
+    """Extract the member's name and the expiry time from the name of a role or user that records a join token.
+
+    Return None if the name is not such a record.
+    """
     found = _RECORD.fullmatch(role)
     return None if found is None else (found[1], int(found[2]))
 
 
 def maker_of(record: str) -> int:
-    """Return the `maker` of the token with this record."""
+    """Return the id of the member on whose host a token was made, given the token's role name, or 0 if unknown."""
     found = _RECORD.fullmatch(record)
     return int(found[3], 16) if found and found[3] else 0
 
 
 def ca_pin(pem: str) -> bytes:
-    """Return the hash of a whole CA file. A pin of one certificate would let an impostor add its own to the file."""
+    """Return the hash of a whole CA file, by which a joining host verifies the file.
+
+    Pinning only one certificate would let an impostor add its own CA to the file.
+    """
     return sha256("".join(pem.split()).encode()).digest()
 
 
 def claim_hash(claim: str, peer_url: str = "", replaces: int = 0) -> str:
-    """Return what a used token's user has in place of a password hash. It has that form, and fits no password.
+    """Return the value to store as the password hash of the user that marks a join token as used.
 
-    The place of the salt tells which member the token adds. Release 0.4 expects it without a `peer_url`.
+    The value looks like a bcrypt hash, but matches no password. It holds a hash of `claim`. In place of the salt it has
+    hashes of `peer_url` and `replaces`, which identify the member that the token adds. Release 0.4 expects the form
+    without a `peer_url`.
     """
     salt = _tag(peer_url) + _tag(replaces) if peer_url else "." * 2 * _TAG_CHARACTERS
     return _HASH_PREFIX + salt + sha256(claim.encode()).hexdigest()[:31]
 
 
 def is_claim_of(hashed: str, member: Member) -> bool:
-    """Return whether a `claim_hash` is that of a member's host. The member that it replaces can have the same URL."""
+    """Return whether `hashed`, a result of `claim_hash`, was made for the host that joins as `member`.
+
+    Matching the peer URL is not enough, because the member that is being replaced can have the same URL.
+    """
     salt = hashed.removeprefix(_HASH_PREFIX)
     is_replaced = salt.startswith(_tag(member.id), _TAG_CHARACTERS)
     return not is_replaced and salt.startswith(tuple(map(_tag, member.peer_urls)))

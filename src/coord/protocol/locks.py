@@ -1,4 +1,4 @@
-"""What clients and nodes agree on about locks: which keys contend (S25), and the codes of `lock-wait`."""
+"""The rules about locks that clients and nodes share: which keys contend for a lock (S25), and `lock-wait`'s codes."""
 
 from __future__ import annotations
 
@@ -12,40 +12,40 @@ from coord.types import KeyValue
 READ: Final = b"read/"
 WRITE: Final = b"write/"
 SIDES: Final = (b"/" + READ, b"/" + WRITE)
-"""How the prefixes of the readers and of the writers end."""
+"""The endings of the two key prefixes of a read-write lock: one for its readers, and one for its writers."""
 
 
 class LockKind(IntEnum):
-    """Which keys go first if they came first."""
+    """The kind of a lock, which determines which older keys a contender has to wait for."""
 
     PLAIN = 0
-    """The contenders beside the key: a lock or a semaphore."""
+    """An ordinary lock or a semaphore. The key waits for older contenders that have the same prefix."""
     READ = 1
-    """The key is below `name/read/`, and waits for the contenders below `name/write/`."""
+    """A reader of a read-write lock. Its key is below `name/read/`, and waits for older keys below `name/write/`."""
     WRITE = 2
-    """The key is below `name/write/`, and waits for the contenders below both."""
+    """A writer of a read-write lock. Its key is below `name/write/`, and waits for older readers and writers."""
     ETCD = 3
-    """All keys that begin with `name/`, as in etcd's Lock and Election services."""
+    """The key waits for all older keys that begin with `name/`, as in etcd's Lock and Election services."""
     ELECTION = 4
-    """As `PLAIN`. It only makes `coord locks` call it an election."""
+    """This behaves like `PLAIN`. The only difference is that `coord locks` lists it as an election."""
 
 
 class LockState(IntEnum):
-    """The result of a `lock-wait`."""
+    """The result of a `lock-wait` request, which asks a node to reply when a queued key owns its lock."""
 
     OWNED = 0
     QUEUED = 1
-    """Others are ahead. A second reply follows."""
+    """Other contenders are ahead in the queue. The node waits, and sends a second reply when the wait ends."""
     BEHIND = 2
-    """Others are ahead, and the node does not wait."""
+    """Other contenders are ahead in the queue, and the node does not wait because the request had `tries_once`."""
     DELETED = 3
-    """The key was deleted while it waited."""
+    """The contender's key was deleted while it was waiting for the lock."""
     ABSENT = 4
-    """When the wait began, there was no such key with this create revision."""
+    """The contender's key did not exist with the requested create revision when the wait began."""
 
 
 class LockWait(NamedTuple):
-    """The arguments of a `lock-wait`."""
+    """The arguments of a `lock-wait` request, which asks a node to reply when `key` owns its lock."""
 
     key: bytes
     create_revision: int
@@ -63,36 +63,43 @@ _OTHER_RECIPES_KEY: Final = re.compile(rb"/(?:read|write|instance|party)/[^/]*+\
 
 
 def contender_key(prefix: bytes, lease: int) -> bytes:
-    """Return the key of a lease's contender below `prefix`. etcd's clients use the same form (S25)."""
+    """Return the key with which the holder of `lease` queues for the lock at `prefix`.
+
+    It is the prefix followed by the lease id in hex, the same form that etcd's clients use (S25).
+    """
     return prefix + b"%x" % lease
 
 
 def is_contender(prefix: bytes, kv: KeyValue) -> bool:
-    """Return whether a key below `prefix` is a contender: its name is the id of its own lease (S25)."""
+    """Return whether a key is queued for the lock at `prefix`: it is `prefix` plus its own lease id in hex (S25)."""
     return kv.lease > 0 and kv.key == contender_key(prefix, kv.lease)
 
 
 def is_named_after(key: bytes, lease: int) -> bool:
-    """Return whether a key is a contender while it has this lease (S25)."""
+    """Return whether `key` ends in a slash and `lease` in hex, so that with this lease it contends for a lock (S25)."""
     return lease > 0 and key.endswith(b"/%x" % lease)
 
 
 def lease_in_name(key: bytes) -> int:
-    """Return the lease with which a key would be a contender, or 0."""
+    """Return the lease id that the last segment of `key` spells in hex, as in a lock's key, or 0 if it is no id."""
     found = _ID_AT_END.search(key[-17:])
     return int(found[1], 16) if found else 0
 
 
 def interval_of(prefix: bytes, kind: int = LockKind.PLAIN) -> tuple[bytes, bytes]:
-    """Return a key range that has all contenders below `prefix`, and perhaps other keys."""
+    """Return a key range that covers all contenders for the lock at `prefix`. It may cover other keys too."""
     if kind == LockKind.ETCD:
         return prefix, prefix[:-1] + b"0"
-    # Lower-case hex without leading zeros starts with 1 to f. This leaves out many keys of locks below `prefix`.
+    # A lease id in lower-case hex without leading zeros starts with 1 to f. Narrowing the range to these characters
+    # skips many keys of other locks whose names are nested below `prefix`.
     return prefix + b"1", prefix + b"g"
 
 
 def rivals_of(prefix: bytes, kind: int) -> tuple[bytes, ...]:
-    """Return the prefixes of the keys that a contender below `prefix` waits for, in its own kind of lock."""
+    """Return the key prefixes of the contenders that can block a contender of this `kind` below `prefix`.
+
+    A reader waits for writers, a writer for readers and writers, and any other kind for keys with its own prefix.
+    """
     if kind in _PLAIN_KINDS:
         return (prefix,)
     name = name_of(prefix, kind)
@@ -100,24 +107,30 @@ def rivals_of(prefix: bytes, kind: int) -> tuple[bytes, ...]:
 
 
 def name_of(prefix: bytes, kind: int) -> bytes:
-    """Return the name of the lock that has contenders below `prefix`, with its slash."""
+    """Return the name of the lock whose contenders are below `prefix`, with a trailing slash.
+
+    For a read-write lock, this strips `read/` or `write/` from the prefix.
+    """
     return prefix if kind in _PLAIN_KINDS else prefix_of(prefix[:-1])
 
 
 def prefix_of(key: bytes) -> bytes:
-    """Return a key up to its last slash."""
+    """Return the part of `key` up to and including its last slash."""
     return key[: key.rfind(b"/") + 1]
 
 
 def needs_note(key: bytes, kind: int, permits: int) -> bool:
-    """Return True if a contender's key alone would be taken for something else than it is."""
+    """Return True if the kind of lock cannot be told from the contender's key, so that the node has to record it.
+
+    That is the case for an election, a semaphore, and a plain lock whose key looks like that of another recipe.
+    """
     if kind:
         return kind == LockKind.ELECTION
     return permits > 1 or _OTHER_RECIPES_KEY.search(key) is not None
 
 
 def check_lock(key: Any, kind: Any, permits: Any) -> None:
-    """Raise `InvalidArgument` unless a node can wait with these arguments."""
+    """Raise `InvalidArgument` unless these are a valid key, kind and number of permits for a `lock-wait` request."""
     if type(key) is not bytes or b"/" not in key:
         raise InvalidArgument("coord: the key of a lock-wait must be a name, a slash and a lease id")
     if type(kind) is not int or not 0 <= kind <= _KIND_MAX:

@@ -1,4 +1,4 @@
-"""What a holder tells a node about a session that it has lost (S57)."""
+"""The report that a client sends to a node after it has lost a session, and with it its locks (S57)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from coord.errors import InvalidArgument
 KEYS_MAX: Final = 64
 KEY_BYTES_MAX: Final = 512
 REASON_CHARACTERS_MAX: Final = 1_000
-"""Client and node both cut a report to these three bounds."""
+"""The longest reason in a lost-session report. Both client and node truncate a report to this limit, and to the two
+limits on its keys above."""
 
 
 class LossCause(StrEnum):
@@ -21,18 +22,21 @@ class LossCause(StrEnum):
     REFUSED = "refused"
     UNANSWERED = "unanswered"
     ENDED = "ended"
-    """The cluster said that the lease was gone, before any other cause applied."""
+    """The cluster answered that the lease no longer exists, before the client had noticed any other problem."""
 
 
 def checked_cause(cause: str) -> str:
-    """Return a cause if this release knows it. Raises `InvalidArgument`."""
+    """Return `cause` unchanged if it is a `LossCause`, and otherwise raise `InvalidArgument`."""
     if cause not in tuple(LossCause):
         raise InvalidArgument(f"coord: cause of session_lost must be one of {', '.join(LossCause)}")
     return cause
 
 
 def bounded_keys(keys: list[Any]) -> list[bytes]:
-    """Return as much of the keys as a report may have. Raises `InvalidArgument`."""
+    """Truncate the keys of a lost-session report to the allowed number and length.
+
+    Raises `InvalidArgument` if a key is not a byte string.
+    """
     if not all(type(key) is bytes for key in keys[:KEYS_MAX]):
         raise InvalidArgument("coord: keys of session_lost must be byte strings")
     return [key[:KEY_BYTES_MAX] for key in keys[:KEYS_MAX]]

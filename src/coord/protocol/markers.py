@@ -1,10 +1,15 @@
-"""The keys that declare a queue or a job, for clients and nodes. `client/layout/catalog.py` has their rules."""
+"""Constants for marker keys, which declare that a name is a queue or a job. Both clients and nodes use them.
+
+`client/layout/catalog.py` has the rules for these keys.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 MARKER: Final = b"~coord-"
-"""Each marker has this text. The tilde sorts behind all that a recipe stores, so a copy in key order brings it last."""
+"""The text that every marker key contains. The tilde sorts after all other keys that a queue or a job stores, so a tool
+that copies keys in order copies the marker last."""
 JOB_INDEX: Final = b"once/"
-"""Release 0.4 knows a job only by an empty key below this prefix. A user with a prefix of its own cannot write that."""
+"""Release 0.4 finds a job only through an empty-valued key below this prefix. A user whose permissions are limited to a
+prefix of its own cannot write that key."""

@@ -1,7 +1,7 @@
-"""Hashes of passwords, as etcd makes them. Only these are stored and replicated, never a password.
+"""Password hashes in the bcrypt format that etcd uses. Only hashes are stored and replicated, never a password.
 
-So users of an imported etcd keep their passwords, and can take them back. A hash is text: `$2a$10$salt-and-hash`. The
-second number is the binary logarithm of the cost.
+With the same format, users keep their passwords when they move from etcd to coord, or back. A hash is text such as
+`$2a$10$salt-and-hash`, where the second number is the binary logarithm of the cost.
 """
 
 from __future__ import annotations
@@ -16,21 +16,22 @@ from coord.errors import InvalidArgument
 
 SALT_BYTES: Final = 16
 RESET_FILE: Final = "reset-root"
-"""In a data directory: the hash of a new password for root."""
+"""The name of the file in a data directory that holds the hash of a new password, in order to reset root's password."""
 PASSWORD_BYTES_MAX: Final = 72
-"""bcrypt ignores what comes after."""
+"""The longest password. bcrypt would ignore any further bytes."""
 DUMMY_HASH: Final = "$2a$10$" + "." * 53
-"""A hash that matches no password, and takes as long to check as others."""
+"""A hash that matches no password, but takes as long to check as a real hash."""
 _HEAD: Final = b"$2a$10$"
-"""One hash takes 60 ms."""
+"""The bcrypt prefix of new hashes. At this cost of 10, computing one hash takes about 60 ms."""
 _COSTS: Final = range(4, 17)
-"""The highest takes four seconds. etcd allows more, but there nobody could log in either."""
+"""The bcrypt costs that are accepted. At the highest, checking a password takes four seconds. etcd allows higher costs,
+but they make logins too slow to be usable there too."""
 _HASH: Final = re.compile(r"\$2[aby]\$(\d\d)\$[./A-Za-z0-9]{53}")
 _DIGITS: Final = bytes.maketrans(
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/",
     b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789",
 )
-"""From the digits of base64 to those of bcrypt."""
+"""A translation table from the standard base64 alphabet to bcrypt's alphabet."""
 
 
 def check_password(password: str) -> None:
@@ -43,25 +44,29 @@ def check_password(password: str) -> None:
 
 
 def hash_password(password: str, salt: bytes) -> str:
-    """Return the hash of a password. `salt` is random. Raises `InvalidArgument` for a password that does not fit."""
+    """Return the bcrypt hash of a password, using the random bytes `salt`.
+
+    Raises `InvalidArgument` if the password is too long, or contains a zero byte.
+    """
     check_password(password)
     return bcrypt.hashpw(password.encode(), _HEAD + b64encode(salt).rstrip(b"=").translate(_DIGITS)).decode()
 
 
 def is_hash(text: str) -> bool:
-    """Return True if `text` is such a hash."""
+    """Return True if `text` has the form of a bcrypt hash, with an accepted cost."""
     found = _HASH.fullmatch(text)
     return found is not None and int(found[1]) in _COSTS
 
 
 def is_password(password: str, text: str) -> bool:
-    """Return True if the hash `text` belongs to this password. Never if either is empty.
+    """Return True if `password` matches the bcrypt hash `text`. An empty password or hash never matches.
 
-    Stores of etcd and of release 0.2 can hold the hash of the empty text, where a request had left out the password.
+    Stores from etcd and from release 0.2 can hold the hash of the empty string, if a request left out the password.
+    That must not let anybody log in.
     """
-    # An older etcd took longer passwords too, and cut them.
+    # Truncate the password, because older versions of etcd accepted longer passwords and truncated them too.
     secret = password.encode()[:PASSWORD_BYTES_MAX]
     try:
         return bool(text and secret) and b"\0" not in secret and bcrypt.checkpw(secret, text.encode())
     except ValueError:
-        return False  # bcrypt refuses some salts that have the form of one
+        return False  # bcrypt rejects some salts that look well-formed

@@ -18,11 +18,11 @@ _TARGETS: Final = frozenset(map(int, SortTarget))
 
 @define
 class RangeRequest:
-    """The fields of etcd's RangeRequest, and the client's `min_revision` (S29).
+    """The fields of etcd's RangeRequest, and `min_revision`, the highest revision that the client has seen (S29).
 
-    Do not change an instance. It is not frozen, because that would double the time of parsing.
-
-    A `revision` of 0 or less is the current one. A `limit` of 0 or less, or a filter of 0, is off.
+    Treat instances as immutable. The class is not frozen only because that would double the time of parsing. A
+    `revision` of 0 or less means the current revision. A `limit` of 0 or less means no limit, and a revision filter of
+    0 is off.
     """
 
     key: bytes
@@ -42,7 +42,7 @@ class RangeRequest:
 
     @property
     def interval(self) -> Interval:
-        """The requested keys."""
+        """The requested key range as `(start, end)`."""
         return interval(self.key, self.range_end)
 
     @property

@@ -1,6 +1,6 @@
-"""What a member says of its release, at the end of a hello and of a welcome.
+"""The description of its software release that a member appends to a hello and to a welcome.
 
-The first release neither sends nor reads it.
+coord's first release neither sends nor reads it.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ _FIELDS: Final = (Field("name", TEXT), Field("newest cluster version", UINT), Fi
 
 @frozen
 class Release:
-    """`name` is the release, as in `coord version`. `knows` is the newest cluster version whose formats it reads.
+    """The software release that a member runs.
 
-    `up_s` is how long the process has run.
+    `name` is the version string, as in `coord version`. `knows` is the newest cluster version whose formats the release
+    can read. `up_s` is the uptime of the process in seconds.
     """
 
     name: str
@@ -29,12 +30,12 @@ class Release:
     up_s: int = 0
 
     def to_wire(self) -> list[Any]:
-        """Return peer.cddl's `release`."""
+        """Return the release as a list for encoding, in the format `release` of peer.cddl."""
         return [self.name, self.knows, self.up_s]
 
 
 FIRST: Final = Release("0.1", 1)
-"""The release of a member that does not send one."""
+"""The release to assume for a member whose handshake names none, because only the first release omits it."""
 
 
 OWN: Final = Release(__version__, NEWEST)

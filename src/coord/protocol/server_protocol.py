@@ -1,7 +1,8 @@
-"""The node's side of coord.v1: decodes and checks messages of clients, and builds frames.
+"""The node's side of the protocol coord.v1: decodes and validates clients' messages, and builds outgoing frames.
 
-A malformed message in a valid WebSocket frame gets an error, and the connection stays open. The error goes to the ids
-of the message, or to id 0 if it has none. Replies and notifications are joined from encoded parts.
+A malformed message in a valid WebSocket frame gets an error, and the connection stays open. The error is sent for each
+request id in the message, or for id 0 if it has none. Frames of replies and notifications are concatenated from parts
+that are already encoded.
 """
 
 from __future__ import annotations
@@ -27,14 +28,16 @@ _WRITES: Final = int(ClientMessage.WRITES)
 _PUT: Final = int(Op.PUT)
 _PUT_WAIT: Final = (Field("position", UINT), Field("kind", UINT), Field("permits", UINT), Field("tries_once", BOOL))
 _IDS_MAX: Final = 2 * REQUESTS_OPEN_PER_CONNECTION
-"""In one message. If there are more than can be open, each gets an error. So their number needs a limit."""
+"""The most request ids in one message. Requests beyond the connection's limit of pending requests each get an error
+reply, so the number of ids needs a bound too."""
 PutWait = tuple[bytes, int, int, bool]
-"""`(key, kind, permits, tries_once)`: a `LockWait` whose create revision is not known yet."""
+"""`(key, kind, permits, tries_once)`: a lock wait that is attached to the put of the lock's key. It is a `LockWait`
+without the create revision, which is not known until the put is applied."""
 
 
 @frozen
 class ClientHello:
-    """What a client says of itself. `cluster` is 0 if it does not know one yet."""
+    """A client's hello message. `cluster` is the cluster id that the client expects, or 0 if it knows none yet."""
 
     version: int
     name: str
@@ -43,7 +46,11 @@ class ClientHello:
 
 @define
 class Requests:
-    """Requests in order, as `(id, method, timeout_ms, arguments)`, and the errors of malformed ones."""
+    """A decoded frame of requests.
+
+    `requests` holds the well-formed ones in order, as `(id, method, timeout_ms, arguments)`. `refused` holds the id and
+    the error of each malformed one.
+    """
 
     requests: list[tuple[int, int, int, list[Any]]]
     refused: list[tuple[int, ApiError]]
@@ -62,12 +69,12 @@ class Writes:
     body: bytes
     decoded: list[Any]
     waits: dict[int, PutWait] | None = None
-    """By the ids of the puts that queue a contender."""
+    """The lock waits that are attached to puts of lock keys in this frame, by the request id of the put."""
 
 
 @frozen
 class Refused:
-    """A message that cannot be handled. `error` answers each of `ids`, or id 0 if there are none."""
+    """A client's message that cannot be handled. The node replies with `error` to each of `ids`, or else to id 0."""
 
     ids: list[int]
     error: ApiError
@@ -77,9 +84,9 @@ Message = ClientHello | Requests | Writes | Refused
 
 
 def decode_message(data: bytes, admit: Callable[[], None] = lambda: None) -> Message:
-    """Decode a message and check its form. It raises nothing, whatever a client sends.
+    """Decode a client's message and check its structure. Bad input never raises, but returns `Refused`.
 
-    `admit` is called before a long body of writes is decoded. It may raise the `ApiError` that answers all of them.
+    `admit` is called before a long body of writes is decoded. It may raise an `ApiError` to refuse all those writes.
     """
     try:
         message = decode(data)
@@ -107,7 +114,8 @@ def _decode_writes(message: list[Any], admit: Callable[[], None]) -> Message:
     if len(ids) > _IDS_MAX:
         return _too_many(len(ids))
     if isinstance(ids, IdRun) and not (len(message) > 4 and type(message[4]) is bytes and len(ids) <= len(message[4])):
-        # Otherwise, a few bytes could name any number of ids, and each would get an answer.
+        # Each write takes at least one byte of the body. Without this check, a few bytes could name a huge range of
+        # ids, and the node would have to send an error for each.
         return Refused([], InvalidArgument(f"coord: a run of {len(ids)} ids needs a body of as many writes"))
     try:
         if not 5 <= len(message) <= 6:
@@ -266,7 +274,7 @@ def hello(
     choices: Sequence[tuple[int, int]] = (),
     first_revision: int = 0,
 ) -> bytes:
-    """Return the first message of every connection."""
+    """Encode the node's hello, which is the first message that it sends on every client connection."""
     return encode(
         [
             int(ServerMessage.HELLO),
@@ -285,7 +293,11 @@ def hello(
 
 
 def leader_notice(term: int, leader: int, spread_from: int) -> bytes:
-    """Return the message that says who leads. `spread_from` is 0 unless this node does, and is busy."""
+    """Encode the notice that tells a client who leads.
+
+    `spread_from` is 0 unless this node is the leader and is busy. Then it is the number of pending calls from which a
+    client should read from other members too.
+    """
     return encode([int(ServerMessage.LEADER), term, leader, spread_from])
 
 
@@ -295,7 +307,10 @@ def members_notice(members: list[Any]) -> bytes:
 
 
 def receiving_notice(open_ids: set[int]) -> bytes:
-    """Return the message that tells a client that its bytes keep arriving, and which of its requests are here."""
+    """Encode the notice that tells a client that its bytes are still arriving.
+
+    `open_ids` are the requests that the node has received completely, but has not answered yet.
+    """
     return encode([int(ServerMessage.RECEIVING), list(open_ids)])
 
 
@@ -306,16 +321,19 @@ def shutdown_notice(reason: str) -> bytes:
 
 @define
 class FrameHeads:
-    """The encoded heads of frames, shared by all connections of a node. They are renewed only when a part changes."""
+    """Caches the encoded headers of reply and notification frames, for all connections of a node.
+
+    The headers are encoded again only when the cluster id, the term or the leader changes.
+    """
 
     member: int
     context: tuple[int, int, int] = (-1, -1, -1)
-    """Cluster, term and leader."""
+    """The cluster id, the Raft term and the leader's id that the cached headers contain."""
     _replies: bytes = b""
     _notifications: bytes = b""
 
     def renew(self, context: tuple[int, int, int]) -> None:
-        """Set what frames say from now on."""
+        """Encode the cached frame headers again, for a new `(cluster id, term, leader id)`."""
         self.context = cluster, term, leader = context
         encoded = uint(cluster) + uint(self.member) + uint(term) + uint(leader)
         self._replies = b"\x86" + uint(int(ServerMessage.REPLIES)) + encoded
@@ -331,7 +349,7 @@ class FrameHeads:
 
 
 def reply_id(reply: bytes) -> int:
-    """Return the request id of an encoded reply. It follows the array head, which is one byte."""
+    """Return the request id of an encoded reply. The id follows the CBOR array header, which is one byte."""
     head = reply[1]
     if head == 0x19:
         return reply[2] << 8 | reply[3]

@@ -1,7 +1,7 @@
-"""The value of a service instance's key, for clients and nodes. Pure.
+"""Encodes and decodes the value of the key that registers a service instance. Both clients and nodes use this.
 
-The value is a JSON object, `{"address": "10.0.0.5:80", "metadata": {"zone": "a"}}`. People can read it with `coord get
---prefix api/`, and programs in other languages can write it.
+The value is a JSON object, such as `{"address": "10.0.0.5:80", "metadata": {"zone": "a"}}`. People can read it with
+`coord get --prefix api/`, and programs in other languages can write it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -12,11 +12,12 @@ from typing import Any, Final
 
 ADDRESS_CHARACTERS_MAX: Final = 1024
 DOCUMENT_BYTES_MAX: Final = 64 * 1024
-"""Every client of a service holds the documents of all its instances."""
+"""The largest JSON value of a service instance. It is limited because every client of a service holds the values of all
+its instances in memory."""
 
 
 def encode_document(address: str, metadata: Mapping[str, Any] | None) -> bytes:
-    """Return the value of an instance's key.
+    """Encode a service instance's address and metadata as the JSON value of its key.
 
     Raises `TypeError` or `ValueError` if the address or the metadata is invalid.
     """
@@ -49,7 +50,10 @@ def _check_address(address: str) -> None:
 
 
 def decode_document(value: bytes) -> tuple[str, dict[str, Any]] | None:
-    """Return the address and the metadata, or None. Anybody can write the key, so a registration's rules apply."""
+    """Return the address and the metadata in the value of an instance's key, or None if the value is invalid.
+
+    Any program can write the key directly, so the checks that apply when registering are repeated here.
+    """
     if len(value) > DOCUMENT_BYTES_MAX:
         return None
     try:

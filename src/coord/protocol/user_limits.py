@@ -1,17 +1,21 @@
-"""The limits of a user, and their use, as coord.cddl's `user-limit` and `limit-use` have them."""
+"""A user's resource limits and their current usage (`user-limit` and `limit-use` in coord.cddl)."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 KEEP: Final = -1
-"""In a change: the limit stays as it is."""
+"""In a request that changes a user's limits, this value leaves a limit unchanged."""
 LIMIT_MAX: Final = 1 << 40
 REFUSAL_START: Final = "coord: too many requests: user "
 
 
 class Limits(NamedTuple):
-    """0 is no limit. The first two are rates a second. Leases count in the cluster, all others at each member."""
+    """The resource limits of a user, where 0 means unlimited.
+
+    `requests` and `write_bytes` are rates per second. `leases` applies to the whole cluster, and all other limits apply
+    to each member separately.
+    """
 
     requests: int = 0
     write_bytes: int = 0
@@ -20,7 +24,10 @@ class Limits(NamedTuple):
     connections: int = 0
 
     def changed(self, *values: int) -> Limits:
-        """Return the limits after a change."""
+        """Return these limits updated with `values`, one for each field.
+
+        A value of `KEEP` leaves its field unchanged.
+        """
         return Limits(*(old if new == KEEP else new for old, new in zip(self, values, strict=True)))
 
 
@@ -33,9 +40,9 @@ UNITS: Final = dict(
 
 
 class LimitUse(NamedTuple):
-    """One limit of a user. `use` is that at `node`, the member where it is highest.
+    """The usage of one limit of a user. `use` is the highest usage at any member, and `node` names that member.
 
-    `delayed` and `refused` count requests at all members, since each began to count for this user.
+    `delayed` and `refused` count requests, summed over all members since each began to count for this user.
     """
 
     user: str
@@ -48,10 +55,13 @@ class LimitUse(NamedTuple):
 
     @property
     def share(self) -> float:
-        """1 at the limit."""
+        """The fraction of the limit that is in use, where 1 means that the limit is reached."""
         return self.use / self.limit
 
 
 def limit_text(user: str, name: str, limit: int) -> str:
-    """Return the text of a refusal. By its beginning, supervisors of all releases know that they may try again."""
+    """Return the error message for a request that exceeds a user's limit.
+
+    Clients of all releases match the beginning of the message to know that they may retry, so it must not change.
+    """
     return f"{REFUSAL_START}{user!r} is at its limit of {limit} {UNITS[name]}: see 'coord user limit'"

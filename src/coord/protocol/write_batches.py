@@ -1,8 +1,8 @@
-"""The writes in one frame of a client: a list of writes, or a run of plain puts (coord.cddl's `body`).
+"""The writes in one frame of a client: a list of writes, or a compact "run" of plain puts (`body` in coord.cddl).
 
-Most writes are puts of a key and a value, many at a time. Much of their cost is the objects that decoding creates, on
-each node. A run holds them in one flat array of keys and values, and the sequence number of a put follows from its
-position.
+Most writes are puts of only a key and a value, and are sent many at a time. Much of their cost is the objects that
+decoding creates on each node. A run therefore holds them in one flat array of keys and values, where the sequence
+number of each put follows from its position.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from coord.protocol.fields import name_of
 from coord.protocol.ops import Op
 
 Write = Sequence[Any]
-"""`[number, op, guard, arguments]`. Before encoding, the arguments may be encoded already, as bytes."""
+"""`[sequence number, op, guard, arguments]`. In a write that is still to be encoded, the arguments may be bytes that
+are encoded already."""
 
 _PUT: Final = int(Op.PUT)
 _REGISTER: Final = int(Op.REGISTER)
@@ -24,7 +25,7 @@ _UINT64: Final = 1 << 64
 
 
 def encode_body(writes: Sequence[Write]) -> bytes:
-    """Return the body for these writes. It is a run if possible."""
+    """Encode writes as the body of a frame, in the compact form (a run) if they are all consecutive plain puts."""
     number, op, _, arguments = writes[0]
     if op != _PUT or len(arguments) != 2:
         return _encode_writes(writes)
@@ -41,7 +42,8 @@ def encode_body(writes: Sequence[Write]) -> bytes:
 
 
 def _encode_writes(writes: Sequence[Write]) -> bytes:
-    # The same bytes as from `encode`, which takes longer to find the type of a list than to encode its items.
+    # This gives the same bytes as `encode`, but faster, because `encode` spends more time on finding the type of each
+    # list than on encoding its items.
     parts = [array_head(len(writes))]
     for number, op, guard, arguments in writes:
         parts += (b"\x84", uint(number), uint(op), NULL if guard is None else encode(guard))
@@ -50,10 +52,10 @@ def _encode_writes(writes: Sequence[Write]) -> bytes:
 
 
 def check_body(body: Any) -> int:
-    """Check a decoded body, and return how many writes it has.
+    """Check the structure of a decoded body of writes, and return how many writes it has.
 
-    Raises `InvalidArgument`, or `Unimplemented` if a write has an item that this release does not know. Then nothing of
-    the body can be applied. A run needs no further check by `check_write`.
+    Raises `InvalidArgument`, or `Unimplemented` if a write has an item that this release does not know. In both cases
+    no write of the body can be applied. A run of plain puts is fully validated here, and does not need `check_write`.
     """
     if type(body) is not list or not body:
         raise InvalidArgument("coord: the body must be an array of at least one write")
@@ -88,7 +90,7 @@ def _refuse_shape(write: Any) -> None:
 
 
 def is_run(body: list[Any]) -> bool:
-    """Return True if a body that passed `check_body` is a run of plain puts."""
+    """Return True if a body that passed `check_body` is a run: the compact, flat array of plain puts."""
     return type(body[0]) is int
 
 
@@ -98,7 +100,7 @@ def registers(body: list[Any]) -> bool:
 
 
 def writes_of(body: list[Any]) -> list[list[Any]]:
-    """Return the writes of a body one by one."""
+    """Return a body's writes as `[number, op, guard, arguments]` lists, expanding the compact form of plain puts."""
     if not is_run(body):
         return body
     first = body[0]

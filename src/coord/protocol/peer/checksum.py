@@ -1,7 +1,7 @@
 """The checksum at the end of a frame between members (peer.cddl).
 
-TCP's own checksum is weak, and a proxy makes a new one. So without TLS, a flipped bit could reach the log of one
-member. Releases before 0.4 send no checksum, and ignore it like any new last item.
+TCP's own checksum is weak, and a proxy recomputes it. So without TLS, a flipped bit could reach the log of one member.
+Releases before 0.4 send no checksum, and ignore it like any other unknown item at the end of a frame.
 """
 
 from __future__ import annotations
@@ -17,11 +17,15 @@ _SIZE_BYTES: Final = 4
 _HEAD: Final = bytes_head(_SIZE_BYTES)
 _EMPTY_ARRAY: Final = 0x80
 _RESIDUE: Final = 0x48674BC7
-"""The CRC32C of any bytes that end with their own, so that a frame is checked without a copy."""
+"""The constant CRC32C of any bytes that end with their own CRC32C. Comparing with it verifies a whole frame without
+copying the part before the checksum."""
 
 
 def join_with_checksum(parts: list[bytes]) -> bytes:
-    """Append the checksum to the parts of a frame, and join them. The head of its array must count the checksum."""
+    """Append a checksum to the encoded parts of a frame, and join them.
+
+    The length in the frame's array header must already include the checksum as an item.
+    """
     parts.append(_HEAD)
     checksum = 0
     for part in parts:
@@ -36,9 +40,11 @@ def encode_with_checksum(items: list[Any]) -> bytes:
 
 
 def verify_checksum(data: bytes, position: int) -> None:
-    """Raise `DecodeError` if the last item of a frame is at `position`, below 23, and is not its checksum.
+    """Raise `DecodeError` if a frame's last item is at index `position`, and is not the correct checksum.
 
-    A frame with another number of items is of another release. If that number is what was damaged, it does not decode.
+    `position` must be below 23, so that the array header is one byte. A frame with a different number of items comes
+    from another release, and is not verified. If damage has changed the number of items, the frame fails to decode
+    anyway.
     """
     if data[0] == _EMPTY_ARRAY + position + 1 and crc32c(data) != _RESIDUE:
         raise DecodeError("a frame has a wrong checksum: check the network and the memory of both hosts")

@@ -1,7 +1,8 @@
-"""What a member says of its cluster in the answer to a hello, so that one of two related clusters stops (S49).
+"""The status of its cluster that a member includes in the answer to a hello.
 
-Releases before 0.5 neither send nor read it. Clocks differ, so the times in an answer count from the moment at which it
-was sent, and are negative. A node keeps them by its own wall clock.
+An old cluster and its restored or recovered successor use it to decide which of them stops (S49). Releases before 0.5
+neither send nor read it. Because clocks differ, the times in an answer are relative to the moment of sending, and so
+are negative. The receiver converts them to its own wall clock.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from coord.protocol.fields import BOOL, INT, LIST, UINT, Field, read_fields
 from coord.protocol.peer.choice import NO_CHOICE, Choice, Side
 
 REPLACEMENTS_MAX: Final = 32
-"""A member forgets the oldest beyond these."""
+"""A member remembers at most this many records of one cluster replacing another, and forgets the oldest first."""
 _URLS_MAX: Final = 1_000
 _STATUS: Final = (Field("cluster id", UINT), Field("start", INT), Field("replacements", LIST), Field("served", LIST))
 _SERVED: Final = (Field("begin", INT), Field("end", INT))
@@ -51,32 +52,35 @@ class Replacement:
     choice: Choice = NO_CHOICE
     old_urls: tuple[str, ...] = ()
     floor: int = 0
-    """The revision that the chosen cluster must reach before it takes a write (S55)."""
+    """The revision that the cluster that keeps serving must reach before it accepts a write, so that fencing tokens
+    never fall (S55)."""
     source: Interval = (0, 0)
-    """The last revision of the old cluster that the new one has for sure, and the last that it may have, or 0."""
+    """How much of the old cluster's history the new cluster has: the last revision that it certainly has, and the last
+    that it may have. 0 means unknown."""
     first_revision: int = 0
-    """Where the new cluster began, or 0 if no clock was read for that. Clients order clusters by it."""
+    """The revision at which the new cluster began, or 0 if that was not derived from a clock. Clients compare first
+    revisions to tell which cluster is newer."""
     old_keys: tuple[bytes, ...] = ()
-    """The registered keys that the voters of the old cluster had."""
+    """The fingerprints of the public keys that were registered for the old cluster's voters."""
 
     @property
     def stopped(self) -> int:
-        """The cluster that must not serve, or 0."""
+        """The id of the cluster that must stop serving, or 0 if that is not decided yet."""
         return {Side.OLD: self.old, Side.NEW: self.new}.get(self.choice.stops, 0)
 
     @property
     def chosen(self) -> int:
-        """The cluster that goes on, or 0."""
+        """The id of the cluster that keeps serving, or 0 if that is not decided yet."""
         return {Side.OLD: self.new, Side.NEW: self.old}.get(self.choice.stops, 0)
 
     def to_wire(self) -> list[Any]:
-        """Return peer.cddl's `replacement`."""
+        """Return this record as a list for encoding, in the format `replacement` of peer.cddl."""
         later = self.floor, *self.source, self.first_revision, list(self.old_keys)
         return [self.old, self.new, self.made_ms, self.choice.to_wire(), list(self.old_urls), *later]
 
     @classmethod
     def from_wire(cls, item: Any) -> Replacement:
-        """Read the result of `to_wire`. Raises `DecodeError`."""
+        """Build a replacement from the list that `to_wire` returned. Raises `DecodeError`."""
         old, new, made_ms, choice, urls = read_fields("a replacement", item, _REPLACEMENT)
         later = item[len(_REPLACEMENT) :] or [0, 0, 0, 0, []]
         floor, committed, copied, first, keys = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)
@@ -90,31 +94,36 @@ class Replacement:
 
 @frozen
 class ClusterStatus:
-    """`started_ms` is the start of the process. `served` is from when to when its quorum has had no break."""
+    """What a member reports about its cluster, so that an old cluster and its successor can decide which stops.
+
+    `started_ms` is when the member's process started. `served` is the begin and the end of the period in which the
+    cluster's quorum has served without interruption.
+    """
 
     cluster_id: int
     started_ms: int
     replacements: tuple[Replacement, ...] = ()
     served: Interval | None = None
     is_used: bool = True
-    """False for a successor that has acknowledged no write, and taken no member. Releases before 0.6 do not say."""
+    """False only for a restored or recovered cluster that has not yet acknowledged a write or taken a new member.
+    Releases before 0.6 do not send this, and count as used."""
     revision: int = 0
     member_urls: tuple[str, ...] = ()
-    """The peer URLs of the sender's fellow members."""
+    """The peer URLs of the other members of the sender's cluster."""
 
     @property
     def stopped_by(self) -> Replacement | None:
-        """Why the cluster must not serve, or None."""
+        """The replacement record according to which this cluster must stop serving, or None if it may serve."""
         return next((one for one in self.replacements if one.stopped == self.cluster_id != 0), None)
 
     def shifted(self, by_ms: int) -> ClusterStatus:
-        """Return the same by another clock."""
+        """Return a copy with `by_ms` added to all times, to convert them to another clock."""
         replacements = tuple(evolve(one, made_ms=one.made_ms + by_ms) for one in self.replacements)
         served = self.served and (self.served[0] + by_ms, self.served[1] + by_ms)
         return evolve(self, started_ms=self.started_ms + by_ms, replacements=replacements, served=served)
 
     def to_wire(self) -> list[Any]:
-        """Return peer.cddl's `standing`."""
+        """Return the status as a list for encoding, in the format `standing` of peer.cddl."""
         rows = [one.to_wire() for one in self.replacements]
         later = self.is_used, self.revision, list(self.member_urls)
         return [self.cluster_id, self.started_ms, rows, list(self.served or ()), *later]
@@ -122,7 +131,7 @@ class ClusterStatus:
 
 def read_cluster_status(what: str, items: list[Any], position: int) -> ClusterStatus | None:
     """Return the status at `position` of a message, or None if it has none. Raises `DecodeError`."""
-    # Release 0.4 has the checksum of a welcome there.
+    # Release 0.4 sends no status. Its welcome message has the checksum, a byte string, at this position.
     if len(items) <= position or type(items[position]) is bytes or items[position] is None:
         return None
     name = f"the status of {what}"

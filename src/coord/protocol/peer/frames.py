@@ -1,6 +1,7 @@
-"""Encodes and decodes messages between members. One frame holds all messages from one member to another (peer.cddl).
+"""Encodes and decodes the messages between members. A frame is a batch of messages from one member to another.
 
-The bytes of an entry are copied unchanged, so all logs hold what the first member encoded.
+peer.cddl is the schema. The bytes of a log entry are copied unchanged, so all logs hold exactly what the proposing
+member encoded.
 """
 
 from __future__ import annotations
@@ -80,7 +81,8 @@ _PLAIN: Final[dict[PeerKind, tuple[type[Any], tuple[Field, ...]]]] = {
     ),
     PeerKind.BACKUP_CLAIM: (BackupClaim, (_KIND, Field("is_under_way", BOOL))),
 }
-"""Messages of simple fields. Their items are the fields in this order."""
+"""The class and the fields of each message kind that needs no special encoder. On the wire, such a message is an array
+of these fields in this order."""
 
 _APPEND: Final = (
     _KIND,
@@ -163,7 +165,11 @@ def _encode_propose(message: Propose, parts: list[bytes]) -> None:
 
 
 def _splice(head: list[Any], entries: list[bytes], parts: list[bytes]) -> None:
-    """Add a message whose last item is `entries`. The library would copy them, so it encodes a null in their place."""
+    """Append to `parts` the encoding of a message that consists of the items `head`, and then the list `entries`.
+
+    The CBOR library would copy the entries. To avoid that, it encodes a null in their place, which is then cut off and
+    replaced by hand.
+    """
     parts.append(encode([*head, None])[:-1] + array_head(len(entries)))
     for data in entries:
         parts += (bytes_head(len(data)), data)
@@ -174,7 +180,10 @@ def _encode_proposed(message: Proposed, parts: list[bytes]) -> None:
 
 
 def check_call(arguments: list[Any]) -> None:
-    """Raise `InvalidArgument` if the leader could not decode a call with these arguments, and would end the link."""
+    """Raise `InvalidArgument` if the leader could not decode a forwarded request with these arguments.
+
+    Sending such a request would make the leader close the link.
+    """
     try:
         if count_items(encode(arguments)) > CBOR_ITEMS_MAX - _ITEMS_AROUND_CALL:
             raise DecodeError("it has too many items")
@@ -226,7 +235,7 @@ def _decode_append(item: list[Any], sender: int, to: int) -> Append:
             raise DecodeError(f"append's terms must rise from {previous_term} to {term} at most, each with a count")
         start = len(entries)
         first = previous_index + 1 + start
-        # `repeat` has no end. The other two have `count` items.
+        # `strict` must be False, because `repeat` is infinite. The range and the slice both have `count` items.
         entries += zip(range(first, first + count), repeat(entry_term), datas[start : start + count], strict=False)
         last_term = entry_term
     return Append(sender, to, term, previous_index, previous_term, commit, entries)
@@ -276,7 +285,7 @@ def _decode_state_report(item: list[Any], sender: int, to: int) -> HashReport:
 
 
 def _check_all(what: str, items: list[Any], kind: type[Any]) -> None:
-    """Check that all items are byte strings, or unsigned integers of 64 bits."""
+    """Raise `DecodeError` unless all items have the type `kind`. Integers must also fit in 64 bits, unsigned."""
     for item in items:
         if type(item) is not kind:
             raise DecodeError(f"{what} must be of type {kind.__name__}, not {type(item).__name__}")

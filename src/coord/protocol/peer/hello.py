@@ -1,7 +1,7 @@
-"""The first two messages of a link between members (S2). Each side says who it is.
+"""The handshake that begins a link between members (S2): the dialer's hello, and the welcome or refusal in answer.
 
-The first items are the kind and the protocol version. Later releases may add items at the end, so that members of two
-releases understand each other.
+Each message starts with its kind and the protocol version. Later releases may add items at the end, which older
+releases ignore, so that members of different releases understand each other.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MEMBERS_MAX: Final = 1_000
 
 
 class Purpose(IntEnum):
-    """The purpose of a link: messages, one snapshot, or only to learn who answers."""
+    """Why a member opens a link: to send messages, to send one snapshot, or only to find out who answers at a URL."""
 
     MESSAGES = 0
     SNAPSHOT = 1
@@ -34,7 +34,7 @@ class Purpose(IntEnum):
 
 
 class RefusalCode(StrEnum):
-    """Why a hello is refused. The text with it says what to do."""
+    """Why a member refuses another member's hello. The refusal's text tells the operator what to do."""
 
     OTHER_CLUSTER = "other-cluster"
     OTHER_FLAGS = "other-flags"
@@ -58,7 +58,7 @@ class RefusalCode(StrEnum):
 
     @property
     def is_final(self) -> bool:
-        """True if waiting does not help, and somebody must do what the text says."""
+        """True if retrying will not help, and an operator must follow the advice in the refusal's text."""
         return self not in _TEMPORARY
 
 
@@ -75,7 +75,11 @@ _TEMPORARY: Final = {
 
 @frozen
 class Claimant:
-    """A process that claims to be the member that is asked, with its data directory and address."""
+    """A process that has claimed the identity of the member that receives the hello.
+
+    The fields identify one start of its data directory, and its address. The receiver compares them with its own, to
+    detect a second process that runs on a copy of its data.
+    """
 
     incarnation: int
     boot: int
@@ -85,14 +89,16 @@ class Claimant:
 
 @frozen
 class Hello:
-    """What a dialer says of itself.
+    """The first message on a link between members, in which the dialing member identifies itself.
 
-    `bootstrap_id` proves equal flags, and is 0 for a member that joined an existing cluster. `cluster_id` is 0 without
-    a cluster, `member` is 0 before the member is assigned its id, and `to` is 0 if the receiver is unknown.
-    `incarnation`, `boot` and `nonce` identify one start of one data directory (S1). `last_index` is the end of its log.
+    `bootstrap_id` is a hash that proves that two members were started with the same bootstrap flags, and is 0 for a
+    member that joined an existing cluster. `cluster_id` is 0 if the sender has no cluster yet, `member` is 0 before the
+    sender is assigned its id, and `to` is 0 if the receiver's id is unknown.
 
-    `listen_urls` are the addresses where it listens for members. They can differ from its peer URLs. `claimants` asks
-    the receiver whether it is one of these processes.
+    `incarnation`, `boot` and `nonce` identify one start of one data directory (S1). `last_index` is the end of the
+    sender's log. `listen_urls` are the addresses where it listens for members, which can differ from its peer URLs.
+    `claimants` lists processes that have claimed the receiver's identity, so that the receiver can detect a copy of
+    itself.
     """
 
     bootstrap_id: int
@@ -116,9 +122,10 @@ class Hello:
 
 @frozen
 class Welcome:
-    """The answer to a hello. `your_member` is the id by which the receiver knows the dialer.
+    """The answer that accepts a hello. `your_member` is the member id by which the answering member knows the dialer.
 
-    `members` are those that the receiver has applied, or none if `cluster_id` is 0. `leader` is 0 if it knows none.
+    `members` is the membership that the answering member has applied. A node without a cluster has `cluster_id` 0, and
+    lists no members, or only itself (see `empty`). `leader` is 0 if it knows no leader.
     """
 
     cluster_id: int
@@ -137,15 +144,19 @@ class Welcome:
 
     @property
     def empty(self) -> Member | None:
-        """What an empty node with `--auto-rejoin` says of itself. It has no id, and lists only itself."""
+        """The sender's own description if it is a node with `--auto-rejoin` and an empty data directory, or else None.
+
+        Such a node has neither a member id nor a cluster id, and lists only itself in `members`.
+        """
         return self.members[0] if self.members and not self.member and not self.cluster_id else None
 
 
 @frozen
 class Refusal:
-    """The other answer to a hello. `text` tells the operator of the refused member what to do.
+    """The answer that rejects a hello. `text` tells the operator of the refused member what to do.
 
-    A member that is refused for a disk rollback gets `evidence` all the same, because it needs that most (S33).
+    A member that is refused because its disk was rolled back still gets `evidence`, since it is the member that most
+    needs to know what it has lost (S33).
     """
 
     code: RefusalCode
@@ -197,7 +208,7 @@ _MEMBER: Final = (
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """Return the first message of a link."""
+    """Encode a hello, which is the first message on a link between members."""
     return encode_with_checksum(
         [
             int(PeerFrame.HELLO),
@@ -292,7 +303,7 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
         try:
             return Refusal(RefusalCode(code), text, evidence, status)
         except ValueError:
-            # A newer release can have other reasons. Treat them as temporary.
+            # A newer release may send a refusal code that this release does not know. Treat it as a temporary refusal.
             return Refusal(RefusalCode.NOT_READY, text, status=status)
     sent = items
     items = read_fields("the welcome", sent, _WELCOME)
@@ -321,7 +332,7 @@ def decode_answer(data: bytes) -> Welcome | Refusal:
 
 
 def _later_items(evidence: RollbackEvidence | None, release: Release) -> list[Any]:
-    """Return the items that the first release neither sends nor reads."""
+    """Return the trailing items of a hello or a welcome, which coord's first release neither sends nor reads."""
     return [None if evidence is None else evidence.to_wire(), release.to_wire()]
 
 

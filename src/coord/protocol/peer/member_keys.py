@@ -1,4 +1,4 @@
-"""The keys of a cluster's members, as one of them has applied them (S52)."""
+"""The registered public keys of a cluster's members, as one member knows them from its applied log (S52)."""
 
 from __future__ import annotations
 
@@ -16,25 +16,28 @@ _FIELDS: Final = (Field("cluster id", UINT), Field("index", UINT), Field("requir
 
 @frozen
 class MemberKeys:
-    """`keys` has each member's registered key after the entry at `index`. It is None if the cluster requires none."""
+    """The fingerprints of the members' registered public keys, as of the log entry at `index`.
+
+    `keys` maps member ids to fingerprints. It is None if the cluster does not require registered keys.
+    """
 
     cluster_id: int = 0
     index: int = 0
     keys: Mapping[int, bytes] | None = None
 
     def to_wire(self) -> list[Any]:
-        """Return peer.cddl's `member-keys`."""
+        """Return the keys as a list for encoding, in the format `member-keys` of peer.cddl."""
         rows = [[member, key] for member, key in sorted((self.keys or {}).items())]
         return [self.cluster_id, self.index, self.keys is not None, rows]
 
     def to_text(self) -> str:
-        """Return the text of the file `HostFiles.member_keys`."""
+        """Return the keys as JSON text, which is the content of the file `HostFiles.member_keys`."""
         keys = {f"{member:x}": key.hex() for member, key in sorted((self.keys or {}).items())}
         return json.dumps({"cluster": f"{self.cluster_id:x}", "index": self.index, "keys": keys}, indent=2) + "\n"
 
     @staticmethod
     def from_text(text: str) -> MemberKeys:
-        """Read the result of `to_text`. Raises `ValueError`."""
+        """Parse the JSON text that `to_text` returned. Raises `ValueError`."""
         try:
             found = json.loads(text)
             keys = {int(member, 16): bytes.fromhex(key) for member, key in found["keys"].items()}

@@ -1,9 +1,10 @@
-"""The messages between members of a cluster. `frames` encodes and decodes them.
+"""The messages between the members of a cluster. The module `frames` encodes and decodes them.
 
 The first group is Raft's (thesis §3, §4, §6, §9.6). The second carries clients' requests to the leader (S14). Every
 message names its sender and receiver, so that a link can refuse a message from another sender (S2).
 
-Nobody changes a message. Yet those of each request are not frozen, because attrs would set each field by a call.
+Treat all messages as immutable. The classes that are instantiated for every request are not frozen only for speed:
+attrs sets each field of a frozen class through a function call.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ from typing import Any, Final
 from attrs import define, frozen
 
 VOTE_GRANTED: Final = ""
-"""The `VoteReply.refusal` of a granted vote. Otherwise, it is the reason for the refusal, for the candidate's log."""
+"""The value of `VoteReply.refusal` when the vote is granted. Any other value is the reason for the refusal, which the
+candidate logs."""
 
 
 @frozen
 class VoteRequest:
     """A candidate asks for a vote (thesis §3.4) or, with `is_pre`, whether it would get one (§9.6).
 
-    The `term` of a pre-vote is the next one. `is_transfer` says that the leader asked for this election (§3.10), so a
-    voter must not refuse because it hears a leader.
+    A pre-vote carries the term that the candidate would campaign in. `is_transfer` says that the leader asked for this
+    election (§3.10), so a voter must not refuse merely because it still hears from a leader.
     """
 
     sender: int
@@ -36,7 +38,7 @@ class VoteRequest:
 
 @frozen
 class VoteReply:
-    """The answer. `term` is that of the request if the vote is granted, and otherwise the voter's own."""
+    """The answer to a `VoteRequest`. `term` is the request's if the vote is granted, and otherwise the voter's own."""
 
     sender: int
     to: int
@@ -47,9 +49,9 @@ class VoteReply:
 
 @define(unsafe_hash=True)
 class Append:
-    """Entries after (`previous_index`, `previous_term`), with the leader's commit index (thesis §3.5).
+    """Raft's AppendEntries: the entries that follow (`previous_index`, `previous_term`), and the leader's commit index.
 
-    `entries` are `(index, term, data)`, without gaps.
+    `entries` are `(index, term, data)`, without gaps. See thesis §3.5.
     """
 
     sender: int
@@ -63,10 +65,10 @@ class Append:
 
 @define(unsafe_hash=True)
 class AppendReply:
-    """The follower's log is durable and equal to the leader's up to `index`, unless `is_rejected`.
+    """A follower's answer to an `Append`. Unless `is_rejected`, its log is durable and matches up to `index`.
 
-    A rejection repeats the request's `previous_index` as `index`. The hint is the highest index, with its term, at
-    which the logs may agree (thesis §3.5).
+    A rejection repeats the request's `previous_index` as `index`. Its hint is the highest index, with its term, at
+    which the two logs may still agree (thesis §3.5).
     """
 
     sender: int
@@ -80,9 +82,9 @@ class AppendReply:
 
 @define(unsafe_hash=True)
 class Heartbeat:
-    """The leader is alive. `commit` is never above what the follower is known to hold.
+    """The leader's heartbeat. `commit` is never above the index that the follower is known to hold.
 
-    `round` is the newest ReadIndex round of the leader's term (thesis §6.4). The reply repeats it (S8).
+    `round` is the newest ReadIndex round of the leader's term (thesis §6.4). The reply echoes it (S8).
     """
 
     sender: int
@@ -94,9 +96,10 @@ class Heartbeat:
 
 @define(unsafe_hash=True)
 class HeartbeatReply:
-    """The follower heard round `round` of `term`, and follows.
+    """A follower confirms that it follows the leader of `term`, and echoes the heartbeat's ReadIndex `round`.
 
-    With `is_watched`, watches or reads there depend on its state, so it wants to hear of each commit at once.
+    `is_watched` is True if watches or reads on the follower depend on its state, so that it wants to be told of each
+    commit immediately.
     """
 
     sender: int
@@ -108,7 +111,7 @@ class HeartbeatReply:
 
 @define(unsafe_hash=True)
 class ReadIndexRequest:
-    """A follower asks for a read index (thesis §6.4). `round` is unique over all its boots (S8)."""
+    """A follower asks the leader for a read index (thesis §6.4). `round` is unique even across restarts (S8)."""
 
     sender: int
     to: int
@@ -118,9 +121,9 @@ class ReadIndexRequest:
 
 @define(unsafe_hash=True)
 class ReadIndexReply:
-    """Round `round` is confirmed at `index`.
+    """The leader's answer to the `ReadIndexRequest` with this `round`. `index` is the confirmed read index.
 
-    With index 0, this member cannot confirm it, and the follower asks again.
+    An index of 0 means that the sender cannot confirm the read, and the follower asks again.
     """
 
     sender: int
@@ -138,14 +141,16 @@ class TimeoutNow:
     to: int
     term: int
     pins: bool | None = False
-    """An operator has asked for this transfer. It is None from releases before 0.6, which do not say."""
+    """True if an operator asked for this leadership transfer, and so chose the new leader deliberately. It is None if
+    the sender runs a release before 0.6, which does not send this field."""
 
 
 @frozen
 class SnapshotReceived:
-    """A whole, checked snapshot from the leader is here as a file. This is never sent as a message.
+    """Tells the local Raft core that a snapshot from the leader has arrived completely, and is verified and in a file.
 
-    `index` and `log_term` are those of the snapshot. `term` was the leader's when it began to send.
+    This is never sent over the network. `index` and `log_term` are those of the snapshot. `term` is the leader's term
+    when it began to send.
     """
 
     sender: int
@@ -171,9 +176,10 @@ RaftMessage = (
 
 @define(unsafe_hash=True)
 class Propose:
-    """Entries of the sender's clients, for the leader to append (S14).
+    """Log entries with writes from the sender's clients, forwarded for the leader to append (S14).
 
-    `entries` are `(number, entry bytes)`. The number is also in the entry's header, and is unique over all boots.
+    `entries` are `(number, entry bytes)`. The number is also in the entry's header, and is unique even across restarts
+    of the sender.
     """
 
     sender: int
@@ -183,9 +189,9 @@ class Propose:
 
 @define(unsafe_hash=True)
 class Proposed:
-    """The results of forwarded entries: `(number, term, index)`. Term and index are 0 if nothing was proposed.
+    """The answer to a `Propose`, with a result `(number, term, index)` for each forwarded entry.
 
-    `leader` is the member to ask instead, or 0.
+    Term and index are 0 if the entry was not appended. `leader` is then the member to ask instead, or 0.
     """
 
     sender: int
@@ -196,9 +202,9 @@ class Proposed:
 
 @frozen
 class Call:
-    """Any other request for the leader, such as a keep-alive or a change of members.
+    """A request other than a write that is forwarded to another member, such as a keep-alive for the leader.
 
-    `method` and `arguments` are those of coord.cddl's `request`. `user` is the client's, whom the sender has
+    `method` and `arguments` are those of coord.cddl's `request`. `user` is the client's user, whom the sender has
     authenticated.
     """
 
@@ -215,7 +221,7 @@ class Call:
 class CallReply:
     """The answer to the `Call` with this `id`: an encoded result, or an error `[code, text, details]`.
 
-    With `is_unhandled`, the receiver did not lead, and did nothing.
+    `is_unhandled` means that the member that got the call was not the leader, and did nothing.
     """
 
     sender: int
@@ -228,9 +234,9 @@ class CallReply:
 
 @frozen
 class SpaceReport:
-    """The disk space of the sender's store, for the leader (S16).
+    """A member reports its store's size and quota to the leader, which raises and clears the NOSPACE alarm (S16).
 
-    `is_full` says that nothing more can be written there, whatever the quota is.
+    `is_full` says that the member cannot write any more, regardless of its quota.
     """
 
     sender: int
@@ -242,10 +248,10 @@ class SpaceReport:
 
 @frozen
 class HashReport:
-    """Hashes of the sender's state after entry `index`, in the order of `coord.mvcc.state_hash.PARTS`.
+    """Hashes of the sender's state after the entry at `index`, in the order of `coord.mvcc.state_hash.PARTS`.
 
-    They are missing if a compaction or a snapshot came in between. The report goes only to the process that asked for
-    it by a `HashRequest` in the log, because older releases do not know this message.
+    `hashes` is empty if a compaction or a snapshot interrupted the hashing. The report is sent only to the process that
+    asked for it with a `HashRequest` in the log, because older releases do not know this message.
     """
 
     sender: int
@@ -256,7 +262,10 @@ class HashReport:
 
 @frozen
 class BackupClaim:
-    """The sender makes a scheduled backup or, without `is_under_way`, waits for its turn."""
+    """Lets members take turns at scheduled backups.
+
+    The sender is making its backup now if `is_under_way` is True, and is otherwise waiting for its turn.
+    """
 
     sender: int
     to: int

@@ -1,6 +1,6 @@
-"""What members tell each other at a hello, to detect a disk rollback (S1).
+"""The facts that members exchange in their handshake, to detect that a member's disk was rolled back (S1).
 
-It is an item at the end of a hello and of its answer. The first release neither sends nor reads it.
+They are an item at the end of a hello and of its answer. coord's first release neither sends nor reads this item.
 """
 
 from __future__ import annotations
@@ -32,15 +32,17 @@ _ROWS_MAX: Final = 1_000
 
 @frozen
 class RollbackEvidence:
-    """What the sender knows.
+    """What the sender knows about its own log and the others' logs, for detecting a disk that was rolled back.
 
-    `committed` is the last entry that it knows to be committed, and `last` the last one in its log. `former` are its
-    incarnations before its own disk was rolled back. While `is_rejoining`, the cluster has not published its new one
-    yet. `acknowledged` holds `(member, incarnation, position)`: the last committed entry that each member is known to
-    have acknowledged. Its term is 0 if only the index is known.
+    `committed` is the last entry that the sender knows to be committed, and `last` is the last entry in its log.
+    `former` are the incarnations (data directory ids) that it had before its own disk was rolled back. `is_rejoining`
+    is True until the cluster has published its new incarnation. `acknowledged` holds `(member, incarnation, entry id)`
+    for the last committed entry that each member is known to have acknowledged. The term in that id is 0 if only the
+    index is known.
 
-    Release 0.2 does not send the rest. `term` is the sender's current term, and `is_voter` holds even in a rejoin.
-    `held` is the last committed entry of its own log: `committed` may be one that it was only told of.
+    Release 0.2 does not send the remaining fields. `term` is the sender's current term, and `is_voter` says whether it
+    is a voter, even while it is rejoining. `held` is the last committed entry in its own log, whereas `committed` may
+    be an entry that it has only heard of.
     """
 
     committed: EntryId = (0, 0)
@@ -53,15 +55,17 @@ class RollbackEvidence:
     held: EntryId = (0, 0)
 
     def to_wire(self) -> list[Any]:
-        """Return peer.cddl's `knowledge`."""
+        """Return the evidence as a list for encoding, in the format `knowledge` of peer.cddl."""
         rows = [[member, incarnation, index, term] for member, incarnation, (term, index) in self.acknowledged]
         later = [self.term, self.is_voter, *self.held]
         return [*self.committed, *self.last, self.is_rejoining, list(self.former), rows, *later]
 
 
 def read_evidence(what: str, items: list[Any], position: int) -> RollbackEvidence | None:
-    """Return the evidence at `position` of a message, or None if the sender's release has none. Raises
-    `DecodeError`."""
+    """Parse the rollback evidence at index `position` of a decoded handshake message.
+
+    Return None if the sender did not include any. Raises `DecodeError`.
+    """
     if len(items) <= position or items[position] is None:
         return None
     name = f"the evidence of {what}"

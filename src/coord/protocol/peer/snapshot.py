@@ -1,6 +1,7 @@
-"""The transfer of a snapshot to another member: a head, chunks in order, and one result (peer.cddl).
+"""The messages that transfer a snapshot to another member: a header, the chunks in order, and one result.
 
-It has its own connection (S6), which begins with a hello. The snapshot file has its own checksums, so this adds none.
+A transfer has its own connection (S6), which begins with a hello. The messages have no checksums, because the snapshot
+file has its own. peer.cddl is the schema.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from coord.protocol.ops import PeerFrame
 
 @frozen
 class SnapshotHead:
-    """Announces `size_bytes` of a snapshot at `index` and `log_term`, from the leader of `term`."""
+    """The first message of a transfer. The leader of `term` announces the snapshot's index, log term and size."""
 
     sender: int
     to: int
@@ -65,9 +66,9 @@ _CHUNK_HEAD: Final = array_head(3) + uint(PeerFrame.SNAPSHOT_CHUNK)
 
 
 def encode_snapshot_frame(frame: SnapshotFrame) -> bytes:
-    """Return the message with `frame`."""
+    """Encode one message of a snapshot transfer."""
     if type(frame) is SnapshotChunk:
-        # The same bytes as from `encode`, but with one copy of the data, because this runs on the event loop.
+        # This gives the same bytes as `encode`, but copies the chunk only once, which matters on the event loop.
         return b"".join((_CHUNK_HEAD, uint(frame.offset), bytes_head(len(frame.data)), frame.data))
     for kind, (make, fields) in _FRAMES.items():
         if type(frame) is make:
