@@ -1,7 +1,8 @@
-"""The data directory: its lock, its paths, and the identity that exposes a wiped, rolled-back or cloned one (S1).
+"""The data directory: its lock, its paths, and the identity that exposes a wiped, rolled-back or cloned disk (S1).
 
-A directory has a random *incarnation*, made once. It also has a *boot* counter with a random nonce. Each start renews
-them, and syncs them before any link opens. The other members remember all three in their own `peers` files.
+A directory has a random *incarnation* id, which is generated once. It also has a *boot* counter and a random nonce.
+Each start raises the counter, draws a new nonce, and syncs both before it talks to any other member. The other members
+remember all three values in their own `peers` files.
 """
 
 from __future__ import annotations
@@ -27,10 +28,12 @@ from coord.wal.recovery import clear, is_unused
 
 IDENTITY_FORMAT: Final = 3
 _IDENTITY_FORMAT_OF_FIRST_RELEASE: Final = 2
-"""The format is written while the cluster version still allows the first release."""
+"""The older format of the identity file. It is still written as long as the cluster version allows a downgrade to
+coord's first release."""
 PEERS_FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 16 << 20
-"""A larger file is damaged, and could fill the memory."""
+"""The most bytes that are read from a metadata file. A larger file must be damaged, and reading it whole could exhaust
+the memory."""
 _CHECKSUM_BYTES: Final = 4
 IDENTITY_NAME: Final = "identity"
 _PEERS: Final = "peers"
@@ -43,25 +46,27 @@ _RESUME_OF_0_5: Final = "choice"
 _PART: Final = ".part"
 LOCK_NAME: Final = "lock"
 LOST_AND_FOUND: Final = "lost+found"
-"""Exists in the root of some file systems. One may be mounted here for this member alone."""
+"""A directory that some file systems have in their root. It appears in the data directory if that is a mount point."""
 LEFT_NAME: Final = "left"
-"""Holds the data of earlier members, which `coord leave` has kept."""
+"""The subdirectory in which `coord leave` keeps the data of members that have left."""
 OF_OTHERS: Final = frozenset((LOST_AND_FOUND, LEFT_NAME, "config", "name", "member_id", "new_member_envs"))
-"""What a directory may hold and still count as empty. k3s and Bitnami write these files before they start a member."""
+"""The names that a data directory may contain and still count as empty. The last four are files that k3s and Bitnami
+write before they start a member."""
 LOG_NAME: Final = "wal"
 STORE_NAME: Final = "store"
 RESTORED_PART: Final = "restore.part"
-"""Holds what a restore has made, until it is whole."""
+"""The subdirectory in which a restore builds the new data. Its contents are moved up when they are complete."""
 _SNAPSHOTS: Final = "snapshots"
 _AUTHORS: Final = "authors"
 EVENTS_NAME: Final = "events"
 ADDRESSES_NAME: Final = "addresses"
 NO_DATA: Final = frozenset((EVENTS_NAME, EVENTS_NAME + _PART, ADDRESSES_NAME, f".{ADDRESSES_NAME}{_PART}"))
-"""The saved log events and IP addresses are no data. A directory that has only these counts as empty."""
+"""The files of saved log events and IP addresses. They are not member data, so a directory that has only these counts
+as empty."""
 OWN_NAMES: Final = frozenset(
     (IDENTITY_NAME, LOCK_NAME, LOG_NAME, STORE_NAME, RESTORED_PART, _PEERS, _HISTORY, _REPLAYING, _SNAPSHOTS)
 ) | {LINEAGE_NAME, RESUME_NAME, RESUME_ANSWER_NAME, _RESUME_OF_0_5}
-"""A member's data."""
+"""The names of the files and folders in a data directory that make up a member's data."""
 ETCD_DATABASE: Final = Path("member", "snap", "db")
 """Where etcd keeps its data in a data directory."""
 
@@ -72,13 +77,13 @@ REJOIN_REMEDY: Final = (
 
 
 class JoinMode(IntEnum):
-    """How the member came into its cluster. It is decided once, and durable before the first vote or append (S1)."""
+    """How the member entered its cluster. This is decided once, and saved before the first vote or append (S1)."""
 
     UNDECIDED = 0
     BOOTSTRAPPED = 1
-    """The flags bootstrapped the cluster, with the members that they name."""
+    """The member is one of the initial members of a new cluster, such as those named by the bootstrap flags."""
     JOINED = 2
-    """The cluster existed already. The member counts in no quorum until its incarnation is published."""
+    """The member joined an existing cluster. It counts in no quorum until the log has recorded its incarnation."""
 
 
 @frozen
@@ -98,11 +103,11 @@ class Identity:
     join_mode: JoinMode = JoinMode.UNDECIDED
     is_id_assigned: bool = False
     needs: int = 1
-    """The cluster version that a release must know to start with this directory."""
+    """The cluster version that a release must support in order to start on this data directory."""
 
     @property
     def is_restored_founder(self) -> bool:
-        """True if this member founded its cluster on a backup that each member restored, and not by its flags."""
+        """True if this member founded its cluster from a backup that each member restored, and not from flags."""
         return self.is_id_assigned and self.join_mode is JoinMode.BOOTSTRAPPED
 
 
@@ -110,8 +115,8 @@ class Identity:
 class DataDirectory:
     """A data directory that this process has locked, and the paths in it.
 
-    `peers` holds the last `(incarnation, boot, nonce)` of each member whose hello was answered. `history` shows whose
-    disks were rolled back.
+    `peers` holds the last `(incarnation, boot, nonce)` of each member whose hello this member has answered. `history`
+    holds the evidence of which members' disks were rolled back.
     """
 
     path: Path
@@ -124,7 +129,7 @@ class DataDirectory:
     history: PeerHistory = field(factory=PeerHistory)
     lineage: Lineage = field(factory=Lineage)
     previous_nonce: int = 0
-    """The nonce of the boot that last had this directory open, or 0."""
+    """The random nonce of the previous start on this directory, or 0 if this is the first start."""
     _saved_peers: Mapping[int, tuple[int, int, int]] = field(init=False)
     _saved_history: PeerHistory = field(init=False)
     _saving: threading.Lock = field(init=False, factory=threading.Lock, eq=False)
@@ -135,11 +140,11 @@ class DataDirectory:
 
     @property
     def peers(self) -> Mapping[int, tuple[int, int, int]]:
-        """The incarnation, boot and nonce of each other member."""
+        """The last known `(incarnation, boot, nonce)` of each other member, by member id."""
         return self._peers
 
     def decide(self, join_mode: JoinMode) -> None:
-        """Save how this member came into its cluster. Raises `ValueError` if it was decided otherwise before."""
+        """Save how this member entered its cluster. Raises `ValueError` if a different mode was saved before."""
         if self.identity.join_mode is join_mode:
             return
         if self.identity.join_mode is not JoinMode.UNDECIDED:
@@ -147,7 +152,10 @@ class DataDirectory:
         self._change(join_mode=join_mode)
 
     def adopt(self, member: int) -> None:
-        """Save the id that the cluster assigned to this member. Raises `ValueError` if it has used another one."""
+        """Save the member id that the cluster assigned.
+
+        Raises `ValueError` if the member already uses a different id.
+        """
         if self.identity.member == member:
             return
         if self.identity.is_id_assigned or self.identity.join_mode is not JoinMode.UNDECIDED:
@@ -155,11 +163,14 @@ class DataDirectory:
         self._change(member=member, is_id_assigned=True)
 
     def note_peer(self, member: int, incarnation: int, boot: int, nonce: int) -> None:
-        """Record a member's identity in memory. It must be saved before the answer to its hello (S1)."""
+        """Record another member's identity in memory.
+
+        The caller must save it before answering that member's hello (S1).
+        """
         self._peers = {**self._peers, member: (incarnation, boot, nonce)}
 
     def has_saved(self, member: int) -> bool:
-        """Return True if what `peers` holds of `member` is durable."""
+        """Return True if the identity that `peers` holds for `member` has been written to disk."""
         return self._saved_peers.get(member) == self._peers.get(member)
 
     @property
@@ -180,11 +191,11 @@ class DataDirectory:
 
     @disk_wait()
     def save(self) -> None:
-        """Call `write_unsaved` on the main loop."""
+        """Save `peers` and `history` synchronously, for callers on the event loop. This blocks while it writes."""
         self.write_unsaved()
 
     def remember_history(self, history: PeerHistory) -> None:
-        """Record the evidence of disk rollbacks, and `save`. Raises `DiskFullError`, and then records nothing."""
+        """Replace the evidence of disk rollbacks, and save it. On `DiskFullError`, the old evidence stays in place."""
         before, self.history = self.history, history
         try:
             self.save()
@@ -193,45 +204,52 @@ class DataDirectory:
             raise
 
     def remember_lineage(self, lineage: Lineage) -> None:
-        """Save which clusters this one has replaced, or has stopped for (S49). Raises `DiskFullError`."""
+        """Save the lineage: which clusters this cluster has replaced, or has stopped serving in favour of (S49).
+
+        Raises `DiskFullError`.
+        """
         with self._saving:
             write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
             self.lineage = lineage
 
     def replace_lineage(self, before: Lineage, lineage: Lineage) -> None:
-        """Do the same on any thread, unless the lineage has changed since `before`."""
+        """Save `lineage`, unless the current lineage is no longer `before`. Any thread may call this."""
         with self._saving:
             if self.lineage is before:
                 write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
                 self.lineage = lineage
 
     def set_new_incarnation(self, incarnation: int) -> None:
-        """Save that this disk was rolled back. The member joins again, with a new incarnation and its old data (S1).
+        """Save a new incarnation after this disk was found to be rolled back.
 
-        Raises `DiskFullError`.
+        The member then joins the cluster again, with the new incarnation and its old data (S1). Raises `DiskFullError`.
         """
         self.begin_replay()
-        # This order matters: a start that finds its own incarnation among the former ones chooses a new one.
+        # Record the old incarnation as a former one first. If the process crashes between the two writes, the next
+        # start finds its own incarnation among the former ones, and chooses a new one.
         self.remember_history(self.history.with_former(self.identity.incarnation))
         self._change(incarnation=incarnation, join_mode=JoinMode.JOINED)
 
     def is_replaying(self) -> bool:
-        """Return True between `begin_replay` and `end_replay`, also after a restart (S44)."""
+        """Return True if this member is still catching up, and must not serve its data to clients (S44).
+
+        That is the case between `begin_replay` and `end_replay`, even across restarts.
+        """
         return self.disk.exists(self.path / _REPLAYING)
 
     def begin_replay(self) -> None:
-        """Save that this member's data is not for clients. Raises `DiskFullError`."""
+        """Record on disk that this member must not serve its data until it has caught up. Raises `DiskFullError`."""
         if not self.is_replaying():
             self.disk.create(self.path / _REPLAYING).close()
         self.disk.sync_directory(self.path)
 
     def end_replay(self) -> None:
-        """Save that this member has been current."""
+        """Record on disk that this member has caught up with the cluster, so that it may serve its data."""
         remove_if_there(self.disk, self.path / _REPLAYING)
         self.disk.sync_directory(self.path)
 
     def forget_others(self) -> None:
-        """Forget the other members and all rollbacks, because this is the first member of a new cluster."""
+        """Delete the saved identities of other members and all rollback evidence, to start a new cluster."""
         for name in (_PEERS, _HISTORY):
             remove_if_there(self.disk, self.path / name)
         self.disk.sync_directory(self.path)
@@ -239,34 +257,41 @@ class DataDirectory:
         self._saved_history = self.history = PeerHistory()
 
     def need(self, cluster_version: int) -> None:
-        """Save that only releases that know this cluster version may start here. Raises `DiskFullError`."""
+        """Record that only releases that support `cluster_version` may start on this directory.
+
+        Raises `DiskFullError`.
+        """
         if self.identity.needs != cluster_version:
             self._change(needs=cluster_version)
 
     def _change(self, **changes: Any) -> None:
-        with self._saving:  # `need` runs on a thread
+        with self._saving:  # `need` calls this from a worker thread
             identity = evolve(self.identity, **changes)
             _write_identity(self.disk, self.path, identity)
             self.identity = identity
 
     @property
     def wal(self) -> Path:
-        """The segments of the log."""
+        """The folder with the segments of the write-ahead log."""
         return self.path / LOG_NAME
 
     @property
     def store(self) -> Path:
-        """The store."""
+        """The folder with the store's LMDB files."""
         return self.path / STORE_NAME
 
     @property
     def authors(self) -> Path:
-        """The record of authors. It is inside the store's folder, because older releases move and remove that whole."""
+        """The path of the record of who wrote each revision.
+
+        It is inside the store's folder, so that older releases, which do not know it, move or remove it along with the
+        store.
+        """
         return self.store / _AUTHORS
 
     @property
     def snapshots(self) -> Path:
-        """The snapshot files."""
+        """The folder with the snapshot files."""
         return self.path / _SNAPSHOTS
 
     def close(self) -> None:
@@ -286,11 +311,12 @@ def open_data_directory(
     may_change_token: bool = False,
     ignores_others: bool = False,
 ) -> DataDirectory:
-    """Lock a data directory, and begin a new boot of it. Create it if needed. All is durable on return.
+    """Lock a data directory, create it if needed, and record a new start in its identity. All is durable on return.
 
-    `member` is the id from the flags, or 0: then the cluster assigns it, see `adopt`. `random64` returns random numbers
-    from 1 to 2⁶⁴−1. `log` is the member's log. While it is empty, the member can still start with other flags. `knows`
-    is the newest cluster version that this release reads. With `ignores_others`, foreign files count as nothing.
+    `member` is the id derived from the flags, or 0 if the cluster will assign one (see `adopt`). `random64` returns
+    random numbers from 1 to 2⁶⁴−1. `log` is the folder of the member's log. While that log is unused, the member may
+    still start with different flags. `knows` is the newest cluster version that this release can read. With
+    `ignores_others`, a directory that holds only files that are not coord's counts as empty.
 
     Raises `DataDirError` if another process uses the directory, if it belongs to another member or cluster, or if it
     needs another release. Raises `DamageError` if it holds data but no identity.
@@ -306,9 +332,9 @@ def open_data_directory(
             identity = Identity(member, token_sha256, incarnation=random64(), boot=1, nonce=random64())
         else:
             if log is not None and is_unused(disk, log) and (found.join_mode is not JoinMode.JOINED or not member):
-                # S1: a member that has promised nothing may come into the cluster in another way. The exception is a
-                # member that joined, if its flags do not say any more that a cluster exists. It must not bootstrap a
-                # new one.
+                # S1: a member whose log is unused has promised nothing, so it may forget how it meant to enter the
+                # cluster, and start over with the current flags. The exception is a member that joined an existing
+                # cluster, but whose flags now say to bootstrap. It must not bootstrap a new cluster.
                 clear(disk, log)
                 found = evolve(
                     found, member=0, token_sha256=token_sha256, join_mode=JoinMode.UNDECIDED, is_id_assigned=False
@@ -321,7 +347,7 @@ def open_data_directory(
         lineage = read_lineage(disk, path / LINEAGE_NAME)
         if identity.incarnation in history.former:
             identity = evolve(identity, incarnation=random64(), join_mode=JoinMode.JOINED)
-        # S1: the boot counter is durable before anybody hears of it.
+        # S1: sync the new boot counter before any other member can learn of it.
         _write_identity(disk, path, identity)
     except BaseException:
         lock.release()
@@ -332,7 +358,10 @@ def open_data_directory(
 
 
 def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
-    """Return a directory's identity and peer history, and change nothing. Raises as `open_data_directory`."""
+    """Read a data directory's identity and peer history without changing anything.
+
+    Raises the same errors as `open_data_directory`.
+    """
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
         why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"
@@ -343,22 +372,31 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
 
 
 def read_lineage(disk: Disk, file: Path) -> Lineage:
-    """Return the lineage in a file, which may be missing. Raises as `open_data_directory`."""
+    """Read a lineage file, or return an empty lineage if the file is missing.
+
+    Raises the same errors as `open_data_directory`.
+    """
     return Lineage.from_items(items) if (items := read_items(disk, file, LINEAGE_FORMAT)) else Lineage()
 
 
 def write_lineage(disk: Disk, file: Path, lineage: Lineage) -> None:
-    """Save a lineage. Raises `DiskError`."""
+    """Write the lineage, which records the clusters that this one replaces, to `file`. Raises `DiskError`."""
     write_items(disk, file, [LINEAGE_FORMAT, *lineage.to_items()])
 
 
 def read_items(disk: Disk, file: Path, newest: int) -> list[Any]:
-    """Return the items of a file after its format, or none if it is missing. Raises as `open_data_directory`."""
+    """Return the items in a metadata file without the leading format number, or an empty list if the file is missing.
+
+    Raises `DamageError` if the file is damaged, and `DataDirError` if its format is above `newest`.
+    """
     return _read_known(disk, file, newest)[1:] if disk.exists(file) else []
 
 
 def names_in(disk: Disk, path: Path, *, ignores_others: bool) -> list[str]:
-    """Return what keeps a directory from counting as empty."""
+    """Return the names in the directory that keep it from counting as empty.
+
+    With `ignores_others`, only the names of coord's own data count.
+    """
     names = [name for name in disk.list(path) if name not in NO_DATA]
     return [name for name in names if (name in OWN_NAMES if ignores_others else name not in OF_OTHERS)]
 
@@ -381,12 +419,14 @@ def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool =
     try:
         needs = 1
         if found >= IDENTITY_FORMAT:
-            # These two fields come first in all later formats too.
+            # `needs` and `release` come first in all future formats too, so that this release can always say why it
+            # cannot read a newer directory.
             needs, release, *items = items
             if why := why_unreadable(needs, release, newest=knows):
                 raise DataDirError(f"{path} is not for this release: {why}")
         elif found == 1:
-            # Format 1 is from a time when each cluster was one node, made from its flags.
+            # Format 1 lacks the last two fields. It dates from when every cluster was a single node, bootstrapped from
+            # its flags.
             items += (JoinMode.BOOTSTRAPPED, False)
         member, token_sha256, incarnation, boot, nonce, join_mode, is_id_assigned, *_ = items
         return Identity(member, token_sha256, incarnation, boot, nonce, JoinMode(join_mode), is_id_assigned, needs)
@@ -419,7 +459,7 @@ def _read_known(disk: Disk, path: Path, newest: int) -> list[Any]:
 
 
 def _read(disk: Disk, path: Path) -> list[Any]:
-    """Return the items of a file. The first one is its format."""
+    """Read a metadata file, verify its checksum, and return its items. The first item is the format number."""
     file = disk.open(path)
     try:
         data = file.read(0, min(file.size(), _FILE_BYTES_MAX))
@@ -457,7 +497,7 @@ def _write_identity(disk: Disk, path: Path, identity: Identity) -> None:
 
 @disk_wait()
 def write_items(disk: Disk, path: Path, items: list[Any]) -> None:
-    """Replace a whole file. After a crash, either the old or the new one is there."""
+    """Atomically replace a metadata file with `items`. After a crash, it has either the old or the new content."""
     _replace(disk, path, encode(items))
 
 

@@ -1,4 +1,7 @@
-"""The interface to the store's disk side: LMDB in a node, and dicts that can lose commits in a simulation."""
+"""The interface to the store's on-disk engine.
+
+A node implements it with LMDB. A simulation implements it with dicts, and can lose commits as a power failure would.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,10 @@ from coord.mvcc.backend import Table
 from coord.store.overlay import Segment
 
 Pair = tuple[bytes, bytes]
-"""A key and a value as they are stored, with the checksum."""
+"""A key and its value in their stored form, in which the value includes its checksum."""
 Switch = Callable[[], None]
-"""Lets the engine use its packed copy. The event loop calls it, before any other commit or sync."""
+"""A callback that makes the engine use a replacement file, such as a packed copy. The event loop must call it before
+any further commit or sync."""
 
 
 class View(Protocol):
@@ -23,11 +27,11 @@ class View(Protocol):
         """The index and term of the data in this view (S6)."""
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """Yield the stored pairs of the database `name` in key order. `check_values` checks them."""
+        """Yield the stored pairs of the database `name` in key order. Use `check_values` to verify their checksums."""
 
 
 class StoreView(View, Protocol):
-    """A view of a store, which knows its length."""
+    """A `View` of a store that also knows how many key-value pairs it holds."""
 
     @property
     def pair_count(self) -> int:
@@ -44,13 +48,14 @@ class Stage(Protocol):
         """Set the applied index and term. On return, all data is safe against a power loss."""
 
     def close(self) -> None:
-        """Close the files. A stage that was not finished is useless."""
+        """Close the staged store's files. If `finish` was not called, the staged store can never be used."""
 
 
 class Engine(Protocol):
-    """Keeps committed records and rows.
+    """Stores the committed records (versions of keys) and rows (other replicated state).
 
-    Workers call `commit`, `sync`, `view` and `stage`, and run the steps of `repack`. The event loop calls the rest.
+    Worker threads call `commit`, `sync`, `view` and `stage`, and run the steps of `repack`. The event loop calls the
+    other methods.
     """
 
     def applied(self) -> tuple[int, int]:
@@ -60,16 +65,22 @@ class Engine(Protocol):
         """Return a record, or None. Raises `DamageError` if its checksum is wrong."""
 
     def get_many(self, keys: Sequence[int]) -> list[bytes]:
-        """Return records that exist. Raises `DamageError` if one is missing, or its checksum is wrong."""
+        """Return the records with these keys, which must all exist.
+
+        Raises `DamageError` if one is missing, or its checksum is wrong.
+        """
 
     def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-        """See `Backend.join_ends`."""
+        """Concatenate each of `heads` with the last `size` bytes of its record. See `Backend.join_ends`."""
 
     def sizes(self, keys: Sequence[int]) -> list[int]:
-        """Return the sizes of records that exist. Raises `DamageError` if one is missing."""
+        """Return the sizes of the records with these keys, which must all exist.
+
+        Raises `DamageError` if one is missing.
+        """
 
     def scan(self, low: int, high: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yield `(revision, sub, record)` for `low <= key <= high`, as they are at the first step."""
+        """Yield `(revision, sub, record)` for `low <= key <= high`, as of the start of the iteration."""
 
     def record_count(self) -> int:
         """Return how many records were committed and not removed, without reading them."""
@@ -78,10 +89,11 @@ class Engine(Protocol):
         """Return the rows of a table."""
 
     def commit(self, segments: Sequence[Segment]) -> None:
-        """Write segments in order, and the index and term of the last one, in one transaction.
+        """Write the segments in order, and the index and term of the last segment, in one transaction.
 
-        If the last is a spill, a restart does not find them until a commit follows whose last is none. Meanwhile `view`
-        raises `DiskFullError`. After a `DiskFullError`, nothing was written, and the call can be repeated.
+        If the last segment is a spill (part of an entry that is too large for memory), a restart does not see the data
+        until a later commit ends with an ordinary segment. Until then, `view` raises `DiskFullError`. If `commit`
+        itself raises `DiskFullError`, nothing was written, and the call can be repeated.
         """
 
     def sync(self) -> None:
@@ -92,41 +104,43 @@ class Engine(Protocol):
 
     @property
     def may_be_sparse(self) -> bool:
-        """True if so much was removed that `repack` should run."""
+        """True if so much data was removed that the file's pages may be sparse, and `repack` should run."""
 
     def repack(self, ratio: float) -> Iterator[Switch | None]:
-        """Return the steps that measure the store, and replace it by a packed copy if it is sparse (S46).
+        """Return an iterator whose steps measure the store, and replace it with a packed copy if it is sparse (S46).
 
-        It is sparse if it uses `ratio` times the space that it needs, and always with 0. Commits may come between the
-        steps. A `DiskFullError` ends them, and leaves the store as it was. `switch` and `close` end them too.
+        The store is sparse if it uses at least `ratio` times the space that it needs. A `ratio` of 0 forces a repack.
+        Commits may happen between the steps. A `DiskFullError` ends the repack, and leaves the store as it was.
+        `switch` and `close` end it too.
         """
 
     def use_reserve(self) -> None:
         """Let the store use the space that is kept free for deletes (S16)."""
 
     def restore_reserve(self) -> None:
-        """Keep the reserve free again."""
+        """Stop the store from using the space that is reserved for deletes. This undoes `use_reserve`."""
 
     def view(self) -> AbstractContextManager[StoreView]:
-        """Return the data that is committed at this moment. Later commits do not change it.
+        """Return a view of the data that is committed at this moment. Later commits do not change the view.
 
-        To read it raises `DiskFullError` after the store was closed or replaced.
+        Reading from the view raises `DiskFullError` once the store has been closed or replaced.
         """
 
     def stage(self) -> Stage:
-        """Begin a new store beside this one. An earlier stage is dropped."""
+        """Start building a new store beside this one, and discard any store that was staged earlier."""
 
     def switch(self) -> None:
-        """Replace this store by the finished stage."""
+        """Replace this store with the staged store, which must be finished."""
 
     def switch_steps(self) -> Iterator[Switch]:
-        """Return `switch` in two steps that use the disk. The call between them does not (S54).
+        """Do the work of `switch` as an iterator of two steps, so that a worker can do the disk I/O.
 
-        Until that call, reads see the old store, and nothing may be committed.
+        The first step yields a callback that makes the switch in memory, without touching the disk (S54). Until the
+        callback is called, reads see the old store, and nothing may be committed.
         """
 
     def end_views(self) -> None:
-        """Let the open views fail soon, because the node shuts down."""
+        """Make reads from all open views fail promptly, because the node is shutting down."""
 
     def close(self) -> None:
         """Close the files."""

@@ -1,4 +1,4 @@
-"""Copies a store to another file, and frees large files, so that no sync of the log has to wait for much."""
+"""Copies and frees large files in small steps, so that syncs of the write-ahead log never wait long for the disk."""
 
 from __future__ import annotations
 
@@ -16,17 +16,19 @@ from coord.limits import MIB
 _CHUNK_BYTES: Final = MIB
 _FREED_BYTES: Final = 8 * MIB
 _FREED_PARTS: Final = 64
-"""Larger files are freed in larger chunks, since a node that ends waits for this."""
+"""A file is freed in at most about this many steps, so very large files use larger chunks. That bounds the time, for
+which a node that is shutting down has to wait."""
 _READERS_POLL_S: Final = 0.5
 _READERS_WAIT_S: Final = 600.0
-"""On NFS, a file can seem to be open elsewhere for ever."""
+"""How long to wait for other processes to close a removed file. There must be a limit, because on NFS a file can appear
+to be open elsewhere forever."""
 
 
 def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[[], bool]) -> None:
-    """Let `copy` write to a pipe, and write what comes to `file`, synced, with pauses between the chunks.
+    """Run `copy` and write its output to `file` in synced chunks, with a pause after each chunk.
 
-    `copy` gets a descriptor, and runs on a thread of its own. Raises what it raises, or `DiskFullError` if the copy is
-    no longer wanted.
+    `copy` runs on its own thread, and gets the descriptor of a pipe to write to. Raises whatever `copy` raises, or
+    `DiskFullError` if `is_wanted` returns False.
     """
     failures: list[BaseException] = []
     source, target = os.pipe()
@@ -54,10 +56,10 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
             began = time.monotonic()
             file.write_synced(offset, chunks)
             offset += sum(map(len, chunks))
-            # The log and the store get as much time on the disk.
+            # Sleep for as long as the write took, so that the log and the store get half of the disk's time.
             time.sleep(time.monotonic() - began)
     finally:
-        # If this ends early, `copy` fails at its next write.
+        # If the loop ended early, closing the pipe makes `copy` fail at its next write, so that its thread ends.
         os.close(source)
         thread.join()
     if failures:
@@ -65,13 +67,14 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
 
 
 def free_gradually(file: File) -> None:
-    """Close a removed file, and free its space bit by bit, unless that could cut it short for somebody else.
+    """Close an unlinked file, and free its space in steps by truncating it, unless somebody else may still read it.
 
-    Many systems tell the disk about all space that a file had, and every sync waits for that: a second for 4 GB. It is
-    the same if a program such as `cp` closes the file last. So a thread keeps the file until such readers have ended.
+    When a file is freed at once, many file systems report all its blocks to the disk, and every sync waits for that:
+    about a second for 4 GB. The same happens if another program, such as `cp`, is the last to close the file. So a
+    background thread keeps the file open until such readers have closed it.
     """
     if file.is_open_elsewhere():
-        # Without a thread, the last reader frees the file.
+        # If no thread can be started, just close the file. Its space is then freed when the last reader closes it.
         with suppress(RuntimeError):
             threading.Thread(target=_free_after_readers, args=(file,), name="coord-free", daemon=True).start()
             return
@@ -87,7 +90,8 @@ def _free_after_readers(file: File) -> None:
 
 def _free(file: File) -> None:
     with closing(file), suppress(DiskError):
-        # In this order, because nobody can open a file that has no name.
+        # Check the links before the readers. Once the file has no name, nobody can open it, so no new reader can appear
+        # after the second check.
         if file.links() or file.is_open_elsewhere() is not False:
             return
         size = file.size()
@@ -101,7 +105,7 @@ def _free(file: File) -> None:
 
 
 def _read(source: int) -> list[bytes]:
-    """Return the next chunk in the parts in which it came, or nothing at the end."""
+    """Read up to one chunk from the pipe, as a list of the pieces in which it arrived. The list is empty at EOF."""
     parts = []
     left = _CHUNK_BYTES
     while left and (part := os.read(source, left)):

@@ -1,7 +1,7 @@
-"""The bytes in the store: keys, checksums and versions. See `docs/internals/data_layout.md`.
+"""The byte layout of the store's keys, checksums and format version. See `docs/internals/data_layout.md`.
 
-LMDB has no checksums, so each value has one. It covers the key too. Otherwise a lost or misdirected page could return
-the intact value of another key.
+LMDB has no checksums, so each stored value carries one. The checksum covers the key too, because otherwise a lost or
+misdirected page could return the intact value of another key.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STORE_FORMAT: Final = 1
 
 RECORDS: Final = "records"
 OWN: Final = "store"
-"""The store's own database, with facts about the store itself."""
+"""The LMDB database with the store's own metadata: its format version, and the applied index and term."""
 DATABASES: Final = (RECORDS, *(table.value for table in Table), OWN)
 CONTENT: Final = DATABASES[:-1]
 """The databases that a snapshot contains."""
@@ -44,12 +44,15 @@ REMEDY: Final = (
 
 
 def seal_value(key: bytes, value: bytes) -> bytes:
-    """Return a value as it is stored."""
+    """Return the stored form of a value: a checksum of key and value, followed by the value."""
     return CHECKSUM.pack(crc32c(value, crc32c(key))) + value
 
 
 def open_value(name: str, key: bytes, stored: bytes) -> bytes:
-    """Return the value stored under a key. Raises `DamageError` if it was changed, or belongs to another key."""
+    """Verify a stored value's checksum, and return the value without it.
+
+    Raises `DamageError` if the value is corrupt, or belongs to another key.
+    """
     value = stored[CHECKSUM_BYTES:]
     if len(stored) < CHECKSUM_BYTES or crc32c(value, crc32c(key)) != CHECKSUM.unpack_from(stored)[0]:
         raise damage(name, key)
@@ -57,12 +60,15 @@ def open_value(name: str, key: bytes, stored: bytes) -> bytes:
 
 
 def check_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview]) -> None:
-    """Raise `DamageError` for the first damaged value. This takes a third of the time of `open_value` for each."""
+    """Verify the checksums of many stored values, and raise `DamageError` for the first that is wrong.
+
+    This takes a third of the time of calling `open_value` for each.
+    """
     _check(name, keys, stored, [one[_VALUE] for one in stored])
 
 
 def open_values(name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview]) -> list[bytes]:
-    """Check values, and return them. From views, each is copied only once."""
+    """Verify the checksums of many stored values, and return the values. A memoryview is copied only once."""
     values = [bytes(one[_VALUE]) for one in stored]
     _check(name, keys, stored, values)
     return values
@@ -72,7 +78,8 @@ def _check(
     name: str, keys: Sequence[bytes], stored: Sequence[bytes | memoryview], values: Sequence[bytes | memoryview]
 ) -> None:
     sums = struct_pack(f">{len(keys)}I", *map(crc32c, values, map(crc32c, keys)))
-    # One comparison for all checksums. A value that is too short for a checksum makes the joined bytes shorter.
+    # Compare all checksums at once, and look for the bad value only if that fails. A value that is too short to hold a
+    # checksum fails too, because it makes the joined bytes shorter.
     if sums != b"".join([one[_CHECKSUM] for one in stored]):
         for key, one in zip(keys, stored, strict=True):
             open_value(name, key, bytes(one))
@@ -86,13 +93,16 @@ def damage(name: str, key: bytes) -> DamageError:
 
 
 def check_count(name: str, found: int, written: int) -> None:
-    """Raise `DamageError` unless all pairs of a database were found. No checksum covers a page's list of its pairs."""
+    """Raise `DamageError` if the number of pairs read from a database differs from the number it should have.
+
+    Checksums cannot detect a lost pair, because none of them covers an LMDB page's list of pairs.
+    """
     if found != written:
         raise DamageError(f"store database {name}: {found} entries can be read, but it should have {written}; {REMEDY}")
 
 
 def disorder(name: str) -> DamageError:
-    """Return the error for a page that lists one pair in the place of another."""
+    """Return the error for a database whose keys are out of order, which means that an LMDB page is damaged."""
     return DamageError(f"store database {name}: its keys are out of order; {REMEDY}")
 
 
@@ -102,7 +112,10 @@ def missing(key: int) -> DamageError:
 
 
 def stored_records(records: Sequence[tuple[int, bytes]]) -> tuple[list[bytes], list[bytes]]:
-    """Return the stored keys and values of records."""
+    """Convert `(position, record)` pairs to their stored form.
+
+    Return a list of 12-byte keys, and a list of values with their checksums.
+    """
     pack = CHECKSUM.pack
     keys = [key.to_bytes(12, "big") for key, _ in records]
     return keys, [pack(crc32c(record, crc32c(key))) + record for key, (_, record) in zip(keys, records, strict=True)]

@@ -1,4 +1,8 @@
-"""The file `lineage` of a data directory: which clusters its own has replaced or met, and whether it stopped (S49)."""
+"""The file `lineage` in a data directory, which relates its cluster to restored or recovered clusters (S49).
+
+It records which clusters this member's cluster has replaced or met, and whether it has stopped serving in favour of one
+of them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ LINEAGE_FORMAT: Final = 1
 
 
 class Quorum(NamedTuple):
-    """A cluster can serve if `needed` of these other voters run beside this member. Each is given by its peer URLs."""
+    """A majority that the cluster needs: this member, and `needed` of the other `voters`, given by their peer URLs."""
 
     needed: int
     voters: tuple[tuple[str, ...], ...]
@@ -23,10 +27,11 @@ class Quorum(NamedTuple):
 
 @frozen
 class Lineage:
-    """`stopped` is the id of the member's cluster while that must not serve, and else 0.
+    """The content of the `lineage` file: which clusters replace which, after restores and recoveries.
 
-    A stopped member does not read its store. So it keeps here the peer URLs of the other members, its quorums, and its
-    revision. It also keeps what it has heard of the clusters that it has stopped for: their peer URLs and revision.
+    `stopped` is the id of the member's own cluster while that cluster must not serve, and otherwise 0. A stopped member
+    does not read its store, so it keeps here what it needs to resume: the other members' peer URLs, its quorums, and
+    its revision. `other_urls` and `other_revision` are what it has heard about the clusters that serve in its place.
     """
 
     replacements: tuple[Replacement, ...] = ()
@@ -37,38 +42,48 @@ class Lineage:
     other_urls: tuple[str, ...] = ()
     other_revision: int = 0
     first_index: int = 0
-    """Where the log of the cluster began, if a recovery or a restore of release 0.6 or later made this directory."""
+    """The log index at which the cluster began, if a recovery or a restore by release 0.6 or later made this
+    directory."""
     restored_ms: int = 0
-    """When this member saw its cluster begin from old data, or go on in place of another. Release 0.6 drops it."""
+    """The Unix time at which this member saw its cluster start from old data, or resume in place of another cluster.
+    Release 0.6 drops this field when it rewrites the file."""
     restored_floor: int = 0
-    """In the second case, the floor at which it went on."""
+    """If the cluster resumed in place of another cluster, the revision that it had to reach before it did so."""
 
     def continued(self, made: Replacement, first_index: int) -> Lineage:
-        """Return the lineage of the cluster that is made from this one. It also replaces all that this one did.
+        """Return the lineage of a new cluster that is restored or recovered from this cluster, as `made` describes.
 
-        `made.new` is 0 if each member was restored by itself. Then the first leader chooses the id, by `new_id`.
+        The new cluster also replaces all clusters that this cluster had replaced. `made.new` is 0 if each member was
+        restored separately, in which case the first leader chooses the id with `new_id`.
         """
         replaced = (one for one in self.replacements if one.new == made.old != one.stopped)
         earlier = [evolve(one, new=made.new, choice=NO_CHOICE, floor=0, first_revision=0) for one in replaced]
         return Lineage((*earlier, made)[-REPLACEMENTS_MAX:], first_index=first_index)
 
     def serving(self, replacements: tuple[Replacement, ...]) -> Lineage:
-        """Return it with these replacements, and without what only a stopped member keeps."""
+        """Return a copy with these `replacements`, without the fields that only a stopped member needs."""
         return Lineage(
             replacements, first_index=self.first_index, restored_ms=self.restored_ms, restored_floor=self.restored_floor
         )
 
     def new_id(self, random: int) -> int:
-        """Return the id for a cluster that has none yet. `random` is a random id."""
+        """Choose the id for a cluster that has none yet, from the random id `random`.
+
+        A cluster whose members were restored separately gets an id in the family of the old cluster.
+        """
         return next((restored_id(one.old, random) for one in self.replacements if not one.new), random)
 
     def of(self, cluster_id: int) -> Iterator[Replacement]:
-        """Yield the replacements, with the id that the first leader has chosen since."""
+        """Yield the records of which cluster replaced which.
+
+        If the new cluster had no id yet when a record was made, `cluster_id` is filled in, which its first leader has
+        chosen since.
+        """
         for one in self.replacements:
             yield evolve(one, new=cluster_id) if not one.new and is_related(one.old, cluster_id) else one
 
     def to_items(self) -> list[Any]:
-        """Return the items of the file."""
+        """Return the lineage as the list of items that is stored in the file."""
         quorums = [[one.needed, [list(urls) for urls in one.voters]] for one in self.quorums]
         later = quorums, self.revision, list(self.other_urls), self.other_revision, self.first_index
         restored = self.restored_ms, self.restored_floor
@@ -76,11 +91,14 @@ class Lineage:
 
     @classmethod
     def from_items(cls, items: list[Any]) -> Lineage:
-        """Read the result of `to_items`. Release 0.5 wrote three items, and later ones may add more."""
+        """Build a lineage from the result of `to_items`.
+
+        Release 0.5 wrote only three items, and later ones may add more.
+        """
         rows, stopped, member_urls, *later = items
         of_0_5 = tuple(map(Replacement.from_wire, rows)), stopped, tuple(member_urls)
         if not later:
-            # It did not note who votes, so each URL counts as a voter.
+            # Release 0.5 did not record which members vote, so count each peer URL as one voter.
             return cls(*of_0_5, (Quorum((len(member_urls) + 1) // 2, tuple((url,) for url in member_urls)),))
         rows, revision, other_urls, other_revision, first_index, *restored = later
         quorums = tuple(Quorum(needed, tuple(map(tuple, voters))) for needed, voters in rows)

@@ -1,9 +1,9 @@
-"""Where a member's data is: in its data directory, or below it in `member/coord`.
+"""Locates a member's data, which is either in the data directory itself, or in `member/coord` below it.
 
-etcd's runbooks wipe a member by removing `member`, and restore one by replacing it. So `coord etcd` keeps new data
-there. Nothing outside `member` may record that: the folder moves between directories, and `etcdutl` restores only into
-an empty one. Data that was served from the directory itself stays there, because release 0.5 told operators to remove
-`member`.
+etcd's runbooks wipe a member by removing the folder `member`, and restore a member by replacing that folder. So `coord
+etcd` keeps new data inside it. No file outside `member` may record this, because the folder is moved between
+directories, and `etcdutl` restores only into an empty directory. Data that has already been served from the directory
+itself stays there, because release 0.5 told operators to remove `member`.
 """
 
 from __future__ import annotations
@@ -33,12 +33,17 @@ _MOVING: Final = "identity.moving"
 
 
 def data_path(data_dir: Path, *, is_etcd: bool = False) -> Path:
-    """Return where the data of a directory is. If it has none, `is_etcd` decides where it will be."""
-    # This does not raise if the directory belongs to another user. Whoever opens it then says so.
+    """Return the folder that holds the member's data: `data_dir` itself, or `member/coord` below it.
+
+    If there is no data yet, the result is `member/coord` only if `is_etcd` is set.
+    """
+    # `lexists` does not raise if the directory belongs to another user. That error is reported later, when the
+    # directory is opened.
     found = {name for name in OWN_NAMES - {LOCK_NAME} if os.path.lexists(data_dir / name)}
     if IDENTITY_NAME in found:
         return data_dir
-    # Data that has lost its identity must be refused, and not be passed over for an empty folder.
+    # If `data_dir` has data but no identity file, return `data_dir` so that opening it fails. Choosing a new, empty
+    # `member/coord` would silently ignore that data.
     if os.path.lexists(data_dir / MEMBER_DATA) or (is_etcd and not found):
         return data_dir / MEMBER_DATA
     return data_dir
@@ -60,10 +65,11 @@ def make_member_folder(disk: Disk, data_dir: Path) -> None:
 
 
 def move_restored(disk: Disk, data_dir: Path) -> None:
-    """Move what `coord snapshot restore` has just made below `member`. Raises `NodeError`.
+    """Move the data that `coord snapshot restore` has just created into `member/coord`. Raises `NodeError`.
 
-    That command cannot know that `coord etcd` will run there. The identity leaves first and arrives last, so no node
-    starts on a part of the data. After a crash, the next call goes on.
+    The restore cannot know that `coord etcd`, which expects the data there, will run on the directory. The identity
+    file is moved away first and put in place last, so that no node can start on partial data. After a crash, the next
+    call completes the move.
     """
     path = data_dir / MEMBER_DATA
     if not _is_just_restored(disk, data_dir) and not os.path.lexists(path / _MOVING):
@@ -76,7 +82,7 @@ def move_restored(disk: Disk, data_dir: Path) -> None:
         disk.sync_directory(data_dir)
 
     try:
-        if _is_just_restored(disk, data_dir):  # another node may have started before the lock was taken
+        if _is_just_restored(disk, data_dir):  # check again: a node may have started before the lock was taken
             make_member_folder(disk, data_dir)
             move(data_dir / IDENTITY_NAME, path / _MOVING)
         if disk.exists(path / _MOVING):
@@ -100,14 +106,14 @@ def _is_just_restored(disk: Disk, data_dir: Path) -> bool:
         identity, _ = read_data_directory(disk, data_dir)
         return identity.boot == 1 and read_lineage(disk, data_dir / LINEAGE_NAME).first_index > 0
     except NodeError:
-        return False  # whoever opens the directory says what is wrong
+        return False  # the error is reported later, when the directory is opened
 
 
 def guard_log(disk: Disk, log: Path) -> None:
-    """Put an empty segment into the directory of etcd's log. Raises `DiskError`.
+    """Create an empty segment file in etcd's WAL folder, to keep out earlier releases of coord. Raises `DiskError`.
 
-    Earlier releases do not look into `member/coord`. They would start empty, or convert the backup beside it again.
-    With this file, they take the directory for one that etcd has used, and refuse it.
+    Earlier releases do not look into `member/coord`. They would start empty, or convert the backup beside it a second
+    time. With this file, they conclude that etcd has used the directory, and refuse it.
     """
     if not disk.exists(log / GUARD_NAME):
         disk.create(log / GUARD_NAME).close()
@@ -116,7 +122,7 @@ def guard_log(disk: Disk, log: Path) -> None:
 
 
 def _inherit_owner(path: Path) -> None:
-    """Root often restores for another user."""
+    """Give `path` to the owner of its parent directory, because root often runs a restore for another user."""
     owner = path.parent.stat()
-    with suppress(OSError):  # only root may give files away, and not in every container
+    with suppress(OSError):  # only root may change owners, and some containers forbid even that
         os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

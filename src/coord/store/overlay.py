@@ -1,10 +1,11 @@
-"""What is applied but not on disk yet, in the order of its writes.
+"""The overlay: changes that are applied but not yet on disk, kept in memory in the order of their writes.
 
-The overlay is a queue of segments. Writes go into the open one. A *cut* closes it, and a closed segment never changes.
-So the store's thread can read it while the event loop goes on. A segment is written in one transaction, together with
-the index at which it was sealed (S6). It leaves the queue when that transaction has returned (S7).
+The overlay is a queue of segments. Writes go into the open segment. A *cut* closes it, and a closed segment never
+changes, so the store's thread can read it while the event loop goes on. A *seal* marks the changes so far as the result
+of the log up to some index. A segment is written in one transaction, together with the index at which it was sealed
+(S6). It leaves the queue when that transaction has returned (S7).
 
-The key of a record is `revision << 32 | sub`. The garbage collector would have to track a tuple, but not an integer.
+The key of a record is the integer `revision << 32 | sub`, because the garbage collector would have to track a tuple.
 """
 
 from __future__ import annotations
@@ -22,24 +23,26 @@ RECORD_OVERHEAD_BYTES: Final = 120
 """The memory of a record besides its data: the bytes object, the key, and the slot in the dict."""
 REMOVAL_BYTES: Final = 48
 SPILL_BYTES: Final = OVERLAY_BYTES_MAX + ENTRY_COPIED_BYTES_MAX + 16 * MIB
-"""Above this, even the records of a half-applied entry go to disk. No puts that this release proposes reach it."""
+"""When the open segment's records reach this size, they are written to disk ("spilled") even if their log entry is only
+half applied. No entry of puts that this release proposes is large enough for that."""
 ROW_KEY_BYTES_MAX: Final = 511
-"""LMDB's limit."""
+"""The longest key of a row, which is LMDB's limit for keys."""
 
 
 @define
 class Segment:
-    """What was written between two cuts. It takes the store from one sealed state to the next."""
+    """A batch of applied changes that is flushed as a unit. It brings the store up to the log entry `index`."""
 
     records: dict[int, bytes] = field(factory=dict)
     rows: dict[Table, dict[bytes, bytes | None]] = field(factory=dict)
     removals: list[int] = field(factory=list)
-    """Keys of removed records, of this segment or earlier ones."""
+    """The keys of the records to remove. These records may have been added by this segment or by an earlier one."""
     size_bytes: int = 0
     index: int = 0
     term: int = 0
     is_spill: bool = False
-    """It has only records of entries after `index`. They are no part of the stored state until a sealed one follows."""
+    """True if the segment was flushed early to free memory, and holds only records of entries after `index`. These do
+    not count as part of the stored state until an ordinary segment is committed after them."""
 
     @property
     def items(self) -> int:
@@ -47,7 +50,10 @@ class Segment:
         return len(self.records) + len(self.removals) + sum(map(len, self.rows.values()))
 
     def parts(self) -> Iterator[Segment]:
-        """Yield the parts that may be committed one by one. LMDB keeps all pages of a transaction in memory."""
+        """Yield the segment in pieces that may be committed separately. Only a spill is split into several.
+
+        A spill can be huge, and LMDB keeps all pages of a transaction in memory.
+        """
         if not self.is_spill:
             yield self
             return
@@ -63,7 +69,7 @@ class Segment:
 
 @define
 class Overlay:
-    """The queue of segments. `index` and `term` are those of the last seal."""
+    """The queue of segments with unflushed changes. `index` and `term` are those of the last call of `seal`."""
 
     index: int
     term: int
@@ -82,7 +88,10 @@ class Overlay:
 
     @property
     def must_spill(self) -> bool:
-        """True if the open segment has too many records, and until they have been spilled."""
+        """True if the open segment's records take too much memory, and must be flushed in mid-entry.
+
+        It stays True until that early flush, called a spill, has been committed.
+        """
         return self.open.size_bytes - self._row_bytes >= SPILL_BYTES or bool(self.closed and self.closed[-1].is_spill)
 
     def append(self, revision: int, sub: int, record: bytes) -> None:
@@ -96,7 +105,7 @@ class Overlay:
         segment.size_bytes += len(record) + RECORD_OVERHEAD_BYTES
 
     def extend(self, revision: int, records: Sequence[bytes]) -> None:
-        """Add records with one revision each, from `revision` on."""
+        """Add records at consecutive revisions, one record per revision, starting at `revision`."""
         if not records:
             return
         first = revision << 32
@@ -137,7 +146,10 @@ class Overlay:
         self._sealed_key = self._last_key
 
     def cut(self) -> bool:
-        """Close the open segment. Return False if it is empty or has records that are not sealed."""
+        """Close the open segment so that it can be flushed, and open a new one.
+
+        Do nothing and return False if the segment is empty, or has records that were added after the last `seal`.
+        """
         segment = self.open
         has_changes = segment.index > 0 or segment.size_bytes > 0
         if not has_changes or self._last_key > self._sealed_key:
@@ -151,7 +163,10 @@ class Overlay:
         return True
 
     def spill(self, stored: tuple[int, int]) -> None:
-        """Close the records of the open segment without its rows. `stored` is the index and term on disk."""
+        """Move the open segment's records into a closed spill segment, so that they can be flushed in mid-entry.
+
+        The rows and removals stay in the open segment. `stored` is the applied index and term on disk.
+        """
         segment = self.open
         index, term = (self.closed[-1].index, self.closed[-1].term) if self.closed else stored
         size_bytes = segment.size_bytes - self._row_bytes
@@ -174,7 +189,7 @@ class Overlay:
         return tuple(self.closed[:count])
 
     def trim(self, segments: Sequence[Segment]) -> None:
-        """Remove the oldest segments after their transactions have returned."""
+        """Drop `segments`, which must be the oldest in the queue, after they have been committed to disk."""
         count = len(segments)
         if any(ours is not theirs for ours, theirs in zip(self.closed, segments, strict=False)):
             raise ValueError("trimmed segments are not the oldest")
@@ -198,8 +213,8 @@ class Overlay:
             records = segment.records
             if not records:
                 continue
-            # S39: a segment can have millions of records, so its keys are not listed. The next key is nearly always the
-            # next `sub`, or the first of the next revision.
+            # S39: a segment can have millions of records, so do not build a list of its keys. Step through them
+            # instead: the next key is nearly always the next `sub`, or the first of the next revision.
             key = max(low, next(iter(records)))
             last = min(high, next(reversed(records)))
             while key <= last:
@@ -220,7 +235,7 @@ class Overlay:
 
 
 def _key_after(records: dict[int, bytes], missing: int) -> int:
-    """Return the first key above one that is missing. There must be one."""
+    """Return the first key in `records` above the absent key `missing`. Such a key must exist."""
     key = (missing >> 32) + 1 << 32
     if key in records:
         return key
@@ -229,10 +244,10 @@ def _key_after(records: dict[int, bytes], missing: int) -> int:
 
 @define
 class ValueCache:
-    """Records that were flushed or read recently, within a memory limit.
+    """A cache of the records that were flushed or read recently, within a memory limit.
 
-    There are two generations. When the young one reaches half of the limit, it becomes the old one, and the old one is
-    dropped. Tracking each use instead would cost every read more than this cache saves.
+    There are two generations. When the young generation reaches half of the limit, it replaces the old generation,
+    which is dropped. A true LRU cache, which tracks each use, would cost every read more than this cache saves.
     """
 
     capacity_bytes: int
@@ -242,18 +257,25 @@ class ValueCache:
     _is_read: bool = False
 
     def keep(self, key: int, record: bytes) -> bool:
-        """Add a record that was read. Return True if the generations changed."""
+        """Cache a record that was read from disk.
+
+        Return True if the generations were rotated, so that the caller must refresh its references to `young` and
+        `old`.
+        """
         self._is_read = True
         self.young[key] = record
         return self._grow(len(record) + RECORD_OVERHEAD_BYTES)
 
     def keep_flushed(self, records: dict[int, bytes], size_bytes: int) -> None:
-        """Add flushed records, once a read has missed one. Many followers only store."""
+        """Cache records that were just flushed, but only if some read has missed the cache before.
+
+        Many followers never serve reads, and would fill the cache for nothing.
+        """
         if self._is_read:
             self.keep_all(records, size_bytes)
 
     def keep_all(self, records: dict[int, bytes], size_bytes: int) -> bool:
-        """Add records, unless they would push out all others. Return True if the generations changed."""
+        """Cache many records, unless they would evict all others. Return True if the generations were rotated."""
         self._is_read = True
         if size_bytes * 2 >= self.capacity_bytes:
             return False

@@ -1,8 +1,8 @@
 """The evidence of disk rollbacks that a data directory keeps in its file `past` (S1).
 
-A member cannot see that its disk was rolled back to an older copy. The other members can, because they remember what it
-acknowledged. They save that here, and send it with each hello. A member that learns of its own rollback saves that here
-too.
+A member cannot see that its disk was rolled back to an older copy. The other members can, because they remember which
+entries it acknowledged. They save those facts in this file, and send them with each hello. A member that learns of its
+own rollback records that in this file too.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _FORMER_MAX: Final = 100
 
 @frozen
 class PeerHistory:
-    """The content of the file.
+    """The evidence of disk rollbacks, which is stored in the data directory's file `past`.
 
-    `former` are the incarnations that this directory had before its rollbacks. `committed` is the `(term,
-    index)` of the highest committed entry that others named and that was missing in this member's log. `acknowledged`
-    holds, for each other member, its incarnation and the last committed entry that it acknowledged. `rolled_back`
-    holds, for each other member, the incarnations whose disks were rolled back.
+    `former` are the incarnations (random directory ids) that this directory had before its rollbacks. `committed` is
+    the `(term, index)` of the highest committed entry that other members reported and that this member's log lacked.
+    `acknowledged` holds, for each other member, its incarnation and the last committed entry that it acknowledged.
+    `rolled_back` holds, for each other member, the incarnations whose disks were rolled back.
     """
 
     former: tuple[int, ...] = ()
@@ -34,28 +34,29 @@ class PeerHistory:
     rolled_back: Mapping[int, tuple[int, ...]] = field(factory=dict)
 
     def with_former(self, incarnation: int) -> PeerHistory:
-        """Return the history with `incarnation` as a former one, for a directory that gets a new one."""
+        """Return a copy that lists `incarnation` as a former id of this data directory."""
         return evolve(self, former=_with(self.former, incarnation))
 
     def with_acknowledged(self, member: int, incarnation: int, entry: EntryId) -> PeerHistory:
-        """Return the history with what a member acknowledged, or this object if nothing is new."""
+        """Return a copy that records that `member` acknowledged `entry`, or `self` if that is nothing new."""
         known, (term, index) = self.acknowledged.get(member, (0, (0, 0)))
         if known == incarnation:
-            # Terms never fall along a log. Release 0.2 sends the index alone, with term 0.
+            # Take the maximum of term and index separately. That is safe because terms never fall along a log, and
+            # needed because release 0.2 sends only the index, with term 0.
             entry = max(term, entry[0]), max(index, entry[1])
             if entry == (term, index):
                 return self
         return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, entry)})
 
     def with_rolled_back(self, member: int, incarnation: int) -> PeerHistory:
-        """Return the history with a member's rollback, or this object if that is known."""
+        """Return a copy that records that this incarnation of `member` was rolled back, or `self` if that is known."""
         known = self.rolled_back.get(member, ())
         if incarnation in known:
             return self
         return evolve(self, rolled_back={**self.rolled_back, member: _with(known, incarnation)})
 
     def to_items(self) -> list[Any]:
-        """Return the items of the file."""
+        """Return the history as the list of items that is stored in the file."""
         return [
             list(self.former),
             list(self.committed),
@@ -65,7 +66,7 @@ class PeerHistory:
 
     @classmethod
     def from_items(cls, items: list[Any]) -> PeerHistory:
-        """Read the result of `to_items`. Later releases may add items."""
+        """Build a history from the result of `to_items`. Extra items from later releases are ignored."""
         former, (term, index), acknowledged, rolled_back, *_ = items
         return cls(
             tuple(former),

@@ -1,8 +1,8 @@
 """The interface between the node and its store, real or simulated.
 
-The event loop calls all methods, and they do not block, except `switch` and `close`. Blocking work is a *job*: the loop
-makes it, a worker calls `run()`, and the loop takes it back. Flushes and syncs run one at a time on one worker. Another
-worker may write a snapshot meanwhile.
+The event loop calls all methods, and they do not block, except `switch` and `close`. Blocking work is a *job*: the
+event loop creates it, a worker thread calls `run()`, and the event loop then hands the finished job back to the store.
+Flushes and syncs run one at a time on one worker. Another worker may write a snapshot meanwhile.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ class Space:
     in_use_bytes: int
     """The size of the pages with data. The quota limits this."""
     limit_bytes: int
-    """The largest possible size of the store, on any disk."""
+    """The largest size that the store can reach, however much free space its disk has."""
     free_disk_bytes: int
-    """What can still be written without the reserve (S16), including free pages of the file. The disk is full at 0 or
-    less."""
+    """How much can still be written without using the space reserved for deletes (S16). It includes the free pages in
+    the store's file. At 0 or less, the disk counts as full."""
 
 
 class JobPort(Protocol):
     """Blocking work for a worker."""
 
     def run(self) -> None:
-        """Do the work.
+        """Do the blocking work, on a worker thread.
 
-        After a `DiskFullError`, it can run again. After a `DiskError` or `DamageError`, the process ends.
+        After a `DiskFullError`, the job can be run again. A `DiskError` or a `DamageError` is fatal to the process.
         """
 
 
@@ -63,14 +63,20 @@ class SyncJobPort(JobPort, Protocol):
 
 
 class ReplaceJobPort(JobPort, Protocol):
-    """Replaces the store's file. Each `run` is one step, on the worker that flushes. A `DiskFullError` ends the job."""
+    """A job that replaces the store's file, for a repack or an installed snapshot.
+
+    Each call of `run` does one step, on the worker that also flushes. A `DiskFullError` ends the job.
+    """
 
     @property
     def is_done(self) -> bool:
         """True after the last step."""
 
     def switch(self) -> bool:
-        """Call this after each step, before the next flush or sync. Return True if the store has been replaced."""
+        """Switch to the new file if the last step made it ready, and return True if so.
+
+        Call this after each step, before the next flush or sync.
+        """
 
 
 class SnapshotJobPort(JobPort, Protocol):
@@ -82,11 +88,11 @@ class SnapshotJobPort(JobPort, Protocol):
 
     @property
     def term(self) -> int:
-        """The term of that entry."""
+        """The term of the last entry in the snapshot."""
 
     @property
     def path(self) -> Path:
-        """The finished file."""
+        """The path of the finished snapshot file."""
 
 
 class StorePort(Backend, Protocol):
@@ -94,18 +100,21 @@ class StorePort(Backend, Protocol):
 
     @property
     def applied_index(self) -> int:
-        """The index of the last entry whose changes are committed.
+        """The index of the last log entry whose changes the storage engine has committed.
 
-        They survive the end of the process, but not yet a power loss.
+        These changes survive a crash of the process, but not necessarily a power loss.
         """
 
     @property
     def applied_term(self) -> int:
-        """The term of that entry."""
+        """The term of the log entry at `applied_index`."""
 
     @property
     def synced_index(self) -> int:
-        """The index up to which the log may be released (S4)."""
+        """The last log index that is safe in the store against a power loss.
+
+        The log entries up to this index may be deleted (S4).
+        """
 
     @property
     def overlay_bytes(self) -> int:
@@ -113,11 +122,17 @@ class StorePort(Backend, Protocol):
 
     @property
     def file_lookups(self) -> int:
-        """How often records were looked up in the file. Scans do not count, because they read each page only once."""
+        """The number of reads that had to look up records in the store's file.
+
+        Scans do not count, because they read each page only once, and so gain nothing from pages that stay mapped.
+        """
 
     @property
     def must_spill(self) -> bool:
-        """True if a half-applied entry must wait for a `spill_job`, because its records take too much memory (S39)."""
+        """True if the records of a half-applied entry take too much memory (S39).
+
+        Applying must then wait until a `spill_job` has written them to disk.
+        """
 
     @property
     def is_empty(self) -> bool:
@@ -127,71 +142,89 @@ class StorePort(Backend, Protocol):
         """Mark everything written so far as the result of the entries up to `index`, of `term`."""
 
     def flush_job(self, durable_index: int) -> FlushJobPort | None:
-        """Return a job that flushes what was sealed at or below `durable_index`, or None if there is nothing (S3).
+        """Return a job that flushes the changes sealed at or below `durable_index`, or None if there are none (S3).
 
-        The state machine must have written its rows before (`flush_rows`). Rows and removals since the last seal count
-        as part of it. Only one flush job exists at a time. If it raised `DiskFullError`, run the same job again.
+        The state machine must have written its rows first (`flush_rows`). Rows and removals that were written after the
+        last `seal` count as part of that seal. Only one flush job exists at a time. If it raised `DiskFullError`, run
+        the same job again.
         """
 
     def spill_job(self) -> FlushJobPort | None:
-        """If `must_spill`, return a flush job that also writes the records of the half-applied entry, without its rows.
+        """If `must_spill`, return a flush job that also writes the records of the half-applied entry, but not its rows.
 
-        The log must have made that entry durable (S3). The applied index stays before it. So until the next flush, the
-        store gives no snapshot, and a restart does not find these records (S6).
+        That entry must already be durable in the log (S3). The applied index on disk stays before the entry. So until
+        the next ordinary flush, the store cannot be snapshotted, and a restart does not see these records (S6).
         """
 
     def flushed(self, job: FlushJobPort) -> None:
-        """Take back a finished flush job. Only then does the overlay drop the data (S7)."""
+        """Report that a flush job has finished.
+
+        Only now is the flushed data dropped from the in-memory overlay (S7).
+        """
 
     def sync_job(self) -> SyncJobPort:
         """Return a job that makes all commits before its `run` safe against a power loss."""
 
     def synced(self, job: SyncJobPort) -> None:
-        """Take back a finished sync job. `synced_index` rises."""
+        """Report that a sync job has finished, which raises `synced_index`."""
 
     @property
     def may_be_sparse(self) -> bool:
-        """True if a `repack_job` should run."""
+        """True if so much data was removed that a `repack_job` should check whether the file can be shrunk."""
 
     def repack_job(self, ratio: float) -> ReplaceJobPort:
-        """Return a job that repacks the store if it uses `ratio` times the space that it needs. Only one may exist."""
+        """Return a job that packs the store's file if it uses at least `ratio` times the space that it needs.
+
+        Only one such job may exist at a time.
+        """
 
     def snapshot_job(self, directory: Path, *, is_backup: bool = False) -> SnapshotJobPort:
-        """Return a job that writes a snapshot of the data that is committed when it runs into `directory` (S6).
+        """Return a job that writes a snapshot file into `directory`.
 
-        A backup lacks the key that signs auth tokens.
+        The file has the data that is committed when the job runs (S6). With `is_backup`, it omits the key that signs
+        auth tokens.
         """
 
     def export_job(self, directory: Path, translate: Translate) -> SnapshotJobPort:
-        """Return a job that writes the data that is committed when it runs for another product into `directory`."""
+        """Return a job that exports the committed data into `directory`, in another product's format, such as etcd's.
+
+        `translate` does the conversion. The file has the data that is committed when the job runs.
+        """
 
     def backup_job(self, series: Series, made_at: int, keep: int, step: Callable[[], None]) -> BackupJob:
-        """Return a job that adds a backup of the committed data to a series."""
+        """Return a job that writes a scheduled backup, and keeps only the newest `keep` of the `series`."""
 
     def backup_stream(self) -> BackupStream:
-        """Return a backup of the committed data that is made in fragments."""
+        """Return a backup of the committed data that is produced fragment by fragment, for streaming to a client."""
 
     def install_job(self, path: Path, index: int, term: int) -> JobPort | None:
-        """Return a job that checks a snapshot file and builds a synced store from it, beside this one.
+        """Return a job that verifies a snapshot file, and builds a synced store from it beside the live store.
 
-        None means that the snapshot is ignored, because it is not newer than the last seal (S6). After `run`, the
-        caller writes the snapshot record of the log, and then runs a `switch_job`.
+        Return None if the snapshot is to be ignored, because it is not newer than what is already applied (S6). After
+        `run`, the caller writes the snapshot record to the log, and then runs a `switch_job`.
         """
 
     def switch_job(self) -> ReplaceJobPort:
-        """Return the job that replaces this store by the installed one, in two steps. No flush job may exist.
+        """Return the two-step job that replaces the live store with the store that an `install_job` has built.
 
-        Its `switch` drops the overlay with the old store, and the state machine must be loaded again.
+        No flush job may be pending. The job's `switch` drops all unflushed changes along with the old store, so the
+        state machine must be loaded again.
         """
 
     def measure_disk(self) -> None:
-        """Ask the file system for its free space, on any thread. From then on, `space` uses the last answer."""
+        """Query the file system's free space, and cache it. Any thread may call this.
+
+        From then on, `space` uses the cached value instead of asking the file system.
+        """
 
     def space(self) -> Space:
         """Return the disk space of the store."""
 
     def end_jobs(self) -> None:
-        """Let jobs that write or install snapshots fail soon, because the node ends. Flushes and syncs go on."""
+        """Make jobs that write or install snapshots fail promptly, for a shutdown.
+
+        Flushes and syncs are not affected.
+        """
 
     def close(self) -> None:
-        """Close the files. The log still has what was not flushed. No job may be running."""
+        """Close the files. Unflushed changes are dropped, because the log still has them. No job may be running."""

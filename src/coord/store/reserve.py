@@ -1,7 +1,7 @@
 """A file that reserves disk space for the time when the disk is full (S16).
 
-A delete needs pages too, and so do changes that were applied before the alarm. When the disk or the map is full, the
-reserve is released. It is taken again when twice its size is free.
+Even a delete needs new pages, and so do the changes that were applied before the NOSPACE alarm was raised. So the
+reserve is released when the disk or LMDB's map is full. It is allocated again once twice its size is free.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from coord.store.engine import Engine
 
 @define
 class Reserve:
-    """A file of `size_bytes` zeros, and as much space in the map."""
+    """Space that is held back for a full disk: a file of `size_bytes` zeros, and as much room in LMDB's map."""
 
     disk: Disk
     path: Path
@@ -26,19 +26,25 @@ class Reserve:
 
     @disk_wait()
     def free_bytes(self) -> int:
-        """Return how much can be written without the reserve. While the reserve is released, its size is subtracted."""
+        """Return the free disk space, not counting the reserve.
+
+        While the reserve is released, its size is subtracted from what the file system reports.
+        """
         free = self.disk.free_bytes(self.path.parent)
         return free if self._is_held() else free - self.size_bytes
 
     def use(self, engine: Engine) -> None:
-        """Release the reserve."""
+        """Release the reserved space, so that the store can write to it."""
         engine.use_reserve()
         if self.disk.exists(self.path):
             self.disk.remove(self.path)
             self.disk.sync_directory(self.path.parent)
 
     def restore(self, engine: Engine) -> None:
-        """Take the reserve again if twice its size is free. This blocks while the file is written."""
+        """Allocate the reserve again if it was released, and twice its size is free.
+
+        This blocks while it writes the file.
+        """
         if self._is_held():
             return
         _, in_use, limit = engine.size()

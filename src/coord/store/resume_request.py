@@ -1,7 +1,7 @@
-"""How `coord recover --resume` talks to the stopped node of a data directory (S49).
+"""The files through which `coord recover --resume` talks to the node of a cluster that has stopped serving (S49).
 
-Only the node has the certificates and keys with which it can ask the other members. So the command leaves a request,
-and the node its refusal. Each file has one writer.
+Only the node has the certificates and keys that are needed to ask the other members. So the command writes a request
+file into the data directory, and the node writes an answer file if it refuses. Each file has only one writer.
 """
 
 from __future__ import annotations
@@ -31,7 +31,11 @@ _FORMAT: Final = 1
 
 @frozen
 class ResumeRequest:
-    """It counts only for one `boot` of the node, so that the request of a killed command resumes nothing later."""
+    """A request to the node to resume its stopped cluster.
+
+    It is valid only for the start of the node that `boot` names. So a request that a killed command has left behind
+    cannot resume the cluster after a restart.
+    """
 
     nonce: int
     boot: int
@@ -39,7 +43,10 @@ class ResumeRequest:
 
 
 def stopped_cluster(disk: Disk, path: Path) -> int:
-    """Return the stopped cluster of a data directory. Raises `DataDirError` if it has not stopped."""
+    """Return the id of the cluster in this data directory, which must have stopped serving in favour of another.
+
+    Raises `DataDirError` if the cluster has not stopped.
+    """
     read_data_directory(disk, path)
     if stopped := read_lineage(disk, path / LINEAGE_NAME).stopped:
         return stopped
@@ -50,9 +57,10 @@ def stopped_cluster(disk: Disk, path: Path) -> int:
 
 @contextmanager
 def requesting(disk: Disk, path: Path, nonce: int, *, is_forced: bool = False) -> Iterator[Callable[[], str]]:
-    """Ask the node to resume, until the block ends. Raises `DiskError`.
+    """Keep a request to resume the cluster in the data directory for the duration of the block. Raises `DiskError`.
 
-    Yields a function that returns why the node refuses, or an empty text. The file `lineage` shows a success.
+    Yields a function that returns the node's reason for refusing, or an empty string if it has not refused. Success
+    shows in the file `lineage` instead.
     """
 
     def answer() -> str:
@@ -69,8 +77,8 @@ def requesting(disk: Disk, path: Path, nonce: int, *, is_forced: bool = False) -
 
 
 def read_request(directory: DataDirectory) -> ResumeRequest | None:
-    """Return the request to this boot of the node, if there is one."""
-    with suppress(DiskError):  # the file is root's for a moment
+    """Return the pending request to resume the cluster, or None if there is none for the node's current start."""
+    with suppress(DiskError):  # the file may still belong to root, who has just written it
         items = read_items(directory.disk, directory.path / RESUME_NAME, _FORMAT)
         if items and (request := ResumeRequest(*items[:3])).boot == directory.identity.boot:
             return request
@@ -78,6 +86,9 @@ def read_request(directory: DataDirectory) -> ResumeRequest | None:
 
 
 def write_answer(directory: DataDirectory, request: ResumeRequest, refusal: str) -> None:
-    """Refuse a request. If the disk is full, the command says that no answer came."""
+    """Write the answer file that refuses a resume request.
+
+    Disk errors are ignored. If the disk is full, the command times out and reports that no answer came.
+    """
     with suppress(DiskError):
         write_items(directory.disk, directory.path / RESUME_ANSWER_NAME, [_FORMAT, request.nonce, refusal])

@@ -13,22 +13,23 @@ from attrs import define, field
 from coord.limits import BACKUP_SHARE, SNAPSHOT_SHARE
 
 PAUSE_S_MAX = 0.1
-"""The longest pause, so that the work also ends on a very busy machine."""
+"""The longest pause, so that throttled work still finishes on a very busy machine."""
 BUSY_S = 0.1
-"""Others count as busy for this long after their last progress."""
+"""The node counts as busy for this many seconds after the throttle's `progress` counter last changed."""
 _WAIT_MAX = 2.0
-"""Waiting counts up to this many times the work's own CPU time. Without the bound, a busy machine would slow the
-work down so much that a lagging follower could never catch up."""
+"""The time that a slice of work spent waiting lengthens its pause by at most this multiple of its CPU time. Without the
+bound, a busy machine would slow snapshots down so much that a lagging follower could never catch up."""
 
 
 @define
 class Throttle:
-    """Pauses work between its slices. All calls are on the thread that does the work.
+    """Slows down background work by sleeping between its slices. Call all methods on the thread that does the work.
 
-    While a slice waited, others used the CPU, the interpreter or the disk. The work then pauses for as long again,
-    up to a bound. On an idle machine, it pauses so that it uses only a `share` of the time.
+    On an idle machine, the pauses limit the work to the fraction `share` of the time. If a slice took longer than its
+    CPU time, others were using the CPU, the interpreter or the disk. That waiting time is added to the pause, up to a
+    bound.
 
-    Work that is in no hurry has a `busy_share`. That holds instead while `progress` keeps changing.
+    For work that is not urgent, `busy_share` replaces `share` while the result of `progress` keeps changing.
     """
 
     share: float
@@ -42,7 +43,10 @@ class Throttle:
     _began: tuple[float, float] | None = field(init=False, default=None)
 
     def due_pause_s(self) -> float:
-        """Return how long to pause after the slice that ends now, or 0 at the first call. The next slice begins."""
+        """Return how long to pause after the slice of work that just ended, and start timing the next slice.
+
+        The first call returns 0.
+        """
         before = self._began
         now = (self.clock(), self.cpu_clock())
         self._began, seen, self._seen = now, self._seen, self.progress()
@@ -57,17 +61,23 @@ class Throttle:
         return min(waited_s + used_s * (1 / share - 1), PAUSE_S_MAX)
 
     def pause(self) -> None:
-        """Sleep for the time that the slice that ends now requires."""
+        """Sleep for as long as is due after the slice of work that just ended."""
         if due_pause_s := self.due_pause_s():
             self.sleep(due_pause_s)
             self._began = self.clock(), self.cpu_clock()
 
 
 def snapshot_throttle() -> Callable[[], None]:
-    """Return the pause function for work on a snapshot. A member waits for that, so it gets a large share."""
+    """Return the function that throttles work on a snapshot.
+
+    The work gets a large share of the time, because a member is waiting for the snapshot.
+    """
     return Throttle(SNAPSHOT_SHARE).pause
 
 
 def backup_throttle(progress: Callable[[], int]) -> Callable[[], None]:
-    """Return the pause function for work on a backup. `progress` changes while clients write, and they come first."""
+    """Return the function that throttles work on a backup.
+
+    `progress` changes while clients write. The backup then gets a smaller share of the time, to give them priority.
+    """
     return Throttle(SNAPSHOT_SHARE, busy_share=BACKUP_SHARE, progress=progress).pause

@@ -22,19 +22,21 @@ MAP_BYTES: Final = 64 * GIB
 MAP_BYTES_MIN: Final = 256 * MIB
 
 UNMAPPING: Final = threading.Lock()
-"""Held by a thread that closes a store's file, and by one that uses the address of a map."""
+"""Held while a thread closes a store's file, and while a thread uses the address of its memory map, so that the map
+cannot be unmapped during that use."""
 
 _FULL: Final = (lmdb.MapFullError, lmdb.DiskError)
-"""lmdb raises `DiskError` only for ENOSPC."""
+"""The LMDB errors that mean that the map or the disk is full. `lmdb.DiskError` is raised only for ENOSPC."""
 _EXHAUSTED: Final = tuple(map(os.strerror, (errno.EDQUOT, errno.EMFILE, errno.ENFILE)))
-"""LMDB reports these errors only by their text. Like a full disk, they end when there is space again."""
+"""The messages for an exceeded disk quota and for too many open files, which LMDB reports only as text. They are
+treated like a full disk, because they also go away when resources are freed."""
 _DAMAGED: Final = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
     lmdb.InvalidError,
     lmdb.VersionMismatchError,
     lmdb.IncompatibleError,
-    # A cursor gives these after a damaged branch page has led it astray.
+    # LMDB raises the next two errors when a cursor has followed a damaged branch page of the B-tree.
     lmdb.CursorFullError,
     lmdb.BadTxnError,
 )
@@ -52,7 +54,10 @@ def translate(operation: str, error: lmdb.Error) -> NodeError:
 
 @contextmanager
 def translated(operation: str) -> Iterator[None]:
-    """Raise coord's errors for those of LMDB. This is too slow for single reads."""
+    """Convert LMDB errors in the block to coord's errors.
+
+    The overhead of a context manager is too high for single reads, which call `translate` directly.
+    """
     try:
         yield
     except lmdb.Error as error:
@@ -77,7 +82,10 @@ def map_bytes_allowed(wanted: int = MAP_BYTES) -> int:
 
 
 def open_env(path: Path, map_bytes: int, *, sync: bool = True) -> Any:
-    """Open the environment in a file, and create it if needed. The caller keeps other processes out."""
+    """Open the LMDB environment in the file `path`, and create it if needed.
+
+    The caller must ensure that no other process opens the file.
+    """
     with with_private_table(path) as name:
         return lmdb.open(
             str(name),
@@ -92,7 +100,7 @@ def open_env(path: Path, map_bytes: int, *, sync: bool = True) -> Any:
 
 
 def close_env(env: Any) -> None:
-    """Close an environment that is or was the store, on any thread."""
+    """Close an LMDB environment of the current store or of a replaced one. Any thread may call this."""
     with UNMAPPING:
         env.close()
 
@@ -103,7 +111,10 @@ def open_databases(env: Any, *, create: bool = True) -> dict[str, Any]:
 
 
 def append(txn: Any, database: Any, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-    """Append in key order. If a key is not above the last one, LMDB stops without an error, so this raises one."""
+    """Append pairs to a database. The keys must be sorted, and above all existing keys.
+
+    LMDB silently stops at a key that is out of order, so this raises `DamageError` in that case.
+    """
     _, added = txn.cursor(database).putmulti(zip(keys, values, strict=True), append=True)
     if added != len(keys):
         raise DamageError(f"store database {name}: it already has a key above {keys[added].hex()}; {REMEDY}")

@@ -1,8 +1,8 @@
-"""Takes over both jobs of LMDB's lock file: its table of readers, and the guard against other processes.
+"""Replaces LMDB's lock file, which holds its table of readers and guards against other processes.
 
 S54: LMDB maps that file, and writes to it whenever a transaction begins or ends, while Python's interpreter lock is
-held. On a frozen file system such a write waits, and the whole process with it. So the table lies in memory here. No
-other process can see it there, and so no other process may open the store.
+held. On a frozen file system such a write blocks, and the whole process with it. So coord keeps the table of readers in
+memory instead. No other process can see the table there, and so no other process may open the store.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from coord.errors import DataDirError
 from coord.reasons import Reason, ReasonCode
 
 TEMPORARY: Final = "data.copy"
-"""A start removes all files whose names begin like this. Release 0.2 does so too."""
+"""The name prefix of the store's temporary files. A starting node removes all files with this prefix, and so does
+release 0.2."""
 
 _LOCK_FILE: Final = "lock.mdb"
 _DESCRIPTORS: Final = Path("/proc/self/fd")
@@ -28,9 +29,9 @@ _NOT_OFFERED: Final = frozenset({errno.EPERM, errno.EACCES, errno.EOPNOTSUPP, er
 
 
 def lock_store(directory: Path) -> RealLock:
-    """Keep all other processes out of a store. Raises `DataDirError` if one has it open.
+    """Lock a store against all other processes. Raises `DataDirError` if another process has it open.
 
-    This is the lock that LMDB itself takes, so it also holds against earlier releases and LMDB's tools.
+    This is the same file lock that LMDB itself takes, so it also keeps out earlier releases and LMDB's tools.
     """
     path = directory / _LOCK_FILE
     with ExitStack() as undo:
@@ -41,7 +42,8 @@ def lock_store(directory: Path) -> RealLock:
                 remedy = "stop it, or choose another data directory if this is to be another node"
                 text = f"{directory} is open in another process: {remedy}"
                 raise DataDirError(Reason(text, ReasonCode.SECOND_PROCESS))
-            # LMDB waits for this lock, and then trusts the table that it finds. An empty one makes it fail instead.
+            # LMDB in another process would wait for this lock, and then trust the stale table of readers in the file.
+            # Emptying the file makes that process fail instead.
             os.ftruncate(descriptor, 0)
         except OSError as error:
             raise disk_error("lock", path, error) from error
@@ -59,11 +61,12 @@ def _try_lock(descriptor: int) -> bool:
 
 @contextmanager
 def with_private_table(path: Path) -> Iterator[Path]:
-    """Yield a name under which LMDB opens the file `path` with a table of readers of its own.
+    """Yield a path under which LMDB opens the file `path` with a private, in-memory table of readers.
 
-    LMDB finds the table by adding `-lock` to the name, so that is a link to a file in memory. This needs no other
-    writable directory, which a sandbox may lack. After a crash, the link would lead another process to one of its own
-    descriptors. So it has a name that every release removes before it opens anything.
+    LMDB finds the table by adding `-lock` to the path. So this creates an alias of `path`, whose `-lock` name is a
+    symbolic link to a memfd. That needs no other writable directory, which a sandbox may lack. A link that a crash
+    leaves behind would point another process at one of its own descriptors. The alias therefore has a temporary name,
+    which every release removes before it opens anything.
     """
     alias = path.with_name(f"{TEMPORARY}.open.{path.name}")
     try:
@@ -77,7 +80,10 @@ def with_private_table(path: Path) -> Iterator[Path]:
 
 
 def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
-    """Return False where there are no files in memory, or no symbolic links. The table then lies on the disk."""
+    """Link `alias` to `path`, and the alias's `-lock` file to a memfd.
+
+    Return False if the system has no memfds or no symbolic links. LMDB's table of readers then stays on the disk.
+    """
     if not hasattr(os, "memfd_create") or not _DESCRIPTORS.is_dir():
         return False
     try:
@@ -85,7 +91,7 @@ def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
         cleanup.callback(os.close, descriptor)
         _table_of(alias).symlink_to(_DESCRIPTORS / str(descriptor))
         alias.symlink_to(path.name)
-        _table_of(alias).stat()  # a mount with `nosymfollow` makes links, but follows none
+        _table_of(alias).stat()  # fails on a `nosymfollow` mount, which creates links but does not follow them
     except OSError as error:
         if error.errno not in _NOT_OFFERED:
             raise

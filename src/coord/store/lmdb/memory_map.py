@@ -1,8 +1,8 @@
-"""Limits how much of the store's file counts as this process's memory.
+"""Limits how much of the store's file counts as this process's resident memory.
 
-LMDB reads its file through a memory map. Each page that was read counts as memory of the process until the kernel needs
-it. A start reads all pages, so a node would seem to need as much extra memory as its store is large. Releasing the
-pages loses nothing: they stay in the kernel's cache, and the next read maps them again.
+LMDB reads its file through a memory map. Each page that was read counts as memory of the process until the kernel
+reclaims it. A node reads all pages when it starts, so it would seem to need extra memory of the size of its store.
+Releasing the pages loses nothing: they stay in the kernel's cache, and the next read maps them again.
 """
 
 from __future__ import annotations
@@ -26,14 +26,16 @@ from coord.store.lmdb.env import UNMAPPING
 _MAPS: Final = Path("/proc/self/maps")
 _SIZES: Final = Path("/proc/self/statm")
 FLUSHES_PER_TRIM: Final = 4
-"""A flush leaves about 160 KiB mapped, because the kernel also maps the neighbours of each page that LMDB copies."""
+"""While nobody reads the store's file, its mapped pages are released after every this many flushes. Each flush leaves
+about 160 KiB mapped, because the kernel also maps the neighbours of each page that LMDB copies."""
 FLUSHES_AFTER_LOOKUP: Final = 256
-"""For so many flushes, readers keep their pages. That is 100 s under light writes, and less under heavy ones."""
+"""After a read from the store's file, its mapped pages are kept for this many flushes, in case more reads follow. That
+is about 100 s under light writes, and less under heavy writes."""
 
 
 @define
 class StoreMap:
-    """The map of the store in `directory`. It does nothing on systems without `/proc`, such as macOS."""
+    """Releases resident pages of the store's memory map. It does nothing on systems without `/proc`, such as macOS."""
 
     directory: Path
     _process: ctypes.CDLL = field(factory=lambda: ctypes.CDLL(None))
@@ -42,11 +44,14 @@ class StoreMap:
     _trim_at_flush: int = FLUSHES_PER_TRIM
 
     def __attrs_post_init__(self) -> None:
-        # The kernel lists a map under its real path.
+        # Resolve symbolic links, because `/proc/self/maps` lists a mapped file under its real path.
         self.directory = self.directory.resolve()
 
     def trim_flushed(self, flushes: int, lookups: int) -> None:
-        """Release the pages that flushes add while nobody reads the file. Call it often, with both totals."""
+        """Release the mapped pages that flushes have left behind, unless the store's file was read recently.
+
+        Call this periodically, with the running totals of flushes and of lookups in the file.
+        """
         if lookups != self._lookups:
             self._lookups = lookups
             self._trim_at_flush = flushes + FLUSHES_AFTER_LOOKUP
@@ -55,7 +60,10 @@ class StoreMap:
             self.trim(bytes_max=1)
 
     def trim_scan(self, *, is_scanning: bool) -> None:
-        """Release the pages that a scan of the whole store adds, because it reads each only once. Call it often."""
+        """Release the mapped pages that a scan of the whole store accumulates, because it reads each page only once.
+
+        Call this periodically, whether or not a scan is running.
+        """
         if not is_scanning:
             self._before_scan_bytes = None
         elif self._before_scan_bytes is not None:
@@ -78,25 +86,26 @@ class StoreMap:
                 for first, size in found
             ]
         except OSError:
-            # There is no free file descriptor. Try again another time.
+            # Reading `/proc` failed, probably because no file descriptor is free. A later call will try again.
             return False
         finally:
             UNMAPPING.release()
 
     def _find(self) -> Iterator[tuple[int, int]]:
-        """Yield the address and the size of the map, and of those that a repack has replaced."""
+        """Yield the address and size of each memory map of the store's file, or of a file it has replaced."""
         path = str(self.directory / DATA_FILE)
         for line in os.fsdecode(_MAPS.read_bytes()).splitlines():
             if path not in line:
                 continue
             bounds, permissions, _, _, _, *name = line.split(maxsplit=5)
-            # For a private map, this would throw away data that was written.
-            # After a spill, Linux calls the file deleted, although it has its name again.
+            # Accept only read-only, shared maps, because releasing the pages of a private map would discard written
+            # data. Also accept the suffix "(deleted)": after a spill has renamed the file and renamed it back, Linux
+            # still lists it that way.
             if name in ([path], [f"{path} (deleted)"]) and permissions == "r--s":
                 first, end = (int(bound, 16) for bound in bounds.split("-"))
                 yield first, end - first
 
 
 def mapped_bytes() -> int:
-    """Return how much resident memory of this process belongs to files: the map, and some MiB of code."""
+    """Return the bytes of this process's resident memory that are backed by files: the store, and a few MiB of code."""
     return int(_SIZES.read_text().split()[2]) * resource.getpagesize()

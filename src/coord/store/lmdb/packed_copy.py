@@ -1,7 +1,7 @@
-"""A copy of the store with full pages, which is made between the store's commits (S46).
+"""Builds a copy of the store with densely packed pages, in steps between the store's commits (S46).
 
-It takes the databases one by one, in key order. A commit notes the keys that it changes, and the next step copies them
-again. So no read transaction stays open, and an error of the copy never fails a commit.
+The databases are copied one by one, in key order. Each commit records the keys that it changed, and the next step
+copies those keys again. So no read transaction stays open between steps, and an error in the copy never fails a commit.
 """
 
 from __future__ import annotations
@@ -21,25 +21,27 @@ from coord.store.lmdb.packing import pairs_after
 from coord.store.overlay import Segment
 
 _ORDER: Final = (*(name for name in DATABASES if name != RECORDS), RECORDS)
-"""Records come last, so new ones are always ahead of the copy."""
+"""The order in which the databases are copied. Records come last, so that newly appended records are always in the part
+that is still to be copied."""
 
 
 @define
 class PackedCopy:
-    """Copies `source` to `env`. Only the thread that commits uses it."""
+    """Copies the store `source` into `env` step by step. Only the thread that commits to the store may use it."""
 
     _source: Any
     _source_databases: dict[str, Any]
     env: Any
     databases: dict[str, Any]
     _left: dict[str, bytes] = field(factory=lambda: dict.fromkeys(_ORDER, b""))
-    """The unfinished databases, each with the last key that is copied."""
+    """For each database that is not completely copied yet, the last key copied so far."""
     _changed: dict[str, set[bytes]] = field(factory=lambda: defaultdict(set))
     _behind: float = 0.0
-    """What was committed since the last step, in slices. The next step does that much more, so the copy ends."""
+    """How much was committed to the store since the last step, measured in the amount that one step copies. The next
+    step copies that much extra, so that the copy finishes even under constant writes."""
 
     def committed(self, segment: Segment) -> None:
-        """Note what a commit has changed."""
+        """Record the keys that a commit to the store has changed, so that the next step copies them again."""
         self._changed[OWN].add(APPLIED_KEY)
         self._changed[RECORDS].update(position.to_bytes(12, "big") for position in segment.removals)
         for table, rows in segment.rows.items():
@@ -47,7 +49,10 @@ class PackedCopy:
         self._behind += segment.size_bytes / REPACK_STEP_BYTES + len(segment.records) / REPACK_STEP_PAIRS
 
     def step(self) -> bool:
-        """Copy some more. Return True if the copy is equal to the store, until the next commit."""
+        """Copy the next part of the store.
+
+        Return True if the copy now equals the store, as it will until the next commit.
+        """
         slices = 1 + round(self._behind)
         self._behind = 0.0
         with self._source.begin() as source, self.env.begin(write=True) as target:
@@ -60,7 +65,8 @@ class PackedCopy:
                     slices -= 1
             if self._left:
                 return False
-            # The copy has counts of its own. It must not hide that the store has lost something.
+            # Compare the copy's entry counts with the store's. The copy's counts are consistent by construction, so
+            # without this check a repack would hide that the store has lost pairs.
             for name, database in self._source_databases.items():
                 check_count(name, target.stat(self.databases[name])["entries"], source.stat(database)["entries"])
         return True
@@ -77,7 +83,7 @@ class PackedCopy:
         self._changed.clear()
 
     def _copy_slice(self, source: Any, target: Any, name: str) -> bool:
-        """Return True if the database has no more pairs."""
+        """Copy the next batch of pairs of the database `name`. Return True if none are left to copy."""
         database = self._source_databases[name]
         if pairs := list(pairs_after(source, database, self._left[name])):
             keys, values = zip(*pairs, strict=True)
@@ -89,7 +95,10 @@ class PackedCopy:
 
 @define(eq=False)
 class ReplacedFile:
-    """The file that a copy has replaced. Views that began before go on reading it, and its last user frees it."""
+    """The store's old file, after a packed copy has replaced it.
+
+    Views that were opened earlier go on reading it. Its space is freed when the last of its `users` releases it.
+    """
 
     env: Any
     _file: File
@@ -97,7 +106,10 @@ class ReplacedFile:
     _lock: threading.Lock = field(factory=threading.Lock)
 
     def release(self, user: object) -> None:
-        """Remove a user, on any thread. For the last one, this takes a while."""
+        """Record that `user` no longer needs the old file. Any thread may call this.
+
+        The call for the last user also closes and frees the file, which takes a while.
+        """
         with self._lock:
             is_last = self.users == {user}
             self.users.discard(user)

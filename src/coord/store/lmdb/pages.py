@@ -1,8 +1,8 @@
-"""Finds the pages that the last commit of an LMDB file refers to. It reads the 64-bit format of LMDB 0.9 (`mdb.c`).
+"""Detects a truncated LMDB file, by walking all pages that its last commit refers to.
 
-It shows whether a file was cut off. LMDB's page count cannot show it. The count includes pages that a commit took and
-freed again, for example when pages merge after many deletes. Such pages are not written. If they are the last ones, the
-file is shorter than the count says, and still complete.
+It reads the 64-bit format of LMDB 0.9 (`mdb.c`). Comparing the file's size with LMDB's page count is not enough. The
+count includes pages that a commit allocated and freed again, for example when pages merge after many deletes. Such
+pages are never written. If they are at the end, the file is shorter than the count says, and still complete.
 """
 
 from __future__ import annotations
@@ -12,13 +12,17 @@ from mmap import mmap
 from typing import Final
 
 _META: Final = struct.Struct("<IIQQ48s48sQQ")
-"""Magic, version, address, map size, tree of free pages, main tree, last page, transaction."""
+"""The layout of LMDB's meta page: magic, version, map address, map size, tree of free pages, main tree, last page
+number, and transaction id."""
 _TREE: Final = struct.Struct("<IHHQQQQQ")
-"""Page size or padding, flags, depth, branch pages, leaf pages, overflow pages, entries, root."""
+"""The layout of LMDB's description of a B-tree: page size or padding, flags, depth, the counts of branch pages, leaf
+pages, overflow pages and entries, and the root's page number."""
 _PAGE: Final = struct.Struct("<QHHHH")
-"""Number, padding, flags, lower, upper. The offsets of the nodes follow, with two bytes each."""
+"""The layout of an LMDB page header: page number, padding, flags, and the lower and upper bound of the free space. The
+two-byte offsets of the page's nodes follow it."""
 _NODE: Final = struct.Struct("<HHHH")
-"""Low and high half of the data size, flags, key size. In a branch, these hold the number of the child page instead."""
+"""The layout of an LMDB node header: the low and the high half of the data size, flags, and key size. In a branch page,
+the first three fields hold the number of the child page instead."""
 _OFFSET: Final = struct.Struct("<H")
 _NUMBER: Final = struct.Struct("<Q")
 
@@ -65,7 +69,10 @@ def _root(tree: bytes) -> list[int]:
 
 
 def _referred(data: Buffer, page_bytes: int, number: int) -> list[int]:
-    """Return the tree pages that a page refers to. Overflow pages are checked here."""
+    """Return the numbers of the B-tree pages that page `number` refers to.
+
+    Overflow pages are not returned. This checks directly that they are in the file.
+    """
     referred: list[int] = []
     start, flags, nodes = _page(data, page_bytes, number)
     for node in nodes:

@@ -1,8 +1,8 @@
-"""Reads the store at one moment, while it goes on (S6).
+"""A consistent view of the store at one moment, which can be read while commits continue (S6).
 
-A view is one read transaction. While that is open, LMDB cannot reuse the pages that later commits free, so the file
-grows. Most views end before this matters, and need no space of their own. A view that holds too much is copied to a
-file, and goes on there. So a slow reader cannot fill the disk.
+A view is one LMDB read transaction. While that is open, LMDB cannot reuse the pages that later commits free, so the
+file grows. Most views end before this matters, and need no space of their own. If a view pins too many pages, its data
+is copied to a separate file, and it continues to read from there. So a slow reader cannot fill the disk.
 """
 
 from __future__ import annotations
@@ -28,20 +28,24 @@ from coord.store.layout import APPLIED_KEY, CONTENT, DATABASES, OWN, check_count
 from coord.store.lmdb.env import open_databases, translated
 
 HELD_BYTES: Final = 128 * MIB
-"""A view may let the file grow by this much, or by an eighth of the data if that is more."""
+"""How much an open view may make the store's file grow before the view is moved to a copy. An eighth of the store's
+data is allowed instead if that is more."""
 _BATCH_BYTES: Final = 64 * KIB
 
 
 @define(eq=False)
 class LmdbView:
-    """See `View`. One thread reads it at a time. Other threads may call `committed`, `abort` and `end`."""
+    """A `View` on an LMDB read transaction.
+
+    Only one thread may read it at a time. Other threads may call `committed`, `abort` and `end`.
+    """
 
     _env: Any
     _databases: dict[str, Any]
     _disk: Disk
     _copy_path: Path
     _initial_size: tuple[int, int, int]
-    """See `Engine.size`."""
+    """The result of `Engine.size` when the view was opened: the file's size, the bytes in use, and the limit."""
     _counts: dict[str, int] = field(factory=dict)
     _applied: tuple[int, int] = (0, 0)
     _txn: Any = None
@@ -49,7 +53,8 @@ class LmdbView:
     _mover: threading.Thread | None = None
     _failure: NodeError | None = None
     _lock: threading.Lock = field(factory=threading.Lock)
-    """Held while LMDB works with the transaction. To end it then would crash the process."""
+    """Held during each use of the LMDB transaction, because ending the transaction from another thread at that moment
+    would crash the process."""
 
     def __attrs_post_init__(self) -> None:
         self._txn = self._env.begin()
@@ -58,16 +63,19 @@ class LmdbView:
 
     @property
     def pair_count(self) -> int:
-        """See `StoreView`."""
+        """The number of key-value pairs in all databases that a snapshot contains."""
         return sum(self._counts[name] for name in CONTENT)
 
     @property
     def applied(self) -> tuple[int, int]:
-        """S6: read in the transaction itself. The state in memory is newer."""
+        """The applied index and term, as read in the view's own transaction (S6).
+
+        The node's state in memory may be newer.
+        """
         return self._applied
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`."""
+        """Yield the stored pairs of the database `name` in key order."""
         return chain.from_iterable(self._batches(name))
 
     def _batches(self, name: str) -> Iterator[list[Pair]]:
@@ -79,7 +87,7 @@ class LmdbView:
             last = batch[-1][0]
             count = count + len(batch)
             yield batch
-        # Otherwise a snapshot or a backup would pass on a loss as if it were the state.
+        # Verify that all pairs were read. Otherwise a snapshot or a backup of a damaged store would silently lack data.
         check_count(name, count, self._counts[name])
 
     def _batch(self, name: str, after: bytes | None) -> list[Pair]:
@@ -99,17 +107,21 @@ class LmdbView:
             return batch
 
     def reads(self, env: Any) -> bool:
-        """Return True if this view began on `env`."""
+        """Return True if this view was opened on the LMDB environment `env`."""
         return env is self._env
 
     def committed(self, size: tuple[int, int, int]) -> None:
-        """Learn the store's size after a commit. If this view holds too much of it, it begins to move out."""
+        """Tell the view the store's `size` after a commit.
+
+        If the view has made the file grow too much, this starts a thread that moves the view to a separate copy.
+        """
         (file_before, data_bytes, limit) = self._initial_size
         (file_bytes, in_use, _) = size
         held = min(file_bytes - file_before, file_bytes - in_use)
         allowed = min(max(HELD_BYTES, data_bytes // 8), max(MIB, limit - file_before) // 4)
         if held > allowed and self._mover is None:
-            # The reader cannot do this, because it may hang on a disk or a network.
+            # Make the copy on a new thread. The view's reader cannot do it, because it may be blocked on a disk or a
+            # network.
             self._mover = threading.Thread(target=self._move_out, name="coord-view", daemon=True)
             try:
                 self._mover.start()
@@ -144,11 +156,11 @@ class LmdbView:
         )
 
     def abort(self, why: str) -> None:
-        """Let the reader, and a copy that is under way, fail soon."""
+        """Make further reads from this view fail with the reason `why`, and stop any copy of it that is in progress."""
         self._failure = self._failure or DiskFullError(f"store snapshot: {why}; take it again")
 
     def end(self) -> None:
-        """Release the transaction. Afterwards it may be closed."""
+        """Abort the view and end its transaction. Afterwards the LMDB environment may be closed."""
         self.abort("the store was closed or replaced meanwhile")
         with self._lock:
             self._txn.abort()
@@ -156,7 +168,7 @@ class LmdbView:
                 self._copy.close()
 
     def remove_copy(self) -> None:
-        """Free the space of the copy, if there is one. Call it after `end`. It takes a while."""
+        """Delete the file that this view was moved to, if there is one. Call this after `end`. It can take a while."""
         if self._mover is not None:
             with suppress(DiskError):
                 file = self._disk.open(self._copy_path)

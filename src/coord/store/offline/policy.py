@@ -1,6 +1,7 @@
-"""What differs between the ways to make a new cluster from old data: its revision, its id, and whom it trusts.
+"""The settings that differ between the ways to make a new cluster from old data, by a restore or a recovery.
 
-Each command names its `Policy`, and decides none of this itself.
+They determine the new cluster's revision, its id, and which certificates it trusts. Each command picks a `Policy` from
+this module, and makes none of these decisions itself.
 """
 
 from __future__ import annotations
@@ -25,28 +26,34 @@ WAIT_FOR_HOLDERS: Final = (
 
 @frozen(kw_only=True)
 class Policy:
-    """The choices of one restore or recovery."""
+    """The settings of one restore or recovery, which determine the new cluster's revision, id and members."""
 
     reads_clock: bool = True
-    """Whether the revision follows this host's clock (S55). Otherwise it makes a fixed jump."""
+    """Whether the new cluster's first revision is derived from this host's clock (S55). Otherwise the old revision is
+    raised by a fixed amount."""
     bump: int = 0
-    """The least jump that the operator has asked for."""
+    """The minimum amount by which to raise the revision, from the operator's `--bump-revision`."""
     found: int = 0
-    """The highest revision that earlier clusters have left on this host."""
+    """The highest revision of an earlier cluster that was found on this host. A revision that is derived from the clock
+    starts above it."""
     found_in: str = ""
     has_long_revisions: bool = False
-    """Whether the operator has asked for the scale of release 0.6."""
+    """Whether the operator has passed `--long-revisions`, to derive the revision from the clock as release 0.6 did.
+    That gives revisions of more than 14 digits."""
     skipped: int = 0
-    """How many recoveries may have happened since the backup. The new id, and a fixed jump, are above theirs."""
+    """How many recoveries may have happened since the backup was made. The new cluster id, and a revision that is
+    raised by a fixed amount, are chosen above any that those recoveries could have produced."""
     requires_keys: bool | None = None
-    """Whether only registered keys count (S52). With None, that stays as in the old data."""
+    """Whether the new cluster accepts only certificates with registered keys (S52). None keeps the old data's
+    setting."""
     keeps_others: bool = True
     """Whether a recovery keeps the other members in the list, so that they can join with empty data directories."""
     counts_own: bool = False
-    """Whether the recovered member counts towards a living quorum, because the command itself has stopped its node."""
+    """Whether the member that is being recovered counts as running in the check whether the old cluster still has a
+    quorum. It does if the command itself has stopped that member's node."""
 
     def revision_after(self, old: int, now_s: float) -> int:
-        """Return the first revision of a cluster whose data has the revision `old`. Raises `NodeError`."""
+        """Return the first revision of a new cluster that is made from data at revision `old`. Raises `NodeError`."""
         if self.bump and old + self.bump > BUMPED_REVISION_MAX:
             raise NodeError(f"--bump-revision={self.bump} leads above revision {BUMPED_REVISION_MAX}: lower it")
         jump = (1 + self.skipped) * JUMP
@@ -54,7 +61,11 @@ class Policy:
         return max(chosen, old + self.bump)
 
     def revision_warnings(self, old: int, now_s: float) -> Iterator[str]:
-        """Yield why fencing tokens may fall, now or at the next restore, although the clock should prevent that."""
+        """Yield warnings that fencing tokens may decrease, now or at the next restore.
+
+        Deriving the revision from the clock normally prevents that, but not with a wrong clock, a large
+        `--bump-revision`, or very long revisions.
+        """
         if not self.reads_clock:
             return
         highest = self._highest(old)
@@ -82,7 +93,10 @@ class Policy:
         return max(old, self.found, LONG_REVISION_MIN if self.has_long_revisions else 0)
 
     def access_warnings(self, contents: Contents, config: ServeConfig) -> Iterator[str]:
-        """Yield where the backup or the settings let in more than the other did."""
+        """Yield warnings about ways in which the restored cluster will admit more clients than the operator may expect.
+
+        They come from differences between the backup's access rules and the settings in `config`.
+        """
         if contents.requires_keys and self.requires_keys is False:
             yield (
                 "Warning: the backup's cluster accepted only registered certificates. These settings are not from "
@@ -95,19 +109,23 @@ class Policy:
 
 
 BY_HAND: Final = Policy()
-"""`coord snapshot restore`, and `coord recover` with a directory."""
+"""The policy of `coord snapshot restore`, and of `coord recover` when it is given a data directory."""
 INIT_FROM: Final = Policy(requires_keys=True, skipped=3)
-"""`coord init --from`."""
+"""The policy of `coord init --from`, which sets up a new cluster from a backup."""
 RECOVER_HOST: Final = Policy(keeps_others=False, counts_own=True)
-"""`coord recover` on a host from `init`. S52: the lost hosts have the CA's key, which could claim a kept member."""
+"""The policy of `coord recover` on a host that `coord init` set up. It drops the other members, because the lost hosts
+have the CA's key, with which they could pose as a member that was kept (S52)."""
 IN_POD: Final = Policy(requires_keys=False)
-"""The chart's value `restore`. A pod has a new key at each start."""
+"""The policy of the Helm chart's value `restore`. It cannot require registered keys, because a pod gets a new key at
+each start."""
 ETCD_RUNBOOK: Final = Policy(reads_clock=False, keeps_others=False)
-"""`coord etcd` on a restored directory, or with `--force-new-cluster`. Members that restore separately must agree."""
+"""The policy of `coord etcd` on a restored directory, or with `--force-new-cluster`. It does not read the clock,
+because members that are restored separately must all reach the same revision."""
 
 
 def restore_policy(config: ServeConfig, bump: int) -> Policy:
     """Return the policy of `coord snapshot restore` for a node with these settings."""
-    # S52: flags alone do not show which certificates the node will have, so they never open the cluster.
+    # S52: stop requiring registered keys only if the settings name certificates that are not from `coord init`.
+    # Settings that name none do not show which certificates the node will have, so they keep the backup's rule.
     has_own_certificates = config.host_files is None and (config.peer_cert_file or config.cert_file)
     return evolve(BY_HAND, bump=bump, requires_keys=False if has_own_certificates else None)

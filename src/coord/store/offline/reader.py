@@ -1,7 +1,7 @@
-"""Reads the data directory of a member that does not run, without changing anything.
+"""Reads the data directory of a member that is not running, without changing anything.
 
-The log can hold entries that the store does not have yet. They are applied in memory. The last of them may not be
-committed: nobody can know that any more when a majority is lost, so all count.
+The log can hold entries that the store does not have yet, and these are applied in memory. The last of them may never
+have been committed. Once a majority is lost, nobody can know that any more, so all entries are applied.
 """
 
 from __future__ import annotations
@@ -36,18 +36,22 @@ from coord.wal.recovery import Recovery, read_log
 from coord.wal.segment import REMEDY as LOG_REMEDY
 
 _REMEDIES_WITH_QUORUM: Final = (f": {REJOIN_REMEDY}", f"; {REMEDY}", f". {LOG_REMEDY}")
-"""The remedies at the end of errors that apply only while the other members have a quorum."""
+"""Advice at the end of error messages that works only while the other members have a quorum. `open_member` replaces it
+with advice that suits a recovery."""
 _REMEDY: Final = ": take the directory of another member, or restore a backup"
 
 
 @define
 class ReadOnlyEngine(LmdbEngine):
-    """A store that is only read, from the file `name`. It may lack databases that are newer than its last start."""
+    """A read-only store in the file `name`.
+
+    It may lack databases that were introduced after the release that last ran on it.
+    """
 
     name: str = DATA_FILE
 
     def open(self) -> None:
-        """See `LmdbEngine`. Raises `DamageError` if the file is missing."""
+        """Open the store's file read-only. Raises `DamageError` if the file is missing."""
         path = self.directory / self.name
         if not self.disk.exists(path) or not path.stat().st_size:
             raise DamageError(f"{path} is missing or empty; {REMEDY}")
@@ -71,23 +75,23 @@ class ReadOnlyEngine(LmdbEngine):
                 raise
 
     def rows(self, table: Table) -> dict[bytes, bytes]:
-        """See `Engine`."""
+        """Return the rows of a table, or none if the store is too old to have that table."""
         return LmdbEngine.rows(self, table) if table.value in self._databases else {}
 
     def finish_install(self) -> None:
-        """Do what a start would do if a crash prevented the switch to an installed snapshot (S6)."""
+        """Complete the switch to an installed snapshot if a crash interrupted it, as a starting node would (S6)."""
         if self.name == STAGED_FILE:
             self.install()
 
     def install(self) -> None:
-        """Put the staged store in the place of this one, which can still be read."""
+        """Rename the staged store over the data file. This engine can still read the file that it has open."""
         switch_files(self.disk, self.directory)
         self.name = DATA_FILE
 
 
 @frozen(eq=False)
 class OfflineMember:
-    """What a data directory holds. It is a `View` of the store with all entries of the log applied."""
+    """The contents of a stopped member's data directory. It is a `View` of the store with the whole log applied."""
 
     path: Path
     identity: Identity
@@ -101,18 +105,21 @@ class OfflineMember:
 
     @property
     def applied(self) -> tuple[int, int]:
-        """See `View`."""
+        """The index and term of the last entry, in the log or in the store, whichever is further ahead."""
         entries = self.log.entries
         return entries[-1][:2] if entries and not self.is_ahead_of_log else self.engine.applied()
 
     @property
     def is_ahead_of_log(self) -> bool:
-        """True if the store is newer than the log, as in a copy of a running member. No node starts on it (S3)."""
+        """True if the store is ahead of the log, as in a copy of a running member's directory.
+
+        A node refuses to start on such a directory (S3).
+        """
         return self.engine.applied()[0] > self.log.last_index
 
     @property
     def place(self) -> tuple[int, int]:
-        """Term and index of the last entry. Of two members of a cluster, the one with the higher place knows more."""
+        """The `(term, index)` of the last entry. The member with the higher value has the more up-to-date data."""
         index, term = self.applied
         return term, index
 
@@ -123,19 +130,22 @@ class OfflineMember:
 
     @property
     def uncertain(self) -> int:
-        """How many of the last entries are not known to be committed."""
+        """The number of entries at the end of the log that are not known to be committed."""
         return self.applied[0] - max(self.log.hard_state.commit, self.engine.applied()[0])
 
     @property
     def is_alone(self) -> bool:
-        """True if this member needs no other one for a quorum."""
+        """True if this member is the only voter, and its log is not behind its store.
+
+        It then has a quorum by itself.
+        """
         machine = self.machine
         voters = {member.id for member in machine.members.values() if not member.is_learner} - machine.removed
         return voters | machine.outgoing == {self.identity.member} and not self.is_ahead_of_log
 
     @property
     def is_just_made(self) -> bool:
-        """True if a recovery or a restore has made this directory, and no node has led from it since."""
+        """True if a recovery or a restore made this directory, and no node has become leader on it since."""
         return self.is_alone and self.log.marker == self.applied
 
     @property
@@ -149,7 +159,7 @@ class OfflineMember:
         return self.machine.index.keys.count(b"", None)
 
     def pairs(self, name: str) -> Iterator[Pair]:
-        """See `View`."""
+        """Yield the stored pairs of the database `name` in key order, with the log's entries applied."""
         if name != RECORDS:
             for key, row in self.store.rows(Table(name)):
                 yield key, seal_value(key, row)

@@ -1,8 +1,8 @@
-"""Recovers from quorum loss, like etcd's `--force-new-cluster`: a surviving member becomes a new single voter.
+"""Recovers from quorum loss, like etcd's `--force-new-cluster`: a surviving member becomes a new cluster's only voter.
 
-It works like the installation of a snapshot (S6): a new store is built beside the old one, and one record of the log
-puts it in force. A crash before that record leaves the old cluster. After a later one, the next start switches the
-stores.
+It works like the installation of a snapshot (S6). A new store is built beside the old store, and a single record in the
+log commits the change. A crash before that record is written leaves the old cluster intact. After a crash that comes
+later, the next start completes the switch to the new store.
 """
 
 from __future__ import annotations
@@ -45,10 +45,11 @@ def force_new_cluster(
     on_this_host: Callable[[Member], Member] = lambda member: member,
     wall_clock: Callable[[], float] = time.time,
 ) -> tuple[int, list[str]]:
-    """Make the survivor the only voter of a new cluster. All is durable on return. This blocks.
+    """Make the surviving member the only voter of a new cluster. All is durable on return. This blocks.
 
-    Returns the new revision, and what to tell the operator. `random64` returns random numbers from 1 to 2⁶⁴−1.
-    Raises as `check_recoverable`, and `DiskError`. Then the directory still belongs to the old cluster.
+    Returns the new revision, and notes for the operator. `random64` returns random numbers from 1 to 2⁶⁴−1. Raises
+    `DataDirError` if the cluster had removed the member, and `DiskError`. After an error, the directory still belongs
+    to the old cluster, unless the log record that commits the recovery was already written.
     """
     check_recoverable(survivor)
     lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
@@ -67,23 +68,26 @@ def force_new_cluster(
     try:
         if (spare := wal.prepare_job()) is not None:
             spare.run()
-        # The next step may put the spare file to use. From then on, the node must be able to read everything.
+        # Fix the files' owner now, in case this runs as root. The next step commits the recovery, and may start to use
+        # the spare log file just created. From then on, the node must be able to read all files.
         chown_to_owner(survivor.path)
         state = HardState(max(log.hard_state.term, term), log.hard_state.vote, index)
         wal.plan((), state, SnapshotMark(index, term, b"")).run()
     finally:
         wal.close()
     survivor.engine.install()
-    # Not earlier: a stopped member must stay stopped if this fails.
+    # Write the new lineage last, because it clears the mark that the old cluster has stopped. If the recovery fails
+    # earlier, a stopped member must stay stopped.
     write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage, survivor.committed_revision))
     chown_to_owner(survivor.path)
     return writer.revision, writer.notes
 
 
 def _membership(survivor: OfflineMember, keeps_others: bool, on_this_host: Callable[[Member], Member]) -> Membership:
-    """Return the members.
+    """Return the new cluster's members: the survivor as the only voter and, with `keeps_others`, the rest as learners.
 
-    S1: no incarnation is known, so that the others can come with empty data directories. S52: their keys end.
+    All incarnations are cleared, so that the others can join with empty data directories (S1). Their registered keys
+    are dropped too (S52).
     """
     members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
     return Membership(

@@ -1,7 +1,7 @@
-"""Point-in-time restore: brings a backup to a later moment, with the entries of an archive.
+"""Point-in-time restore: rolls a backup forward by applying log entries from an archive.
 
-The backup becomes a store of its own, and a state machine applies the entries to it, as a node would. The result is a
-snapshot file. Leases end only by entries, so the time that this takes changes nothing.
+The backup is loaded into a temporary store, and a state machine applies the entries to it, as a node would. The result
+is a snapshot file. Leases expire only through log entries, so it does not matter how long the replay takes.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from coord.wal.archive.file import EntryChunk
 from coord.wal.archive.reader import ArchiveReader
 
 ReportProgress = Callable[[int], object]
-"""Called with the time of what was applied last."""
+"""A progress callback, which gets the Unix time in milliseconds up to which the archive has been applied."""
 
 
 @frozen
 class RestorePoint:
-    """When to stop: behind the last entry up to a time, or at a revision. Without both, at the end of the archive."""
+    """Where a replay stops: after the last entry up to `time_ms`, or at `revision`, or else at the archive's end."""
 
     time_ms: int = 0
     revision: int = 0
@@ -46,19 +46,25 @@ class RestorePoint:
 
 @frozen
 class ReplayResult:
-    """The state that a replay has made. `time_ms` is that of its last change, or 0 if the backup had all."""
+    """The outcome of a replay: the snapshot file that it wrote, and the revision in that file.
+
+    `time_ms` is the time of the last change that was replayed, or 0 if the backup needed none.
+    """
 
     file: Path
     revision: int
     time_ms: int
     damage: str
-    """What is wrong with a file at the end of the archive, so that later entries may be missing."""
+    """A description of the damage to a file at the end of the archive, or empty. Later entries may then be missing."""
     is_within_import: bool = False
-    """An import was written in part at the moment. The state lacks its rest."""
+    """True if the restore point lies in the middle of an import. The restored state lacks the rest of that import."""
 
 
 def time_text(time_ms: int) -> str:
-    """Return a time for people. It is exact, because --at with a rounded one would stop before that entry."""
+    """Format a time for people to read.
+
+    Milliseconds are kept, because passing a rounded time to `--at` would stop before the entry with this time.
+    """
     unit = "milliseconds" if time_ms % 1000 else "seconds"
     return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(" ", unit).replace("+00:00", "Z")
 
@@ -72,10 +78,12 @@ def replay(
     work: Path,
     report: ReportProgress = lambda time_ms: None,
 ) -> ReplayResult:
-    """Make a snapshot of a later moment in the new directory `work`, which the caller removes. This blocks.
+    """Roll a backup forward to `moment`, and write the result as a snapshot file. This blocks.
 
-    `read` returns the backup, and `name` is for errors. `report` is called now and then with the progress. Raises
-    `NodeError` that says what is missing and what is possible, and errors as `scan_snapshot`.
+    The file is in the new directory `work`, which the caller removes. `read` returns the backup's bytes, and `name`
+    names the backup in errors. `report` is called now and then with the progress. If `moment` cannot be reached, this
+    raises a `NodeError` that says what is missing, and which point can be restored instead. It also raises the errors
+    of `scan_snapshot`.
     """
     engine = open_engine(disk, work / "store", reserve_bytes=0)
     try:
@@ -114,13 +122,13 @@ class _Replay:
     moment: RestorePoint
     report: ReportProgress
     time_ms: int = 0
-    """The time of the last entry that was applied and has one."""
+    """The time of the last applied entry, among the entries that carry a time."""
     is_within_import: bool = False
     _archived_ms: int = 0
-    """The archive has everything up to this time."""
+    """The time of the last archive chunk that was applied. The archive is known to be complete up to this time."""
 
     def run(self) -> None:
-        """Apply entries up to the moment."""
+        """Apply the archived entries up to the restore point, and flush the store."""
         machine = self.machine
         moment = self.moment
         if moment.revision and moment.revision < machine.revision:
@@ -131,7 +139,8 @@ class _Replay:
         if not self._is_at_revision() and not self._apply_all():
             self._check_end()
         if moment != RestorePoint():
-            # The new cluster would write the rest of an import, which is from after the moment.
+            # Abandon any import that is in progress. Otherwise the restored cluster would finish it, and so write data
+            # from after the restore point.
             self.is_within_import |= machine.imports.abandon()
         self._flush()
 
@@ -139,7 +148,7 @@ class _Replay:
         return self.moment.revision == self.machine.revision
 
     def _apply_all(self) -> bool:
-        """Apply what the archive has. Return True if it reaches the moment."""
+        """Apply archived entries up to the restore point. Return True if it was reached before the archive ended."""
         machine = self.machine
         moment = self.moment
         start = machine.applied_index
@@ -168,7 +177,9 @@ class _Replay:
 
     def _apply(self, index: int, term: int, data: bytes, entry: Decoded) -> None:
         machine = self.machine
-        # Each write of an entry has a revision of its own, and more than a byte. Those of an import are not in it.
+        # Bound how many revisions this entry can add, to see whether it may overshoot the target revision and must be
+        # split. Each write adds at most one revision and takes more than a byte, so the entry's length is a bound. An
+        # import step does not contain its writes, so it uses the limit for a part.
         most = IMPORT_PART_WRITES_MAX + 2 if entry[0] == EntryKind.IMPORT_STEP else len(data)
         is_near = 0 < self.moment.revision < machine.revision + most
         for part in _parts(machine, *entry) if is_near else [entry]:
@@ -210,7 +221,11 @@ class _Replay:
             )
 
     def _check_backup(self, index: int) -> None:
-        """Raise `NodeError` unless the backup is from before the moment, when all that follows is from after it."""
+        """Raise `NodeError` unless the backup, which ends at the entry `index`, is from before the requested time.
+
+        This is called when the first change after the backup is already later than that time, so that the backup itself
+        might be too.
+        """
         last_ms = 0
         for chunk in self.archive.before(index):
             for number, _, data in chunk.entries:
@@ -220,7 +235,7 @@ class _Replay:
             raise NodeError(f"{self.name} is from after {self.moment}: take an older backup")
 
     def _check_end(self) -> None:
-        """Raise `NodeError` if the archive should go on."""
+        """Raise `NodeError` if the archive is empty, has a gap, or ends before the restore point."""
         archive = self.archive
         machine = self.machine
         moment = self.moment
@@ -246,19 +261,20 @@ class _Replay:
 
 
 def _time_of(entry: Decoded, chunk: EntryChunk, unknown_ms: int) -> int:
-    """Return when an entry was proposed, or 0 for one that changes no key.
+    """Return the time at which an entry was proposed, or 0 for a kind of entry that carries no time.
 
-    `unknown_ms` stands for the time that an older release did not write.
+    `unknown_ms` is used for entries from older releases, which did not record a time.
     """
     proposed_ms = proposed_at_ms(entry[0], entry[1])
     if proposed_ms is None:
         return 0
-    # If the clock of the proposer was ahead, the time of the archive is closer.
+    # An entry cannot have been proposed after it was archived. If the proposer's clock was ahead, the time of the
+    # archive's chunk is more accurate.
     return min(proposed_ms or unknown_ms, chunk.time_ms)
 
 
 def _parts(machine: StateMachine, kind: int, header: Any, body: Any) -> Iterator[Decoded]:
-    """Split an entry into entries that change the revision by one at most, with the same effect together."""
+    """Split a log entry into smaller entries that each add at most one revision, and together have the same effect."""
     if kind == EntryKind.WRITES:
         for frame in body:
             for part in _parts_of(frame):
@@ -280,7 +296,7 @@ def _parts_of(frame: Frame) -> Sequence[Frame]:
     try:
         check_body(frame.decoded)
     except ApiError:
-        return [frame]  # nothing of it is applied
+        return [frame]  # the body is invalid, so none of its writes is applied
     return [
         frame._replace(
             resolved={0: frame.resolved[position]} if position in frame.resolved else NOTHING, decoded=[write]

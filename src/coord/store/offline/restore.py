@@ -1,8 +1,8 @@
 """Makes the data directory of a new cluster from a snapshot file, offline.
 
-Everything is made in a subdirectory, and moved up when it is on the disk. The identity comes last, and without
-it, no node starts. So after a crash, there is either a whole directory, or leftovers that the next restore removes.
-This works for a mount point too, and the directory around it need not be writable.
+Everything is built in a subdirectory, and moved up once it is on the disk. The identity file is moved last, and no node
+starts without it. So a crash leaves either a complete directory, or leftovers that the next restore removes. Using a
+subdirectory also works if the data directory is a mount point, or its parent is not writable.
 """
 
 from __future__ import annotations
@@ -52,26 +52,35 @@ from coord.wal.batch import SnapshotMark
 from coord.wal.recovery import recover
 
 _LEFT_OUT = frozenset((Table.CLIENTS, Table.ALARMS, Table.MEMBERS))
-"""S17: clients register again. Alarms and members are those of the old cluster."""
+"""The tables that a restore does not copy. Clients must register again with the new cluster (S17), and the alarms and
+members belong to the old cluster."""
 
 
 _LEFTOVERS: Final = frozenset((RESTORED_PART, LINEAGE_NAME, LOCK_NAME, LOG_NAME, STORE_NAME))
-"""What an unfinished restore can leave."""
+"""The files and folders that an interrupted restore can leave in the data directory."""
 
 
 @frozen
 class NewCluster:
-    """The new cluster: the member whose directory is made, and those that join it with empty ones."""
+    """The cluster that a restore creates.
+
+    `own` is the member whose data directory is being made. The `others` normally join later, with empty directories.
+    """
 
     token: str
     own: Member
     others: Sequence[Member] = ()
     policy: Policy = BY_HAND
     is_restored_by_each: bool = False
-    """All members must then get the same store. So the first leader chooses the cluster's id, and its token key."""
+    """True if every member restores the backup separately. They must all end up with identical stores, so the random
+    cluster id and token key are left for the first leader to choose."""
 
     def membership(self, incarnation: int) -> Membership:
-        """Return the members. Only `own` votes at first. The others get a vote when they have caught up (S1)."""
+        """Return the new cluster's members.
+
+        Unless each member is restored separately, only `own` votes at first. The others are learners until they have
+        caught up (S1).
+        """
         if self.is_restored_by_each:
             return Membership((self.own, *self.others))
         others = [evolve(member, is_learner=True, becomes_voter=True) for member in self.others]
@@ -80,10 +89,10 @@ class NewCluster:
 
 @define
 class NewClusterWriter:
-    """Passes pairs to a new store, as those of a new cluster. Tables that it does not know stay.
+    """Copies an old cluster's stored pairs into a staged store, and adapts them for a new cluster.
 
-    The id of the new cluster follows from the number `random`, if there is one. `token_key` signs its auth tokens.
-    `now_s` is the Unix time.
+    Tables that need no special handling are copied unchanged. The new cluster's id is derived from `random`, or is left
+    0 if that is None. `token_key` signs the new cluster's auth tokens. `now_s` is the current Unix time.
     """
 
     stage: Stage
@@ -106,7 +115,7 @@ class NewClusterWriter:
         return cls(stage, random64(), b"".join(random64().to_bytes(8, "big") for _ in range(4)), policy, now_s)
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `PairConsumer`."""
+        """Adapt a batch of pairs of the database `name` for the new cluster, and write them to the staged store."""
         if name == Table.MEMBERS:
             rows = [(key, value[CHECKSUM_BYTES:]) for key, value in zip(keys, values, strict=True)]
             self._old_urls += (url for member in members_in(rows) for url in member.peer_urls)
@@ -116,7 +125,8 @@ class NewClusterWriter:
             return
         if name == Table.META:
             meta = read_meta(values[0][CHECKSUM_BYTES:])
-            # To raise the version after the start would let each certificate of the CA in until then.
+            # If the policy requires registered keys, raise the cluster version now to one that supports them. If it
+            # were raised only after the start, any certificate from the CA would be accepted until then.
             self._version = max(meta.cluster_version, REGISTERED_KEYS.since if self.policy.requires_keys else 0)
             self._old_id = meta.cluster_id
             self._old_revision = meta.revision
@@ -137,7 +147,10 @@ class NewClusterWriter:
         self._put_rows(name, list(zip(keys, values, strict=True)))
 
     def finish(self, membership: Membership, index: int, term: int) -> int:
-        """Add the members, and end the store. Return its index, which follows from the one in the old cluster."""
+        """Write the members, and finish the staged store.
+
+        Return the new cluster's first log index, which is the old cluster's `index` plus a large fixed jump.
+        """
         requires_keys = self._required_keys if self.policy.requires_keys is None else self.policy.requires_keys
         membership = evolve(membership, requires_keys=requires_keys).at_version(self._version)
         self._put_rows(Table.MEMBERS, membership_rows(membership))
@@ -146,9 +159,10 @@ class NewClusterWriter:
         return self._first_index
 
     def lineage(self, old: Lineage, committed_revision: int = 0) -> Lineage:
-        """Return which clusters the new one replaces (S49). `old` is the lineage of the one that it is made from.
+        """Return the new cluster's lineage, which records the clusters that it replaces (S49).
 
-        `committed_revision` is for data whose last entries may not have been committed.
+        `old` is the lineage of the cluster that the data comes from. If the data's last entries may not have been
+        committed, `committed_revision` is the last revision that certainly was.
         """
         if not self._old_id:
             return Lineage(first_index=self._first_index)
@@ -166,7 +180,7 @@ class NewClusterWriter:
 
     @property
     def notes(self) -> list[str]:
-        """What to tell the operator."""
+        """The notes and warnings about this restore or recovery that should be shown to the operator."""
         return [*self._imports.notes, *self.policy.revision_warnings(self._old_revision, self.now_s)]
 
     @property
@@ -195,8 +209,9 @@ def restore(
 ) -> Contents:
     """Make the data directory `path` from a snapshot. This blocks.
 
-    `random64` returns random numbers from 1 to 2⁶⁴−1. Raises `DataDirError` if `path` is not free, and errors as
-    `scan_snapshot`. Then nothing has changed. With `ignores_others`, foreign files may be there.
+    `random64` returns random numbers from 1 to 2⁶⁴−1. Raises `DataDirError` if `path` is not empty, and the errors of
+    `scan_snapshot`. In both cases nothing has changed. With `ignores_others`, the directory may contain files that are
+    not coord's.
     """
     path = path.resolve()
     check_free(disk, path, ignores_others=ignores_others)
@@ -242,7 +257,8 @@ def _clear(disk: Disk, path: Path) -> None:
     for place in (path / RESTORED_PART, path):
         if disk.exists(place / LOCK_NAME):
             disk.lock(place / LOCK_NAME).release()
-    # The part goes last, because it marks the others as leftovers.
+    # Remove `restore.part` last. Its presence marks the other files as leftovers, so that this cleanup can be repeated
+    # after a crash.
     for name in sorted(_LEFTOVERS, key=RESTORED_PART.__eq__):
         if (path / name).is_dir():
             shutil.rmtree(path / name)
@@ -285,7 +301,7 @@ def _fill(
         engine.switch()
     finally:
         engine.close()
-    # S6: the log begins with the snapshot, as after one from another member.
+    # S6: start the log with a snapshot record, as if the member had received the snapshot from a leader.
     wal, _ = recover(disk, directory.wal, cluster.own.id, salt=lambda: random64() & 0xFFFFFFFF)
     try:
         wal.plan((), HardState(head.term, 0, index), SnapshotMark(index, head.term, b"")).run()
@@ -298,7 +314,10 @@ def _fill(
 
 
 def chown_to_owner(path: Path) -> None:
-    """Give a member's data in a directory to its owner. Root often works for another user."""
+    """If this runs as root, make the owner of the directory `path` the owner of the member's files in it.
+
+    Root often runs a restore or a recovery for a node that runs as another user.
+    """
     owner = path.stat()
     if os.geteuid() == 0:
         for own in (one for one in path.iterdir() if one.name in OWN_NAMES):

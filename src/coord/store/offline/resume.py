@@ -1,4 +1,7 @@
-"""The steps of `coord recover --resume`. The stopped node decides (`node/startup/stopped_member.py`)."""
+"""The command's side of `coord recover --resume`, which resumes a cluster that stopped in favour of another.
+
+The command only asks. The member's node makes the decision (`node/startup/stopped_member.py`).
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ _POLL_S: Final = 0.05
 
 
 def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
-    """Have the node of a data directory resume its cluster, and return that. Raises `NodeError`."""
+    """Ask the node that runs on the data directory `path` to resume its stopped cluster, and wait until it has.
+
+    Return the cluster's id. Raises `NodeError`.
+    """
     disk = RealDisk()
     cluster_id = stopped_cluster(disk, path)
     if not _is_in_use(path):
@@ -26,7 +32,8 @@ def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
     deadline = time.monotonic() + ANSWER_TIMEOUT_S
     with requesting(disk, path, nonce, is_forced=is_forced) as answer:
         chown_to_owner(path)
-        # The node may also follow a resume on another member meanwhile, and then never reads the request.
+        # Watch the lineage file for success, and not only the answer. The cluster may be resumed through another member
+        # meanwhile, and then this node never reads the request.
         while read_lineage(disk, path / LINEAGE_NAME).stopped:
             if refusal := answer():
                 raise DataDirError(f"nothing was changed, because {refusal}")

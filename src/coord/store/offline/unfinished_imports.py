@@ -1,4 +1,7 @@
-"""What a new cluster does with the imports that were under way in the old one. They stay atomic."""
+"""Decides what a restore or a recovery does with imports that were in progress in the old cluster.
+
+Imports stay atomic: one that has written something is kept, so that the new cluster finishes it. Others are dropped.
+"""
 
 from __future__ import annotations
 
@@ -15,22 +18,26 @@ from coord.store.layout import CHECKSUM_BYTES
 
 @define
 class UnfinishedImports:
-    """Filters the stored rows of imports. `notes` tell the operator what became of those that were committed."""
+    """Filters the stored rows of unfinished imports.
+
+    `notes` collects messages for the operator about what became of the imports that were committed.
+    """
 
     notes: list[str] = field(factory=list)
     _head: Pair | None = None
-    """That of a committed import, until its first row of a part comes."""
+    """The header row of a committed import. It is held back until the first row of a part shows whether to keep it."""
     _is_kept: bool = False
 
     def kept(self, rows: Iterable[Pair]) -> Iterator[Pair]:
-        """Yield the rows of the imports that have changed something. Call it with all rows, in key order."""
+        """Yield the rows of the imports that have already written some keys. Call this with all rows, in key order."""
         for key, row in rows:
             if len(key) == ID_KEY.size:
                 is_committed = Import(*decode_trusted(row[CHECKSUM_BYTES:])).is_committed
                 self._head = (key, row) if is_committed else None
                 self._is_kept = False
             elif self._head is not None:
-                # Parts are applied from number 0 on, and their rows go then.
+                # Parts are applied in order from number 0, and a part's rows are deleted when it is applied. So if the
+                # first remaining part's number is not 0, the import has already written something.
                 self._is_kept = any(key[ID_KEY.size :])
                 if self._is_kept:
                     self.notes.append("An import was written in part. The cluster writes the rest when it starts.")

@@ -1,4 +1,4 @@
-"""Scheduled backups: files in a directory that the operator names, and may use for more."""
+"""Scheduled backups, which are files in a directory that the operator chooses, and that may hold other files too."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _REVISION: Final = re.compile(rf"{_CLUSTER.pattern}(?:.+-)?\d{{8}}T\d{{6}}Z-(\d+
 
 @frozen(order=True)
 class Backup:
-    """A finished backup. They are ordered by revision, because a clock can be wrong. `made_at` is in Unix time."""
+    """A finished backup file. Backups sort by revision, because a clock can be wrong. `made_at` is a Unix time."""
 
     revision: int
     made_at: int
@@ -35,10 +35,10 @@ class Backup:
 
 @frozen
 class Series:
-    """All backups that a member has made of a cluster.
+    """All scheduled backups that one member has made of one cluster.
 
-    Their names distinguish them from other files, which are never touched. After a restore, the cluster has a new id.
-    So the backups from before it are kept too.
+    They are recognized by their file names, and other files are never touched. The names include the cluster id, which
+    changes at a restore, so backups from before a restore are never deleted.
     """
 
     directory: Path
@@ -53,16 +53,16 @@ class Series:
 
     @property
     def part(self) -> Path:
-        """The file that is being written."""
+        """The path of the temporary file to which a backup is written before it gets its final name."""
         return self.directory / f".{self._owner}{PART_SUFFIX}"
 
     def backup(self, revision: int, made_at: int) -> Backup:
-        """Return a backup with the name that it gets."""
+        """Return the `Backup`, with its file name, for a backup of `revision` made at the time `made_at`."""
         time = datetime.fromtimestamp(made_at, UTC).strftime(_TIME)
         return Backup(revision, made_at, f"{self._owner}-{time}-{revision}{SUFFIX}")
 
     def among(self, names: Sequence[str]) -> list[Backup]:
-        """Return the backups among the names of a directory, the oldest first."""
+        """Return the backups of this series among the file names `names`, the oldest first."""
         pattern = re.compile(rf"{re.escape(self._owner)}-(\d{{8}}T\d{{6}}Z)-(\d+){re.escape(SUFFIX)}")
         found = []
         for name in names:
@@ -70,28 +70,28 @@ class Series:
                 try:
                     made_at = datetime.strptime(match[1], _TIME).replace(tzinfo=UTC)
                 except ValueError:
-                    continue  # no date, so no file of ours
+                    continue  # the date is invalid, so coord did not write this file
                 found.append(Backup(int(match[2]), int(made_at.timestamp()), name))
         return sorted(found)
 
 
 @define
 class _MetaReader:
-    """Keeps the state machine's `Meta` from the pairs of a snapshot."""
+    """A consumer of a snapshot's pairs that keeps only the state machine's `Meta` row, which has the revision."""
 
     meta: Meta | None = None
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `PairConsumer`."""
+        """Parse and keep the `Meta` row if these pairs are from its table, and ignore all other pairs."""
         if name == Table.META:
             self.meta = read_meta(values[0][CHECKSUM_BYTES:])
 
 
 @define
 class BackupJob:
-    """Writes a backup, reads it back, and gives it its name. Then it removes the oldest ones above `keep`.
+    """Writes a backup, verifies it by reading it back, and renames it to its final name.
 
-    `step` is called between two chunks.
+    It then removes the oldest backups, so that at most `keep` remain. The callback `step` is called between chunks.
     """
 
     engine: Engine
@@ -104,10 +104,13 @@ class BackupJob:
     backup: Backup | None = None
     size_bytes: int = 0
     kept_too_many: NodeError | None = None
-    """Why old backups could not be removed."""
+    """The error that prevented the removal of old backups, if any. The new backup succeeded all the same."""
 
     def run(self) -> None:
-        """Do it all. On an error, no new file has a name, and no old one is gone. Raises `NodeError`."""
+        """Write and verify the backup, and then remove old backups. Raises `NodeError`.
+
+        If writing or verifying fails, no new file gets a backup's name, and no old backup is removed.
+        """
         disk = self.disk
         series = self.series
         check_directory(disk, series.directory)
@@ -142,12 +145,15 @@ class BackupJob:
 
 
 def revision_in_name(name: str) -> int:
-    """Return the revision in the name that a node or `save` gave a backup, or 0 for any other name."""
+    """Return the revision in the name of a backup file that a node or `coord snapshot save` named, and otherwise 0."""
     return int(match[2]) if (match := _REVISION.fullmatch(name)) else 0
 
 
 def check_directory(disk: Disk, directory: Path) -> None:
-    """Raise `DiskError` if the directory is missing. To create it could fill the disk below a missing mount."""
+    """Raise `DiskError` if the backup directory is missing.
+
+    It is deliberately not created. If a volume is not mounted there, backups would fill the disk underneath.
+    """
     if not disk.exists(directory):
         raise DiskError(f"{directory} does not exist: mount or create it, and let this node's user write there")
 

@@ -1,4 +1,4 @@
-"""A backup that is made in fragments, as a client asks for it. It takes no space on the node's disk."""
+"""A backup that is produced fragment by fragment as a client requests it, and so takes no space on the node's disk."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from coord.store.snapshot.file import Pause, SnapshotEncoder, SnapshotHead
 
 @define(eq=False)
 class BackupStream:
-    """The bytes of a snapshot file. It has the data that is committed at the first `advance`.
+    """Produces a snapshot file in fragments. It has the data that is committed at the first call of `advance`.
 
-    `advance` and `close` block, so a worker calls them. The loop reads the fields in between.
+    `advance` and `close` block, so a worker thread calls them. The event loop reads the fields between those calls.
     """
 
     _engine: Engine
     _pause: Pause
     offset: int = 0
     fragment: bytes = b""
-    """The bytes at `offset`."""
+    """The current fragment, which is the file's bytes from `offset` on."""
     size_bytes: int = 0
-    """The size of the whole file. Before the last fragment, it is an estimate that lies beyond `end`."""
+    """The size of the whole file. Until the last fragment, this is an estimate, which is always greater than `end`."""
     head: SnapshotHead | None = None
-    """The facts about the file. They come with the last fragment."""
+    """The snapshot's index, term, size and hash. It is None until the last fragment has been produced."""
     _fragments: Generator[bytes, None, None] = field(init=False)
 
     def __attrs_post_init__(self) -> None:

@@ -1,4 +1,4 @@
-"""What a snapshot file holds, for people: revision, keys and size."""
+"""Summarizes a snapshot file for display: its revision, its number of keys, and its size."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from coord.store.snapshot.file import PairConsumer, Read, SnapshotHead, TooNewEr
 
 @frozen
 class Contents:
-    """The facts about a snapshot. `keys` counts those that exist at its revision."""
+    """A summary of a snapshot. `keys` is the number of keys that exist at its revision."""
 
     head: SnapshotHead
     meta: Meta
     keys: int
     notes: Sequence[str] = ()
-    """What a restore or an export has to tell the operator."""
+    """Notes and warnings from a restore or an export, to be shown to the operator."""
     auth: StoredAuth = field(factory=StoredAuth, repr=False)
     requires_keys: bool = False
     restored_revision: int = 0
@@ -46,17 +46,19 @@ _COMPACT_FROM: Final = 1_024
 
 @define
 class KeyCount:
-    """Counts keys from their puts and deletes, in order. It needs some ten bytes a key, where a set needs ninety.
+    """Counts the keys that exist after a sequence of puts and deletes.
 
-    Only hashes of 62 bits are kept, because the keys could be large.
+    It needs about ten bytes per key, where a set would need ninety. It keeps only 62-bit hashes, because the keys could
+    be large.
     """
 
     _parts: list[array[int]] = field(factory=lambda: [array("Q") for _ in range(_PARTS)])
-    """Hashes with a last bit that says whether the key exists. Later ones count."""
+    """Buckets of key hashes. The lowest bit of each item is 1 for a put and 0 for a delete, and a later item overrides
+    an earlier one with the same hash."""
     _compact_at: list[int] = field(factory=lambda: [_COMPACT_FROM] * _PARTS)
 
     def note(self, key: bytes, *, exists: bool) -> None:
-        """Learn that a key was put or deleted."""
+        """Record that `key` was put or, if `exists` is False, deleted."""
         number = hash(key) & (1 << 62) - 1
         at = number % _PARTS
         part = self._parts[at]
@@ -82,7 +84,7 @@ def _existing(part: array[int]) -> set[int]:
 
 @define
 class ContentsCollector:
-    """Collects the `Contents` of a snapshot from its pairs, and passes the pairs on."""
+    """Summarizes a snapshot as `Contents` while it is read, and forwards its pairs to `consumer`, if there is one."""
 
     name: str
     consumer: PairConsumer | None = None
@@ -92,7 +94,10 @@ class ContentsCollector:
     _requires_keys: bool = False
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `PairConsumer`. Raises `DataDirError` if only a later release can read the data."""
+        """Add a batch of pairs to the summary, and forward it.
+
+        Raises `TooNewError` if the data needs a later release.
+        """
         if name == RECORDS:
             self._count(values)
         elif name == Table.META:
@@ -115,7 +120,7 @@ class ContentsCollector:
             self._keys.note(key, exists=version > 0)
 
     def result(self, head: SnapshotHead) -> Contents:
-        """Return the facts about a snapshot that was read to its end."""
+        """Return the summary of the snapshot, once all its pairs have been passed to `put`."""
         if self.meta is None:
             raise DataDirError(f"{self.name} is the snapshot of a node without a cluster: it holds nothing")
         return Contents(head, self.meta, self._keys.total(), (), self._auth, self._requires_keys)
@@ -126,6 +131,6 @@ def _rows(keys: Sequence[bytes], values: Sequence[bytes]) -> list[tuple[bytes, b
 
 
 def inspect(read: Read, name: str) -> Contents:
-    """Check a whole snapshot, and return what it holds. Raises as `scan_snapshot`."""
+    """Verify a whole snapshot, and return a summary of it. Raises the errors of `scan_snapshot`."""
     collector = ContentsCollector(name)
     return collector.result(scan_snapshot(read, name, collector))

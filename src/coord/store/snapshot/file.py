@@ -40,21 +40,22 @@ PART_SUFFIX: Final = ".part"
 SUFFIX: Final = ".snapshot"
 _FRAME: Final = Struct(">II")
 _CHUNK_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES + 16 * MIB
-"""The last pair of a chunk can exceed its size, and can be a record of the largest request."""
+"""The largest chunk that a reader accepts. The last pair of a chunk may exceed the target size, and can be as large as
+the largest request."""
 
 Pause = Callable[[], object]
-"""Called between two chunks. It may sleep."""
+"""A callback that is called between the chunks of a snapshot. It may sleep, to throttle the work."""
 
 Read = Callable[[int], bytes]
 """Returns the next bytes of a file or a pipe: as many as asked for, or fewer at the end."""
 
 
 class TooNewError(DataDirError):
-    """Only a later release can read a file. `scan_snapshot` adds which one."""
+    """A snapshot needs a later release of coord. `scan_snapshot` catches this, and adds that release to the message."""
 
 
 class PairConsumer(Protocol):
-    """Receives what a snapshot holds, such as a `Stage`."""
+    """An object that receives the key-value pairs of a snapshot as it is read. A `Stage` is an example."""
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Receive pairs of the database `name` as they are stored, in key order."""
@@ -62,7 +63,7 @@ class PairConsumer(Protocol):
 
 @frozen
 class SnapshotHead:
-    """The facts about a snapshot file."""
+    """The metadata of a snapshot file: the index and term of its last entry, its number of pairs, size and hash."""
 
     index: int
     term: int
@@ -82,9 +83,10 @@ def no_pause() -> None:
 
 @define
 class SnapshotEncoder:
-    """Makes the bytes of a snapshot file from a view, chunk by chunk. `head` comes with the last one.
+    """Encodes a view of the store as a snapshot file, chunk by chunk. `head` is set when the last chunk is yielded.
 
-    A backup has smaller chunks, names its release, and lacks the key that signs auth tokens.
+    With `is_backup`, the chunks are smaller, the file names the release that wrote it, and it omits the key that signs
+    auth tokens.
     """
 
     view: View
@@ -93,7 +95,7 @@ class SnapshotEncoder:
     head: SnapshotHead | None = None
     pairs: int = 0
     size_bytes: int = 0
-    """Of the chunks so far."""
+    """The total size of the chunks that have been encoded so far."""
     _digest: Any = field(factory=hashlib.sha256)
 
     def chunks(self) -> Iterator[tuple[bytes, ...]]:
@@ -105,7 +107,8 @@ class SnapshotEncoder:
         yield self._chunk(encode(["head", SNAPSHOT_FORMAT, index, term, *release]))
         for name in CONTENT:
             for keys, values in batches(view.pairs(name), BACKUP_CHUNK_BYTES if self.is_backup else None):
-                # Without this check, damage could spread to other members.
+                # Verify the stored checksums. Otherwise a snapshot could spread this member's corruption to other
+                # members.
                 check_values(name, keys, values)
                 self.pairs += len(keys)
                 yield self._chunk(_pack_pairs(name, keys, values))
@@ -134,7 +137,7 @@ def write_snapshot(
         encoder = SnapshotEncoder(view, pause, is_backup)
         offset = 0
         for buffers in encoder.chunks():
-            # Each chunk is synced. The log would have to wait for one large sync at the end.
+            # Sync each chunk. One large sync at the end would stall the syncs of the write-ahead log.
             file.write_synced(offset, buffers)
             offset += sum(map(len, buffers))
         file.sync()
@@ -161,7 +164,7 @@ def batches(pairs: Iterator[Pair], chunk_bytes: int | None = None) -> Iterator[t
         keys: list[bytes] = []
         values: list[bytes] = []
         size = 0
-        # This loop does no more than it must, because the work for each pair is most of the cost of a snapshot.
+        # Keep this loop minimal, because the work per pair is most of the cost of a snapshot.
         for key, value in pairs:
             keys.append(key)
             values.append(value)
@@ -174,12 +177,13 @@ def batches(pairs: Iterator[Pair], chunk_bytes: int | None = None) -> Iterator[t
 
 
 def _pack_pairs(name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> bytes:
-    # The same bytes as from `encode`, but with one copy. `encode` would take as long as reading the pairs.
+    # This gives the same bytes as `encode`, but copies the data only once. `encode` would take as long as reading the
+    # pairs from the store.
     return b"".join([array_head(5), encode(name), *_packed(keys), *_packed(values)])
 
 
 def _packed(items: Sequence[bytes]) -> Sequence[bytes]:
-    """Return the parts of two byte strings: all lengths, and all items."""
+    """Encode `items` as two CBOR byte strings, first their lengths and then their concatenation, in pieces to join."""
     lengths = struct_pack(f">{len(items)}I", *map(len, items))
     return [bytes_head(len(lengths)), lengths, bytes_head(sum(map(len, items))), *items]
 
@@ -198,7 +202,7 @@ def _unpack(sizes: Sequence[int], data: bytes) -> list[bytes]:
 def read_snapshot(
     disk: Disk, path: Path, consumer: PairConsumer | None = None, pause: Pause = no_pause
 ) -> SnapshotHead:
-    """Check a whole snapshot file, and give its pairs to `consumer`. Raises as `scan_snapshot`."""
+    """Verify a whole snapshot file, and pass its pairs to `consumer`. Raises the errors of `scan_snapshot`."""
     file = disk.open(path)
     try:
         return scan_snapshot(sequential_reader(file), str(path), consumer, pause)
@@ -228,7 +232,7 @@ def _scan(read: Read, name: str, consumer: PairConsumer | None, pause: Pause) ->
         index, term = rest_of_head[:2]
         pairs, size, sha256 = _scan_chunks(chunks, size, name, consumer, pause)
     except TooNewError as error:
-        # The release is the last item in all later formats too.
+        # All future formats keep the release as the last item of the head, so the error can name it.
         release = rest_of_head[-1] if rest_of_head else None
         remedy = f"use coord {release} or later" if type(release) is str else "upgrade"
         raise DataDirError(f"{error}: {remedy}") from None
@@ -240,7 +244,10 @@ def _scan(read: Read, name: str, consumer: PairConsumer | None, pause: Pause) ->
 def _scan_chunks(
     chunks: Iterator[tuple[bytes, bytes, int]], size: int, name: str, consumer: PairConsumer | None, pause: Pause
 ) -> tuple[int, int, bytes]:
-    """Check what follows the head, which ends at `size`. Return the count of pairs, the size and the SHA-256."""
+    """Verify the chunks after the head, which ends at offset `size`, and pass their pairs to `consumer`.
+
+    Return the number of pairs, the size of the file, and its SHA-256.
+    """
     count = 0
     for sha256, payload, end in chunks:
         part, *items = decode(payload)
@@ -249,7 +256,7 @@ def _scan_chunks(
                 raise ValueError("its tail does not match its content")
             return count, end, sha256
         if part not in CONTENT:
-            # The checksum is right, so this is no damage.
+            # The chunk's checksum was correct, so an unknown database name means a newer release, and not corruption.
             raise TooNewError(f"{name} is of a later release, and this one does not know its part {part!r}")
         key_lengths, keys, value_lengths, values = items
         key_sizes = _unpack_lengths(key_lengths, keys)
@@ -265,7 +272,7 @@ def _scan_chunks(
 
 
 def _read_head(payload: bytes) -> tuple[int, list[Any]]:
-    """Return the format, and the items after it."""
+    """Decode a snapshot's head chunk, and return its format version and the items that follow the version."""
     if not payload:
         raise ValueError("its head is missing")
     kind, version, *rest = decode(payload)
@@ -275,7 +282,7 @@ def _read_head(payload: bytes) -> tuple[int, list[Any]]:
 
 
 def _chunks(read: Read, digest: Any) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield `(SHA-256 of all before the chunk, payload, offset of its end)`."""
+    """Verify each chunk's checksum, and yield `(SHA-256 of all bytes before it, its payload, offset of its end)`."""
     magic = read(len(MAGIC))
     if magic != MAGIC:
         raise ValueError("it does not begin like a snapshot" if magic else "it is empty")

@@ -30,7 +30,7 @@ class SnapshotJob:
 
     @property
     def head(self) -> SnapshotHead:
-        """The facts about the file. Raises `RuntimeError` before `run` has returned."""
+        """The metadata of the written snapshot file. Raises `RuntimeError` before `run` has returned."""
         if self._head is None:
             raise RuntimeError("the snapshot is not written yet")
         return self._head
@@ -48,13 +48,17 @@ class SnapshotJob:
         return self._directory / file_name(self.head.index, self.head.term)
 
     def run(self) -> None:
-        """Write the store as it is now (S6). Then check and rename the file. It pauses between the chunks."""
+        """Write a snapshot of the store as it is now (S6), verify the file, and rename it.
+
+        The work is throttled by pauses between the chunks.
+        """
         pause = self._new_pause()
         self._disk.make_directory(self._directory)
         part = self._directory / f"snapshot{PART_SUFFIX}"
         remove_if_there(self._disk, part)
         with self._engine.view() as view:
-            # S6: index and term come from the view itself. The applied state in memory is newer.
+            # S6: the snapshot's index and term come from the view itself, because the applied index in memory may be
+            # newer.
             head = write_snapshot(self._disk, part, ForOldestRelease(view), pause, is_backup=self._is_backup)
         publish(self._disk, part, head, pause)
         self._head = head
@@ -62,7 +66,7 @@ class SnapshotJob:
 
 @define
 class ExportJob:
-    """Writes a file for another product, under a temporary name. It may run during flushes."""
+    """Exports the store to the temporary file `path`, in another product's format. It may run during flushes."""
 
     path: Path
     _engine: Engine
@@ -115,7 +119,10 @@ class InstallJob:
 
 
 def publish(disk: Disk, part: Path, head: SnapshotHead, pause: Pause) -> Path:
-    """Read a new file back, and give it its final name. If it is wrong, it is removed."""
+    """Verify a new snapshot file by reading it back, and rename it to its final name.
+
+    If the file is damaged, remove it and raise `DamageError`.
+    """
     try:
         found = read_snapshot(disk, part, pause=pause)
         if found != head:

@@ -34,15 +34,16 @@ class WithoutTokenKey:
 
 def _without_token_key(pairs: Iterator[Pair]) -> Iterator[Pair]:
     for key, value in pairs:
-        # `open_value` checks it, because a new checksum must not hide damage.
+        # `open_value` verifies the old checksum first, so that computing a new checksum cannot hide corruption.
         yield key, seal_value(key, with_token_key(key, open_value(Table.AUTH, key, value), b""))
 
 
 @frozen
 class ForOldestRelease:
-    """A `View` without the row that deleted users leave, at a cluster version without users.
+    """A `View` that omits the authentication table while the cluster version is too low to support users.
 
-    Members of release 0.1 may get the snapshot then, and they refuse that row (S36).
+    At such a version, the table can still hold a row that is left over from deleted users. Members that run release 0.1
+    may receive the snapshot, and they would refuse that row (S36).
     """
 
     view: View
