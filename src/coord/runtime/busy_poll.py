@@ -1,13 +1,13 @@
-"""Busy polling: decides, by how closely messages follow each other, when the poller does not sleep.
+"""Decides, from how closely messages follow each other, when the poller should busy-poll instead of sleeping.
 
-A sleeping CPU needs 30 to 60 µs to wake up, which is longer than the work for many messages. If a few callers
-wait for each other's answers, the next message arrives within about a millisecond, and busy polling finds it at once.
+A sleeping CPU needs 30 to 60 µs to wake up, which is longer than the work for many messages. If a few callers wait for
+each other's answers, the next message arrives within about a millisecond, and busy polling finds it at once.
 
-The kernel often puts the receiver of a message on the sender's CPU, where it must wait until the sender sleeps.
-So in such an exchange, the sender yields its CPU after each message.
+The kernel often schedules the receiver of a message on the sender's CPU, where it must wait until the sender sleeps. So
+in such an exchange, the sender yields its CPU after each message.
 
-With many connections, a sleep collects several messages. Polling and yielding would then only take CPU time from
-others.
+With many connections, several messages arrive during one sleep. Polling and yielding would then only take CPU time from
+other processes.
 """
 
 from __future__ import annotations
@@ -16,26 +16,28 @@ import os
 from typing import Final
 
 BUSY_POLL_S: Final = 0.0015
-"""How long to poll for the next message, if the average time between messages is not longer. On a slow processor, the
-leader and a client work for about 1 ms between a follower's answer and its next entry."""
+"""How long to busy-poll for the next message. Busy polling is used only while the average gap between messages is at
+most this long. The value covers a slow processor, on which the leader and a client work for about 1 ms between a
+follower's answer and its next entry."""
 SINGLE_SOCKET_PASSES: Final = 3
-"""Polling starts after this many passes in a row with one readable socket, out of the same two."""
+"""Busy polling starts after this many polls in a row that each found a single readable socket, which was one of the two
+sockets read most recently. That pattern indicates a ping-pong exchange."""
 DISPLACED_S: Final = 0.001
-"""If one poll takes this long, another process needs the CPU."""
+"""If one iteration of busy polling takes this long, the process was preempted, so another process needs the CPU."""
 SHARED_S: Final = 0.00003
-"""If one poll takes this long, another process had a turn on this CPU."""
+"""If one iteration of busy polling takes this long, another process has briefly run on this CPU in between."""
 SHARED_POLLS: Final = 1
-"""After more such polls the poller sleeps. A process that never sleeps stays on its CPU, even if others are idle,
-and so does the next one that is woken there."""
+"""The poller stops spinning and sleeps once more than this many polls have shown that it shares its CPU. A process that
+never sleeps stays on its CPU even if other CPUs are idle, and so does the next process that is woken there."""
 DISPLACED_GAP_S: Final = 1.0
-"""Counts as the time to the next message after such a case. Busy polling ends, and is tried again some fifty messages
-later."""
+"""The value to which the average gap between messages is set when another process needs the CPU. That turns busy
+polling off until the average has decayed, about fifty messages later."""
 GAP_WEIGHT: Final = 1 / 8
-"""The weight of the last time in the average time between messages."""
+"""The weight of the newest sample in the moving average of the gap between messages."""
 
 
 class BusyPoll:
-    """Knows which sockets were read last, and the time between messages."""
+    """Decides whether to busy-poll, from which sockets were read last and the average gap between messages."""
 
     __slots__ = ("_gap_s", "_last", "_last_but_one", "_single_passes", "is_active")
 
@@ -44,10 +46,11 @@ class BusyPoll:
         self._single_passes = 0
         self._gap_s = DISPLACED_GAP_S
         self.is_active = False
-        """True if busy polling is worthwhile, because two sides answer each other closely."""
+        """True if busy polling is worthwhile, because this process and its peer answer each other in quick
+        succession."""
 
     def found(self, found: list[tuple[int, int]]) -> None:
-        """Note the events of a pass, as pairs of descriptor and events."""
+        """Record the `(descriptor, events)` pairs that one poll returned, and update `is_active`."""
         fd = found[0][0]
         if len(found) > 1 or (fd != self._last and fd != self._last_but_one):
             self._single_passes = 0
@@ -58,15 +61,15 @@ class BusyPoll:
         self.is_active = self._single_passes >= SINGLE_SOCKET_PASSES and self._gap_s <= BUSY_POLL_S
 
     def sent(self) -> None:
-        """Yield the CPU to the receiver of a message, if it is the only one at work."""
+        """Yield the CPU after a message was sent, if busy polling is active, so that the receiver can run at once."""
         if self.is_active:
             os.sched_yield()
 
     def waited(self, gap_s: float) -> None:
-        """Note how long it took until something was readable."""
+        """Add the time that the poller waited for a readable socket to the moving average."""
         self._gap_s += (gap_s - self._gap_s) * GAP_WEIGHT
 
     def displaced(self) -> None:
-        """Note that other processes need the CPU."""
+        """Turn busy polling off for a while, because another process needs the CPU."""
         self._gap_s = DISPLACED_GAP_S
         self.is_active = False

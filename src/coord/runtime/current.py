@@ -13,7 +13,8 @@ from typing import Any, Final
 from coord.runtime.loop import Loop
 
 _served: Final[ContextVar[Loop | None]] = ContextVar("served", default=None)
-"""Not a `threading.local`: all green threads share one that was made before gevent's patch."""
+"""The event loop that `serving` has set for this thread. It is not a `threading.local`, because under gevent all green
+threads would share one that was created before the monkey patching."""
 
 
 @contextmanager
@@ -31,7 +32,7 @@ def current_loop() -> Loop:
     """Return the running event loop. Raises `RuntimeError` if there is none."""
     if (loop := _served.get()) is not None:
         return loop
-    # Trio and asyncio are loaded only by programs that run on them.
+    # Avoid importing Trio or asyncio in programs that do not use them. If Trio is not loaded, it cannot be running.
     if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
         from coord.runtime.on_trio import TRIO
 
@@ -42,19 +43,20 @@ def current_loop() -> Loop:
 
 
 def weak_task(task: object) -> weakref.ref[Any]:
-    """Return what stands for a task in tables.
+    """Return a weak reference to a task, for use as a key in dicts.
 
-    A failed task keeps its traceback, and with it the generators of its frames. Their locks are released only once
-    nothing refers to the task any more.
+    A strong reference would delay cleanup. A failed task keeps its traceback, and with it the generators in its frames.
+    Locks that those generators hold are released only once nothing refers to the task any more.
     """
     reference = weakref.ref(task)
-    hash(reference)  # only a reference that was hashed during the task's life can be hashed afterwards
+    hash(reference)  # cache the hash now, because a dead weak reference cannot compute it
     return reference
 
 
 def running_task() -> weakref.ref[Any] | None:
-    """Return the `weak_task` of Trio or asyncio that runs this code, or None."""
-    # asyncio raises the first error without a running loop. Another thread may still be importing the module.
+    """Return a weak reference to the current Trio or asyncio task, or None outside of a task."""
+    # asyncio raises `RuntimeError` if no loop is running. `AttributeError` occurs if another thread is still importing
+    # one of the modules.
     with suppress(RuntimeError, AttributeError):
         if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
             return weak_task(trio.lowlevel.current_task())
@@ -64,7 +66,10 @@ def running_task() -> weakref.ref[Any] | None:
 
 
 def from_any_thread(call: Callable[[], object]) -> Callable[[], None]:
-    """Return a function by which any thread has the running event loop make a call, unless that loop has ended."""
+    """Return a function that any thread can call to schedule `call` on the current event loop.
+
+    The function does nothing once that loop has ended.
+    """
     post = current_loop().from_thread()
 
     def post_call() -> None:
@@ -74,5 +79,6 @@ def from_any_thread(call: Callable[[], object]) -> Callable[[], None]:
     return post_call
 
 
-# The copy of an object that holds a loop uses the loop that runs where it is made.
+# Pickle or copy a `Loop` as a call to `current_loop`, so that a copy of an object that holds a loop uses the loop that
+# is running where the copy is made.
 copyreg.pickle(Loop, lambda _: (current_loop, ()))

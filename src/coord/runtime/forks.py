@@ -1,11 +1,12 @@
-"""What a forked process must not share with its parent (S21).
+"""Detects forks, and resets the state that a forked process must not share with its parent (S21).
 
 Two processes with one client id would give the same sequence number to different writes. Two processes with one session
-would both believe that they own its locks. A thread lock is no use to the child either, because the thread that held it
-does not exist there.
+would both believe that they own its locks. An inherited thread lock is no use to the child either, because the thread
+that held it does not exist there.
 
-uWSGI forks in C, and runs none of Python's hooks. So each entry of a client calls `count`, which compares process ids.
-That system call can take a twentieth of a get, so on Linux `count` first reads a byte that the kernel wipes at a fork.
+uWSGI forks in C, and runs none of Python's fork hooks. So each entry point of a client calls `count`, which compares
+process ids. That system call can cost a twentieth of the time of a `get`, so on Linux `count` first checks a byte of
+memory that the kernel zeroes at a fork.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ _UNKNOWN_ADVICE: Final = -1
 
 
 class Inherited(Protocol):
-    """An object that a forked process cannot use as it is."""
+    """An object that must be reset before a forked child process can use it."""
 
     def reset_after_fork(self) -> None:
-        """Make it usable in the child: with new thread locks, and without anything that belongs to the parent."""
+        """Make the object usable in a forked child: create new thread locks, and drop what belongs to the parent."""
 
 
 def _page_that_forks_wipe() -> mmap.mmap | None:
@@ -38,7 +39,7 @@ def _page_that_forks_wipe() -> mmap.mmap | None:
             page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
             page.madvise(_MADV_WIPEONFORK)
             try:
-                page.madvise(_UNKNOWN_ADVICE)  # older versions of qemu accept any advice, and ignore it
+                page.madvise(_UNKNOWN_ADVICE)  # this must fail: older versions of qemu accept any advice, and ignore it
             except OSError:
                 page[0] = 1
                 return page
@@ -46,19 +47,21 @@ def _page_that_forks_wipe() -> mmap.mmap | None:
 
 
 _page: Final = _page_that_forks_wipe()
-"""Its first byte is 1 while `_pid` is known to be this process's id."""
+"""A page of memory that the kernel zeroes in a forked child, or None if that is unsupported. While its first byte is 1,
+no fork has happened, and `_pid` is still this process's id."""
 _count = 0
 _pid = os.getpid()
 _inherited: Final[set[ref[Inherited]]] = set()
 _resets: Final[list[Callable[[], object]]] = []
 _first_threads: Final[dict[int, int]] = {}
-"""The thread that has noticed the fork of each process. A lock cannot choose one, because the parent may hold it."""
+"""For each process id, the thread that noticed the fork first and is running the resets. This stands in for a lock,
+because a real lock might have been held in the parent at the moment of the fork."""
 
 
 def count() -> int:
-    """Return how many forks lie between the process that loaded this module and this one.
+    """Return how many forks separate this process from the process that imported this module.
 
-    All that was registered has been reset by then.
+    If this call detects a new fork, it resets all registered objects before it returns.
     """
     if (_page is None or not _page[0]) and os.getpid() != _pid:
         _notice()
@@ -66,10 +69,10 @@ def count() -> int:
 
 
 def register(one: Inherited) -> None:
-    """Call `reset_after_fork` in each forked process, before anything else there uses the object."""
+    """Arrange for `one.reset_after_fork` to be called in each forked child, before the object is used there."""
     count()
-    # The callback must be written in C. An exception from a signal handler that interrupts a Python callback would be
-    # lost.
+    # The weak reference's callback must be implemented in C, as `set.discard` is. A signal handler could interrupt a
+    # Python callback, and its exception, such as `KeyboardInterrupt`, would be lost.
     _inherited.add(ref(one, _inherited.discard))
 
 
@@ -79,7 +82,7 @@ def registered() -> list[Inherited]:
 
 
 def after_fork(reset: Callable[[], object]) -> None:
-    """Call a function in each forked process, before a client is used there."""
+    """Register `reset` to be called in each forked child, before a client is used there."""
     _resets.append(reset)
 
 
@@ -87,7 +90,7 @@ def _notice() -> None:
     pid = os.getpid()
     thread = get_ident()
     if _first_threads.get(pid) == thread:
-        return  # a reset, or a signal handler during one, has called `count`
+        return  # reentered: a reset, or a signal handler during a reset, called `count`
     try:
         while _first_threads.setdefault(pid, thread) != thread:
             time.sleep(0.001)
@@ -99,7 +102,7 @@ def _notice() -> None:
 
 
 def _in_child() -> None:
-    global _count, _pid  # noqa: PLW0603  # the process is one thing, and Python's hook takes no argument
+    global _count, _pid  # noqa: PLW0603  # the state is per process, and fork hooks take no argument
     _count += 1
     for reset in _resets:
         reset()
@@ -112,7 +115,7 @@ def _in_child() -> None:
 
 def _in_hook() -> None:
     global _pid  # noqa: PLW0603
-    _pid = 0  # in a new namespace of process ids, a child can have the id of its parent
+    _pid = 0  # force a reset: in a new PID namespace, a child can have its parent's id
     _notice()
 
 

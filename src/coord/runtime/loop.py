@@ -1,6 +1,7 @@
-"""What links and clients need from an event loop, so that the same code runs on Trio, on asyncio and for threads.
+"""The interface that network links and clients need from an event loop.
 
-Names and meanings are those of Trio. `on_trio`, `on_asyncio` and `on_threads` provide them.
+With it, the same code runs on Trio, on asyncio, and on the thread of a blocking client. Names and meanings follow
+Trio's. `on_trio`, `on_asyncio` and `on_threads` implement the interface.
 """
 
 from __future__ import annotations
@@ -15,20 +16,20 @@ from attrs import frozen
 
 
 class Event(Protocol):
-    """Something that happens once."""
+    """A one-shot event that tasks can wait for, like `trio.Event`."""
 
     def set(self) -> None:
-        """Wake all waiting tasks."""
+        """Set the event, and wake all waiting tasks."""
 
     def is_set(self) -> bool:
-        """Return True if it has happened."""
+        """Return True if the event has been set."""
 
     async def wait(self) -> None:
-        """Return once it has happened."""
+        """Wait until the event is set."""
 
 
 class Scope(Protocol):
-    """A block that can be cancelled, or that is protected from outside cancellation."""
+    """A cancel scope, as in Trio: a block that can be cancelled, or that is shielded from outside cancellation."""
 
     deadline: float
 
@@ -47,49 +48,52 @@ class Scope(Protocol):
 
 
 class Nursery(Protocol):
-    """Tasks that end before their block does."""
+    """A group of tasks, as in Trio. Its `async with` block does not exit until all its tasks have ended."""
 
     @property
     def cancel_scope(self) -> Scope:
-        """The scope of the block and its tasks."""
+        """The cancel scope that covers the nursery's block and all its tasks."""
 
     def start_soon(self, function: Callable[..., Awaitable[object]], /, *args: Any) -> None:
         """Start a task."""
 
 
 class ParkingLot(Protocol):
-    """A place where tasks wait for a change."""
+    """A queue of tasks that sleep until another task wakes them, like `trio.lowlevel.ParkingLot`."""
 
     async def park(self) -> None:
-        """Wait for the next change."""
+        """Sleep until `unpark_all` is called."""
 
     def unpark_all(self) -> object:
         """Wake all waiting tasks."""
 
 
 class BusyPoll(Protocol):
-    """Decides when the poller does not sleep."""
+    """Decides when the poller should spin on its sockets instead of sleeping, to cut latency."""
 
     def sent(self) -> None:
-        """Note that something was sent."""
+        """Report that a message was just sent. While busy polling is active, this yields the CPU to the receiver."""
 
 
 class Poller(Protocol):
-    """Handles readable sockets with plain function calls, without a step of a task."""
+    """Handles readable sockets by calling plain functions, which avoids scheduling a task for each message."""
 
     @property
     def busy_poll(self) -> BusyPoll:
-        """Links report each send to it."""
+        """The poller's busy-polling policy, to which links report each message that they send."""
 
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader` is called.
+
+        An exception from `on_readable` ends this call, and is raised from it.
+        """
 
     def stop_reader(self, fd: int) -> None:
         """End `run_reader` for this socket, if it is running. Call this before closing the socket."""
 
 
 class Lock(Protocol):
-    """A lock that tasks get in the order of their requests."""
+    """A fair lock, which tasks acquire in the order in which they asked for it."""
 
     def locked(self) -> bool:
         """Return True if a task has the lock."""
@@ -103,17 +107,17 @@ class Lock(Protocol):
 
 @frozen
 class Loop:
-    """The functions of an event loop. Without a description, they do what Trio's functions of the same name do."""
+    """The functions of an event loop. Those without a docstring behave like Trio's functions of the same name."""
 
     event: Callable[[], Event]
     lock: Callable[[], Lock]
     parking_lot: Callable[[], ParkingLot]
     scope: Callable[..., Scope]
-    """Takes `deadline` and `shield`."""
+    """Creates a cancel scope. It takes the keyword arguments `deadline` and `shield`."""
     nursery: Callable[[], AbstractAsyncContextManager[Nursery]]
     now: Callable[[], float]
     clock: Callable[[], Callable[[], float]]
-    """Returns the `now` function of this run, which is faster."""
+    """Returns a clock function that is bound to the running event loop, and so is faster to call than `now`."""
     sleep: Callable[[float], Awaitable[object]]
     sleep_until: Callable[[float], Awaitable[object]]
     sleep_forever: Callable[[], Awaitable[object]]
@@ -129,37 +133,43 @@ class Loop:
     run: Callable[[], object]
     """Returns an object that identifies this run of the event loop."""
     wait: Callable[[Callable[[Any], Any]], Awaitable[object]]
-    """Waits until `wake` is called. If the task is cancelled, it calls its argument, which returns `abort_succeeded` to
-    end the wait, or `abort_failed` to go on waiting."""
+    """Suspends the current task until `wake` is called for it, like `trio.lowlevel.wait_task_rescheduled`.
+
+    Its argument is a callback that is called if the task is cancelled. The callback returns `abort_succeeded` to end
+    the wait, or `abort_failed` to go on waiting."""
     wake: Callable[[Any], None]
     """Wakes a task that waits in `wait`."""
     from_thread: Callable[[], Callable[[Callable[[], object]], object]]
-    """Returns a function by which any thread has this run call a function. It raises `RuntimeError` after the run."""
+    """Returns a function with which any thread can schedule a callback on the running event loop. That function may
+    raise `RuntimeError` once the loop has ended."""
     abort_succeeded: object
     abort_failed: object
     spawn: Callable[..., object]
-    """Starts a task that runs until the event loop ends. It takes a `name`."""
+    """Starts a background task, which may run until the event loop ends. It takes a keyword argument `name`."""
     wait_readable: Callable[[int], Awaitable[object]]
     wait_writable: Callable[[int], Awaitable[object]]
     notify_closing: Callable[[int], None]
     poller: Callable[[], Poller | None]
-    """Returns what reads the sockets of links, or None if the system has no `epoll` for it."""
+    """Returns the `Poller` that reads the sockets of links, or None if it would need `epoll` and the system has
+    none."""
     cancelled: type[BaseException]
     closed: type[Exception]
-    """Raised in a task that waits for a file that is closed."""
+    """The exception that is raised in a task if the file descriptor that it waits for is closed."""
     busy: type[Exception]
-    """Raised in a second task where only one may wait."""
+    """The exception that is raised if a second task waits for something that only one task may wait for."""
     nests_scopes: bool = True
-    """True if a task must leave its scopes in reverse order."""
+    """True if a task must exit its cancel scopes in the reverse order of entering them."""
     finish: Callable[[Awaitable[object]], Awaitable[object]] = lambda work: work
-    """Awaits a program's work. If that swallows a cancellation of its caller, this raises it again."""
+    """Awaits a coroutine that the application supplied. If that coroutine swallows a cancellation that was meant for
+    the calling task, this raises the cancellation again."""
     is_cancelled: Callable[[], bool] = lambda: True
-    """Returns whether a cancellation that the task has got is meant to end it, and forgets any other.
+    """Returns whether the cancellation that the current task received is really meant to end it. If not, it clears that
+    cancellation.
 
-    Under Trio, each is. Under asyncio, a program's work can cancel its own task, or await a cancelled one.
-    """
+    Under Trio, the answer is always True. Under asyncio, application code can cancel its own task, or await a cancelled
+    task."""
     closed_check: Callable[[], Callable[[], bool]] = lambda: bool
-    """Returns a function by which any thread asks whether this run has ended for good."""
+    """Returns a function that any thread can call to ask whether the current event loop has ended for good."""
     forget: Callable[[Any], None] = lambda task: None
     """Drops coord's references to a task that will never run again."""
     check_sockets: Callable[[], None] = lambda: None

@@ -1,4 +1,4 @@
-"""Trio as an event loop for links and clients."""
+"""Implements `Loop`, the interface that coord's links and clients use, on top of Trio."""
 
 from __future__ import annotations
 
@@ -17,12 +17,15 @@ from coord.runtime.shared_tasks import spawn
 
 
 class _Nothing:
-    """The value for a woken task. Trio would create a new one each time, which is a fifth of the cost."""
+    """A reusable stand-in for the `outcome.Value(None)` that Trio sends to a woken task.
+
+    Trio would create a new object each time, which is a fifth of the cost of waking a task.
+    """
 
     __slots__ = ()
 
     def unwrap(self) -> None:
-        """Return the result of the wait."""
+        """Return None, which becomes the result of the woken task's wait."""
 
 
 _NOTHING: Final = _Nothing()
@@ -33,7 +36,12 @@ def _has_ended(task: trio.lowlevel.Task) -> bool:
 
 
 async def _finish(work: Awaitable[object]) -> None:
-    """Each `trio.sleep` ends by a `Cancelled` too. It is the caller's if a shield around the work would end it."""
+    """Await `work`, and raise a cancellation of the caller again if the work swallowed it.
+
+    Not every `Cancelled` that is thrown into the work is the caller's, because each `trio.sleep` ends with one too. To
+    tell them apart, this briefly shields the work. If the work is then no longer cancelled, the cancellation came from
+    outside.
+    """
     was_reached = False
 
     def note(outcome: object) -> None:
@@ -76,7 +84,8 @@ TRIO: Final = Loop(
     name_of=lambda task: str(task.name),
     run=trio.lowlevel.current_root_task,
     wait=trio.lowlevel.wait_task_rescheduled,
-    # Without a frame of Python: a busy client wakes a task for each call.
+    # Use `partial` instead of a wrapper function, to save a Python stack frame. A busy client wakes a task for every
+    # call.
     wake=partial(trio.lowlevel.reschedule, next_send=_NOTHING),  # type: ignore[arg-type]  # Trio only unwraps it
     from_thread=lambda: trio.lowlevel.current_trio_token().run_sync_soon,
     abort_succeeded=Abort.SUCCEEDED,

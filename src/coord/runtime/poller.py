@@ -1,8 +1,8 @@
 """Reads the sockets of all links in one Trio task.
 
-If each socket had its own task, every message would cost a step of that task and a system call to register the socket
-again. Here, all sockets stay registered in the poller's own `epoll`. Trio waits only for that, and messages are handled
-by plain function calls. In a node, the completions of worker threads arrive in the same way.
+If each socket had its own task, every message would cost a step of that task, and a system call to register the socket
+again. Here, all sockets stay registered in the poller's own `epoll`. Trio waits only for that `epoll`, and messages are
+handled by plain function calls. In a node, the completions of worker threads are delivered through the poller too.
 """
 
 from __future__ import annotations
@@ -22,20 +22,22 @@ from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_POLLS, SHAR
 from coord.runtime.shared_tasks import spawn
 
 SOCKETS_PER_PASS: Final = 128
-"""How many sockets are read before other tasks run. Next time, the kernel reports the others first."""
+"""The most sockets that are read before other tasks get to run. No socket starves, because the next poll reports the
+remaining sockets first."""
 TASKS_AT_ONCE: Final = 64
-"""If this many tasks were woken, they run before more is read. Their messages are then sent earlier, and the other side
-can work meanwhile."""
+"""Once this many tasks are runnable, the poller lets them run before it reads more sockets. Their messages are then
+sent earlier, and the peer can work on them meanwhile."""
 LINGER_S: Final = 0.005
-"""How long the poller waits by itself for the next message, if the last one did not take longer. It covers a sync of a
-network disk, and a caller's round trip on a slow processor."""
+"""How long the poller "lingers": it waits for the next message in its own `epoll`, without returning to Trio. It does
+so only if the previous message came within this time too. The value covers a sync of a network disk, and a caller's
+round trip on a slow processor."""
 RUN_S_MAX: Final = 0.01
-"""The longest time without returning to Trio."""
+"""The longest that the poller keeps waiting for and handling messages before it returns to Trio's scheduler."""
 
 
 @define(eq=False)
 class _Reader:
-    """A task that waits while the events of its socket are handled for it."""
+    """A task that is suspended in `run_reader`, and the callback that the poller calls for its socket."""
 
     task: trio.lowlevel.Task
     on_readable: Callable[[], None]
@@ -43,7 +45,10 @@ class _Reader:
 
 
 class _Runnable(trio.abc.Instrument):
-    """The tasks that wait for their step. Trio's statistics cost more, and leave out those of the current pass."""
+    """A Trio instrument that tracks which tasks are scheduled to run.
+
+    Trio's own statistics cost more, and leave out the tasks in the batch that the scheduler is currently running.
+    """
 
     def __init__(self) -> None:
         self.tasks: set[trio.lowlevel.Task] = set()
@@ -80,15 +85,16 @@ class Poller:
         self._is_reading = False
         self._after_reading: list[Callable[[], None]] = []
         self._runnable: _Runnable | None = None
-        """None unless the poller may linger."""
+        """Tracks Trio's runnable tasks. It is None unless `let_linger` has allowed the poller to wait outside Trio."""
         self._lingers_until: float | None = None
         self._last_event_at = 0.0
         self._calls: deque[Callable[[], None]] = deque()
         self._calls_fd = -1
         self._calls_lock = threading.Lock()
-        """Without it, a thread could write to the number of `_calls_fd` when another file has got it."""
+        """Guards `_calls_fd` against being closed while another thread writes to it. Otherwise the write could go to
+        another file that has reused the descriptor's number."""
         self.thread_jobs = 0
-        """How many jobs run on threads for this thread."""
+        """The number of jobs that this event loop has handed to worker threads, and that have not completed yet."""
         self.busy_poll = BusyPoll()
 
         self._left: list[tuple[int, int]] = []
@@ -112,14 +118,15 @@ class Poller:
                 try:
                     raise reader.error
                 finally:
-                    # Its traceback has this frame, and the message. The cycle would keep that until a full collection.
+                    # Break a reference cycle. The error's traceback refers to this frame and to the received message,
+                    # which would otherwise stay in memory until a full garbage collection.
                     reader.error = None
 
     def stop_reader(self, fd: int) -> None:
         """End `run_reader` for this socket, if it is running.
 
-        Call this before closing the socket. Its number can be reused at once, and a forked process can keep the socket
-        in the `epoll`.
+        Call this before closing the socket. After the close, its descriptor's number can be reused at once, and a
+        forked process that shares the socket would keep it registered in the `epoll`.
         """
         reader = self._forget(fd)
         if reader is not None:
@@ -132,25 +139,27 @@ class Poller:
         return reader
 
     def after_reading(self, call: Callable[[], None]) -> bool:
-        """Run `call` after all sockets of this pass are read. Return False if nothing is being read.
+        """Defer `call` until the poller has read all sockets of its current batch, and return True.
 
-        `call` must not raise.
+        If the poller is not reading right now, return False without scheduling `call`. `call` must not raise.
         """
         if self._is_reading:
             self._after_reading.append(call)
         return self._is_reading
 
     async def run(self) -> None:
-        """The poller's task."""
+        """Run the poller's task: wait for readable sockets and call their handlers, until cancelled."""
         poll = self._poll
         try:
             while True:
                 await trio.lowlevel.wait_readable(poll.fileno())
-                # First handle what was left. The poll would begin with the same sockets each time.
+                # First handle the events that the previous batch left over. A new poll would report the same sockets
+                # first each time, and starve the others.
                 found = self._left or poll.poll(0, SOCKETS_PER_PASS)
                 self._lingers_until = None
                 while found:
-                    # The end of a sync is no third side of an exchange.
+                    # Hide a lone wake-up from a worker thread, such as a finished disk sync, from the busy-poll
+                    # heuristic. It would look like a third socket, and end busy polling in an exchange with two.
                     if found != [(self._calls_fd, select.EPOLLIN)]:
                         self.busy_poll.found(found)
                     self._left = self._read(found)
@@ -164,15 +173,19 @@ class Poller:
             self._run_calls()
 
     def _read(self, found: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Handle the events, and then the calls that wait for that. Return what is left for the next pass."""
+        """Call the handlers of the readable sockets, and then the callbacks from `after_reading`.
+
+        Return the events that were left unhandled because many tasks have become runnable.
+        """
         readers = self._readers
-        # A node lingers, and has no tasks that wait for messages.
+        # Only in a client do messages wake tasks. A node, which is recognized by having called `let_linger`, handles
+        # them in callbacks, and so skips the check for runnable tasks below.
         wakes_tasks = self._runnable is None
         left: list[tuple[int, int]] = []
         self._is_reading = True
         for count, (fd, _) in enumerate(found, 1):
-            # An earlier handler may have closed this socket. If its number is in use again, there is just nothing to
-            # read.
+            # An earlier handler in this batch may have closed this socket. If a new socket has reused its number, the
+            # new handler just finds nothing to read.
             reader = readers.get(fd)
             if fd == self._calls_fd:
                 self._run_calls()
@@ -183,7 +196,8 @@ class Poller:
                     reader.error = error
                     if readers.get(fd) is reader:
                         self.stop_reader(fd)
-            # This check costs as much as a message. So it is done only after 1, 2, 4, 8, … messages.
+            # Stop early if many tasks are waiting to run. Checking that costs as much as handling a message, so it is
+            # done only after 1, 2, 4, 8, … sockets.
             if wakes_tasks and not count & (count - 1) and count < len(found) and _are_many_tasks_runnable():
                 left = found[count:]
                 break
@@ -196,25 +210,29 @@ class Poller:
     # ---- waiting without Trio
 
     def let_linger(self) -> None:
-        """Let the poller wait in its own poll for the next message, while there is nothing else to do.
+        """Allow the poller to wait for the next message in its own `epoll`, without returning to Trio.
 
-        This is for programs such as a node, where other things that Trio waits for may be `RUN_S_MAX` late. Other
-        threads should use `call_soon`.
+        It does so only while no task is runnable. This suits programs such as a node, which can tolerate that other
+        events that Trio waits for are handled up to `RUN_S_MAX` late. Other threads should use `call_soon` to avoid
+        that delay.
         """
         self._runnable = _Runnable()
         trio.lowlevel.add_instrument(self._runnable)
         self.accept_calls()
 
     def accept_calls(self) -> None:
-        """Let `call_soon` work."""
+        """Enable `call_soon`, by creating the eventfd with which other threads wake the poller."""
         self._calls_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        # Edge-triggered, so the counter need not be read. That would hand the GIL back to the thread that has called.
+        # The eventfd is edge-triggered, so that its counter never has to be read. A read would release the GIL, and
+        # hand it back to the worker thread that has just woken the poller.
         self._poll.register(self._calls_fd, select.EPOLLIN | select.EPOLLET)
 
     def call_soon(self, call: Callable[[], None]) -> bool:
-        """Run `call` like the handler of a socket. Any thread may call this. Return False before `accept_calls`.
+        """Schedule `call` to run on the poller's task, like a socket's handler. Any thread may call this.
 
-        With Trio's `run_sync_soon`, the call and the work that it brings would each take a pass of the scheduler.
+        Return False, and schedule nothing, before `accept_calls` or after the poller has ended. This is faster than
+        Trio's `run_sync_soon`, with which the call and the work that it triggers would each take an iteration of Trio's
+        scheduler.
         """
         with self._calls_lock:
             if self._calls_fd < 0:
@@ -224,14 +242,16 @@ class Poller:
             return True
 
     def _run_calls(self) -> None:
-        # Only those that are there now. A call may start a job that ends at once, and so on.
+        # Run only the calls that are queued now. A call may start a job that finishes at once and queues another call,
+        # so draining the queue might never end.
         for _ in range(len(self._calls)):
             self._calls.popleft()()
 
     def _linger(self) -> list[tuple[int, int]]:
-        """Wait a moment for readable sockets. Return nothing if there is something else to do.
+        """Wait briefly for readable sockets without returning to Trio, and return their events.
 
-        If requests follow each other closely, returning to Trio and back is a large part of the time for a message.
+        Return an empty list if nothing arrives, or if Trio has other work to do. When requests follow each other
+        closely, returning to Trio and back would be a large part of the time for each message.
         """
         if self._runnable is None:
             return []
@@ -250,7 +270,7 @@ class Poller:
         busy_poll = self.busy_poll
         now = began
         shared = 0
-        # A worker thread of this process needs the interpreter when it is done.
+        # Do not busy-poll while a worker thread has a job, because that thread needs the GIL when it finishes.
         while busy_poll.is_active and not self.thread_jobs and now - began < min(wait_s, BUSY_POLL_S):
             found = poll(0, SOCKETS_PER_PASS)
             before, now = now, monotonic()
@@ -262,7 +282,7 @@ class Poller:
                 busy_poll.displaced()
             elif shared > SHARED_POLLS:
                 break
-            # The sender of the next message may need this CPU.
+            # Yield the CPU, because the process that will send the next message may be waiting to run on it.
             os.sched_yield()
         found = poll(wait_s, SOCKETS_PER_PASS)
         busy_poll.waited(monotonic() - began)
@@ -270,9 +290,13 @@ class Poller:
 
 
 def _time_without_trio_s() -> float:
-    """Return how long Trio can wait. No task runs meanwhile, so it is asked only once."""
+    """Return how long the poller may keep running without returning to Trio.
+
+    No task runs during that time, so the answer stays valid, and the caller asks only once.
+    """
     statistics = trio.lowlevel.current_statistics()
-    # Only Trio sees that a socket takes more of a large answer.
+    # Return to Trio at once if it has queued callbacks, or if a task is waiting to write. Only Trio notices when a full
+    # socket can take more of a large response.
     if statistics.run_sync_soon_queue_size or getattr(statistics.io_statistics, "tasks_waiting_write", 0):
         return 0.0
     return min(RUN_S_MAX, statistics.seconds_to_next_deadline)

@@ -1,6 +1,6 @@
-"""What the loops for asyncio and for threads share: errors, and events and locks built on `wait` and `wake`.
+"""Errors, events and locks that are shared by the asyncio loop and the loop for blocking clients.
 
-Trio has its own.
+They are built on `Loop.wait` and `Loop.wake`. The Trio loop uses Trio's own classes instead.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ ABORT_FAILED: Final = object()
 
 
 def abort_at_once(_: object) -> object:
-    """End the wait of a cancelled task that has nothing to clean up."""
+    """Let a cancelled wait end immediately. This is the callback for `Loop.wait` if there is nothing to clean up."""
     return ABORT_SUCCEEDED
 
 
@@ -28,14 +28,14 @@ class BusyError(RuntimeError):
 
 
 class NoBusyPoll:
-    """These loops never poll without sleeping."""
+    """A `BusyPoll` that does nothing, for the event loops that never busy-poll."""
 
     def sent(self) -> None:
         """Do nothing."""
 
 
 class ParkingLot:
-    """A place where tasks wait for a change."""
+    """A queue of tasks that sleep until another task wakes them, like `trio.lowlevel.ParkingLot`."""
 
     __slots__ = ("_loop", "_waiting")
 
@@ -44,7 +44,7 @@ class ParkingLot:
         self._waiting: dict[Any, None] = {}
 
     async def park(self) -> None:
-        """Wait for the next change."""
+        """Sleep until `unpark_all` is called."""
         task = self._loop.task()
         self._waiting[task] = None
 
@@ -62,7 +62,7 @@ class ParkingLot:
 
 
 class Event:
-    """Something that happens once."""
+    """A one-shot event that tasks can wait for, like `trio.Event`."""
 
     __slots__ = ("_is_set", "_lot")
 
@@ -71,22 +71,22 @@ class Event:
         self._lot = ParkingLot(loop)
 
     def set(self) -> None:
-        """Wake all waiting tasks."""
+        """Set the event, and wake all waiting tasks."""
         self._is_set = True
         self._lot.unpark_all()
 
     def is_set(self) -> bool:
-        """Return True if it has happened."""
+        """Return True if the event has been set."""
         return self._is_set
 
     async def wait(self) -> None:
-        """Return once it has happened."""
+        """Wait until the event is set."""
         if not self._is_set:
             await self._lot.park()
 
 
 class Lock:
-    """A lock that tasks get in the order of their requests."""
+    """A fair lock, which tasks acquire in the order in which they asked for it."""
 
     __slots__ = ("_is_held", "_loop", "_waiting")
 
@@ -110,7 +110,7 @@ class Lock:
             if task in self._waiting:
                 del self._waiting[task]
             else:
-                # The task got the lock at the moment when it was cancelled.
+                # The task was handed the lock just as it was cancelled, so pass the lock on to the next waiter.
                 self._hand_over()
             return self._loop.abort_succeeded
 

@@ -1,4 +1,4 @@
-"""Shows what an event loop hands to a coroutine, also if the coroutine keeps it to itself."""
+"""Observes the values and exceptions with which an event loop resumes a coroutine, even those that it swallows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 @coroutine
 def reporting_resumes(work: Awaitable[object], report: Callable[[object], None]) -> Generator[Any, Any, None]:
-    """Await `work`. Each time that it goes on, call `report` with what the loop sends or throws."""
+    """Await `work`, and call `report` with the value or exception each time the event loop resumes it."""
     steps = _awaited(work)
     resume: Callable[[Any], Any] = steps.send
     given: object = None

@@ -31,15 +31,16 @@ def await_threads(native_ids: Iterable[int]) -> None:
 
 
 def await_all_threads() -> None:
-    """Do the same for all other threads of this process."""
+    """Wait a short time until every other thread of this process is asleep or has ended."""
     with suppress(OSError):
         await_threads(map(int, os.listdir(_THREADS)))  # noqa: PTH208  # `pathlib` would slow down each command
 
 
 def _is_running(native_id: int) -> bool:
     try:
-        # The read releases the GIL. So a thread that has waited for it no longer sleeps.
-        with open(f"{_THREADS}/{native_id}/stat", "rb") as file:  # noqa: PTH123  # as above
+        # This read releases the GIL. So a thread that was asleep only because it waited for the GIL wakes up, and is
+        # correctly seen as running.
+        with open(f"{_THREADS}/{native_id}/stat", "rb") as file:  # noqa: PTH123  # `pathlib` is slow to import
             return file.read().rpartition(b") ")[2].startswith(_RUNNING_STATES)
     except OSError:
         return False

@@ -11,7 +11,8 @@ from coord.runtime.on_asyncio.scopes import current_task, wait, wake
 from coord.runtime.primitives import ABORT_SUCCEEDED, ClosedError, NoBusyPoll, abort_at_once
 
 _awaited: Final[dict[int, dict[Task[Any], Callable[[int], object]]]] = {}
-"""For each file, the waiting task and a function that removes it from the event loop."""
+"""For each file descriptor, the tasks that wait for it, each with the function that unregisters its wait from the event
+loop."""
 
 
 async def wait_readable(fd: int) -> None:
@@ -69,7 +70,10 @@ class AsyncioPoller:
         self._tasks: dict[int, Task[Any]] = {}
 
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader` is called.
+
+        An exception from `on_readable` ends this call, and is raised from it.
+        """
 
         def handle() -> None:
             try:

@@ -1,4 +1,4 @@
-"""asyncio as an event loop for links and clients."""
+"""Implements `Loop`, the interface that coord's links and clients use, on top of asyncio."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from coord.runtime.primitives import (
 from coord.runtime.resumes import reporting_resumes
 
 _spawned: Final[set[Task[Any]]] = set()
-"""asyncio itself keeps only weak references to tasks."""
+"""Strong references to the running background tasks. asyncio itself keeps only weak references, so a task could
+otherwise be garbage-collected."""
 
 
 async def sleep_forever() -> None:
@@ -61,13 +62,20 @@ async def shielded_checkpoint() -> None:
 
 
 async def checkpoint_if_cancelled() -> None:
-    """Wait only if a cancellation is pending. A task that has received one may go on and clean up."""
+    """Yield to the event loop only if a cancellation is pending, so that it is raised here.
+
+    A task that has already received its cancellation is not interrupted again, so that it can clean up.
+    """
     if is_cancel_pending():
         await checkpoint()
 
 
 async def finish(work: Awaitable[object]) -> None:
-    """See `Loop.finish`. Only the task's count shows a cancellation that a child of the work has swallowed."""
+    """Await `work`, and raise a cancellation of the current task again if the work swallowed it.
+
+    If a child task of the work swallows the cancellation, this task never sees a `CancelledError`. So this compares the
+    count from `Task.cancelling` before and after.
+    """
     task = current_task()
     error = CancelledError()
     before = reached = task.cancelling()
@@ -76,13 +84,14 @@ async def finish(work: Awaitable[object]) -> None:
         nonlocal reached, error
         reached = task.cancelling()
         if isinstance(given, CancelledError):
-            error = given  # anyio knows its own by the text
+            error = given  # keep the original: anyio recognizes its own cancellations by their message
 
     try:
         await reporting_resumes(work, note)
     finally:
         is_still_cancelled = is_cancelled()
-    # A timeout of the work's own takes its cancellation off the count.
+    # A timeout inside the work also cancels the task, but calls `uncancel` when it ends. So only a count that is still
+    # raised means that the cancellation came from outside.
     if is_still_cancelled and min(reached, task.cancelling()) > before:
         raise error
 
@@ -95,7 +104,8 @@ def now() -> float:
 def spawn(function: Callable[..., Coroutine[Any, Any, object]], *args: Any, name: str | None = None) -> None:
     """Start a task in the background."""
     task = asyncio.get_running_loop().create_task(function(*args), name=name)
-    # Such a task may outlive its client by a moment. A program that closes its loop by hand has made no mistake then.
+    # Suppress asyncio's warning "Task was destroyed but it is pending". A background task may outlive its client by a
+    # moment, so an application that closes its loop by hand at that point has done nothing wrong.
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # asyncio has no public way
     _spawned.add(task)
     task.add_done_callback(_spawned.discard)
@@ -151,7 +161,7 @@ ASYNCIO: Final[Loop] = Loop(
 
 
 def current() -> Loop:
-    """Return asyncio's functions. Raises `RuntimeError` if no event loop is running."""
+    """Return the `Loop` for asyncio. Raises `RuntimeError` if no event loop is running."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:

@@ -1,4 +1,4 @@
-"""Trio's nurseries for asyncio: tasks that end before their block does."""
+"""Trio's nurseries for asyncio: groups of tasks whose `async with` block waits until all of them have ended."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from coord.runtime.primitives import abort_at_once
 
 
 class _NurseryScope(Scope):
-    """The scope of a nursery. It also cancels its tasks."""
+    """The cancel scope of a nursery. Cancelling it also cancels the nursery's child tasks."""
 
     __slots__ = ("_has_cancelled_tasks", "tasks")
 
@@ -25,7 +25,11 @@ class _NurseryScope(Scope):
 
     @property
     def ends_tasks(self) -> bool:
-        """True if its tasks are cancelled, or will be. `asyncio.run` cancels them together with the block's task."""
+        """True if the nursery's child tasks have been cancelled, or are about to be.
+
+        A cancellation of the parent task counts too, because `asyncio.run` cancels the children together with the
+        parent, without going through the nursery.
+        """
         return self._has_cancelled_tasks or (self._task is not None and self._task.cancelling() > self._cancelling)
 
     def cancel(self) -> None:
@@ -34,18 +38,29 @@ class _NurseryScope(Scope):
         super().cancel()
 
     def deliver(self) -> None:
-        """Cancel the block. Another task may be about to leave it, as asyncio does for a dropped generator."""
+        """Cancel the task that entered the nursery's block.
+
+        If the caller is a task other than a child of the nursery, the cancellation is postponed by one loop iteration.
+        That task may be about to exit the block itself, as happens when asyncio finalizes an abandoned async generator.
+        """
         if (task := asyncio.current_task()) is None or task in self.tasks:
             super().deliver()
         elif self._is_active:
             task.get_loop().call_soon(self.deliver)
 
     def end_block(self) -> None:
-        """Do not cancel the task that entered the block, if another one leaves it."""
+        """Deactivate this scope if the block is being exited by a different task than the task that entered it.
+
+        The entering task has moved on by then, and must not be cancelled.
+        """
         self._is_active = self._task is current_task()
 
     def cancel_tasks(self) -> None:
-        """Cancel the tasks. A new one first runs up to its first wait, or its `finally` would never run."""
+        """Cancel the nursery's child tasks.
+
+        A task that has not started yet is first allowed to run up to its first wait. Otherwise its `finally` clauses
+        would never run.
+        """
         self._has_cancelled_tasks = True
         for task in self.tasks:
             if _has_started(task):
@@ -55,14 +70,15 @@ class _NurseryScope(Scope):
 
 
 _scope_of: Final[dict[Task[Any], _NurseryScope]] = {}
-"""That of the nursery which has started a task."""
+"""For each task that a nursery has started, the cancel scope of that nursery."""
 
 
 def is_cancelled() -> bool:
-    """See `Loop.is_cancelled`.
+    """Return whether the current task is really being cancelled, and clear stray cancellations.
 
-    A program's work runs in a task of a nursery, and can raise the count of its cancellations. It may cancel the task
-    as a timeout. Before Python 3.13, a `TaskGroup` whose child fails does so too, and leaves the count raised.
+    Application code that runs in a nursery's task can raise the task's `cancelling()` count by itself. It may cancel
+    the task as a timeout. Before Python 3.13, a `TaskGroup` whose child fails does so too, and leaves the count raised.
+    Such cancellations are undone, unless the nursery is ending its tasks.
     """
     task = current_task()
     if (scope := _scope_of.get(task)) is not None and not scope.ends_tasks:
@@ -72,18 +88,18 @@ def is_cancelled() -> bool:
 
 
 def _has_started(task: Task[Any]) -> bool:
-    coroutine = task.get_coro()  # None if an eager task has ended at once
+    coroutine = task.get_coro()  # None if an eager task has already finished
     return not iscoroutine(coroutine) or getcoroutinestate(coroutine) != CORO_CREATED
 
 
 class Nursery:
-    """Tasks that end before their block does."""
+    """A group of tasks, as in Trio. Its `async with` block does not exit until all its tasks have ended."""
 
     def __init__(self) -> None:
         self.cancel_scope = _NurseryScope()
         self._errors: list[BaseException] = []
         self._parent: Task[Any] | None = None
-        """The task that waits for the others at the end of the block."""
+        """The task that is exiting the nursery's block, and waits there for the child tasks to end."""
 
     @property
     def child_tasks(self) -> set[Task[Any]]:
@@ -98,7 +114,8 @@ class Nursery:
         _scope_of[task] = self.cancel_scope
         task.add_done_callback(self._ended)
         if self.cancel_scope.cancel_called:
-            # The new task runs up to its first wait before it is cancelled.
+            # The nursery is already cancelled. Cancel the new task through `call_soon`, so that it first runs up to its
+            # first wait, and its cleanup code can run.
             loop.call_soon(task.cancel)
 
     def _ended(self, task: Task[Any]) -> None:

@@ -1,8 +1,8 @@
-"""Waiting and cancellation under asyncio.
+"""Waiting and Trio-style cancel scopes under asyncio.
 
 A cancelled task gets one `CancelledError`, as usual in asyncio, and may wait again while it cleans up. Under Trio, it
-would get one at each wait. Work that must be finished is shielded under both. A cancellation that comes meanwhile is
-delivered afterwards.
+would get an exception at each wait. On both loops, work that must be finished runs in a shielded scope. A cancellation
+that arrives during a shielded scope is held back, and delivered afterwards.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coord.runtime.primitives import ABORT_FAILED
 
 
 class _Parked:
-    """A waiting task."""
+    """The state of a task that is suspended in `wait`."""
 
     __slots__ = ("cancelled_by", "future", "is_woken")
 
@@ -77,14 +77,16 @@ async def wait(abort: Callable[[Any], Any]) -> None:
 
 
 def _is_delivered_once(error: CancelledError) -> bool:
-    """Return False for a cancellation by anyio, which Starlette and FastAPI use.
+    """Return False if the cancellation comes from anyio, which Starlette and FastAPI use.
 
-    anyio cancels again at each wait. If the client delivered it too, it would break into what anyio shields.
+    A held-back cancellation normally has to be delivered again later. But anyio repeats its cancellations at each wait
+    by itself. If coord repeated one too, it could interrupt code that anyio shields.
     """
     anyio = sys.modules.get("anyio")
     if anyio is None:
         return True
-    # Since release 4, anyio knows its own cancellations by their text, whose wording has changed.
+    # Since version 4, anyio marks its own cancellations by their message. The wording varies between versions, so match
+    # only this part.
     if "cancel scope" in str(error):
         return False
     return not hasattr(anyio, "open_cancel_scope") or anyio.current_effective_deadline() > anyio.current_time()
@@ -118,7 +120,7 @@ def is_cancel_pending() -> bool:
 
 
 def delivered_to(task: Task[Any]) -> int:
-    """Return how many of the cancellations in a task's count come from its scopes."""
+    """Return how many of the cancellations counted by `task.cancelling()` came from coord's own cancel scopes."""
     count = 0
     scope = _innermost.get(task)
     while scope is not None:
@@ -137,13 +139,15 @@ def _redeliver(task: Task[Any]) -> None:
 
 
 def _redeliver_foreign(task: Task[Any]) -> None:
-    """Deliver a cancellation from outside coord that was held back from a task, unless it was withdrawn.
+    """Deliver a cancellation from outside coord that was held back from a task, unless it has been withdrawn.
 
-    It stays in the task's count, because only that shows a withdrawal.
+    While it is held back, it stays in the task's `cancelling()` count, because a drop in that count is the only sign
+    that its sender has called `uncancel`.
     """
 
     def check(cancelling: int) -> None:
-        # A timeout that began meanwhile has ended in the same pass. It takes the one error for its own.
+        # If the count has risen, a timeout expired in the same loop iteration. Both cancellations then produce a single
+        # `CancelledError`, which the timeout takes for its own and swallows. So deliver the outside cancellation again.
         if task.cancelling() > cancelling:
             _redeliver_foreign(task)
 
@@ -164,7 +168,10 @@ def _redeliver_foreign(task: Task[Any]) -> None:
 
 
 def forget(task: Task[Any]) -> None:
-    """Let go of a task that will never run again. A suspended generator may still have scopes of it open."""
+    """Drop all references to a task that will never run again.
+
+    A suspended generator may still hold open cancel scopes of the task, so those scopes are detached from it.
+    """
     _parked.pop(task, None)
     scope = _innermost.pop(task, None)
     while scope is not None:
@@ -193,13 +200,14 @@ class Scope:
         self._deadline = deadline
         self.is_shield = shield
         self.holds_foreign = False
-        """True if a cancellation from outside coord was held back."""
+        """True if this shielded scope has held back a cancellation from outside coord, which it must deliver on
+        exit."""
         self.cancel_called = self.cancelled_caught = False
         self.outer: Scope | None = None
         self._is_active = self._is_delivered = False
         self._cancelling = 0
         self._task: Task[Any] | None = None
-        """None once the block or its task has ended."""
+        """The task that entered the scope. It is None before that, and once the block or the task has ended."""
         self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
@@ -235,7 +243,7 @@ class Scope:
         return self.cancelled_caught
 
     def detach(self) -> None:
-        """Have no more effect, and do not keep the task alive."""
+        """Deactivate the scope, and drop its reference to the task so that it does not keep the task alive."""
         self._is_active = False
         self._task = None
 
@@ -278,9 +286,10 @@ class Scope:
             self.deliver()
 
     def withdraw(self) -> None:
-        """Withdraw the cancellation from the task's count while it is held back.
+        """Take this scope's cancellation out of the task's `cancelling()` count while it is held back.
 
-        A later timeout would count it among those from before its start, and take the error for its own.
+        Otherwise a timeout that starts later would include it in its baseline count, and would mistake the
+        `CancelledError` for its own when it is finally delivered.
         """
         self._is_delivered = False
         current_task().uncancel()
@@ -290,8 +299,8 @@ class Scope:
         if not self._is_active or self._is_delivered or self._task is None:
             return
         if self._task is asyncio.current_task():
-            # If the error were delivered now, the task would get it at its next wait, possibly after the end of the
-            # block.
+            # A task is cancelling itself. `Task.cancel` would raise at its next wait, which may come after the end of
+            # this block. So try again from the event loop, when the task is waiting.
             self._task.get_loop().call_soon(self.deliver)
             return
         self._is_delivered = True

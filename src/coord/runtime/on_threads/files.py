@@ -14,7 +14,7 @@ from coord.runtime.primitives import ABORT_SUCCEEDED, BusyError, ClosedError, No
 _READ: Final = getattr(select, "POLLIN", 1)
 _WRITE: Final = getattr(select, "POLLOUT", 4)
 _FAILED: Final = ~(_READ | _WRITE)
-"""Errors and hang-ups, which wake readers and writers."""
+"""A mask of the poll events for errors and hang-ups. They wake both the readers and the writers of a file."""
 _DAY_S: Final = 86_400
 
 
@@ -27,7 +27,10 @@ class _Scheduler(Protocol):
 
 
 class _Select:
-    """Stands for `select.poll`, which Windows lacks. eventlet removes it, and lets green threads run in `select`."""
+    """A substitute for `select.poll` that is built on `select.select`.
+
+    Windows has no `select.poll`. eventlet removes it, and lets other green threads run during `select.select`.
+    """
 
     def __init__(self) -> None:
         self._events: dict[int, int] = {}
@@ -40,13 +43,14 @@ class _Select:
 
     def poll(self, timeout_ms: int) -> list[tuple[int, int]]:
         readers, writers = ([fd for fd, events in self._events.items() if events & one] for one in (_READ, _WRITE))
-        # Windows reports a failed `connect` only in the third list.
+        # Pass the writers as the third list too, because Windows reports a failed `connect` only as an exceptional
+        # condition.
         readable, writable, failed = select.select(readers, writers, writers, timeout_ms / 1000)
         return [(fd, _READ) for fd in readable] + [(fd, _WRITE) for fd in writable + failed]
 
 
 class Files:
-    """The files that tasks wait for, and those whose events are handled by plain functions."""
+    """Polls file descriptors for the scheduler, and wakes the tasks or calls the callbacks that wait for them."""
 
     def __init__(self, scheduler: _Scheduler) -> None:
         self.busy_poll = NoBusyPoll()
@@ -63,7 +67,8 @@ class Files:
         try:
             found = self._poll.poll(math.ceil(max(timeout_s, 0.0) * 1000))
         finally:
-            # S21: a green thread outlives a fork. It must not go on as the parent's client, nor clean up.
+            # S21: unlike a real thread, a green thread survives a fork. In the child, this loop must neither go on
+            # acting as the parent's client, nor clean up the parent's state. So it sleeps forever.
             while self._forks != forks.count():
                 time.sleep(_DAY_S)
         for fd, events in found:
@@ -75,7 +80,7 @@ class Files:
                     self._scheduler.wake(task)
 
     def _register(self, fd: int) -> None:
-        """Tell the system which events of a file are of interest now."""
+        """Update the poll object with the events that tasks and callbacks currently wait for on `fd`."""
         events = _READ if fd in self._handlers or (fd, _READ) in self._waiting else 0
         if (fd, _WRITE) in self._waiting:
             events |= _WRITE
@@ -123,7 +128,10 @@ class Files:
         self._register(fd)
 
     async def run_reader(self, fd: int, on_readable: Callable[[], None]) -> None:
-        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader`. Raises what it raises."""
+        """Call `on_readable` whenever the socket is readable or broken, until `stop_reader` is called.
+
+        An exception from `on_readable` ends this call, and is raised from it.
+        """
         scheduler = self._scheduler
         task = scheduler.current
 

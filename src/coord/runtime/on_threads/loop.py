@@ -1,4 +1,4 @@
-"""The functions of an event loop for a blocking client."""
+"""Builds the `Loop` of a blocking client from a `Scheduler`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from coord.runtime.primitives import (
 
 
 class _Pauses:
-    """Waits for time, or for other tasks."""
+    """The loop's sleep and checkpoint functions, with which a task waits for a time or lets other tasks run."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler

@@ -19,10 +19,11 @@ from coord.runtime.primitives import ABORT_SUCCEEDED
 
 SLEEP_S_MAX: Final = 3600.0
 STALE_TIMERS: Final = 256
-"""Cancelled timers stay in the heap. If there are more, and they are half of all, they are removed."""
+"""Cancelled timers stay in the heap until there are more than this many, and they make up more than half of it. Then
+they are all removed at once."""
 
 Abort = Callable[[Any], Any]
-"""Called if a waiting task is cancelled: see `Loop.wait`."""
+"""A callback that is called if a waiting task is cancelled, and says whether the wait ends. See `Loop.wait`."""
 
 
 class Cancelled(BaseException):
@@ -30,7 +31,7 @@ class Cancelled(BaseException):
 
 
 class CancelStatus:
-    """What the scheduler knows of a cancel scope."""
+    """The part of a cancel scope that the scheduler needs: its cancelled and shield flags, and its outer scope."""
 
     __slots__ = ("cancel_called", "is_shield", "outer")
     cancel_called: bool
@@ -38,7 +39,7 @@ class CancelStatus:
     outer: CancelStatus | None
 
     def is_cancelled(self) -> bool:
-        """Return True if the block is cancelled, or one around it whose cancellation reaches it."""
+        """Return True if this scope is cancelled, or an enclosing scope is and no shield lies in between."""
         scope: CancelStatus | None = self
         while scope is not None:
             if scope.cancel_called:
@@ -50,7 +51,7 @@ class CancelStatus:
 
 
 class Task:
-    """A coroutine that runs until it waits."""
+    """A task of the scheduler: a coroutine, with its context, its cancel scope and its waiting state."""
 
     __slots__ = (
         "__weakref__",
@@ -75,24 +76,24 @@ class Task:
         self.coroutine = started
         self.context = copy_context()
         self.scope = scope
-        """The innermost scope."""
+        """The innermost cancel scope that the task is currently in."""
         self.on_end = on_end
-        """Called with the result or the error."""
+        """A callback that is called when the task ends, with the task, its result and its exception."""
         self.name = name
         self.is_waiting = self.has_ended = False
         self.abort: Abort | None = None
         self.error: BaseException | None = None
-        """Raised in the task when it next runs."""
+        """An exception to throw into the task when it next runs, or None."""
 
 
 class Timer:
-    """A function that will be called at some time."""
+    """A handle for a callback that is scheduled for a later time."""
 
     __slots__ = ("call",)
 
     def __init__(self, call: Callable[[], object] | None) -> None:
         self.call = call
-        """None once the timer was cancelled."""
+        """The timer's callback, or None once the timer has fired or was cancelled."""
 
 
 @coroutine
@@ -119,13 +120,14 @@ class Scheduler:
         self.files.add_reader(self._wakeup_reader.fileno(), self._drain_wakeups)
 
     def close(self) -> None:
-        """Free the descriptors, after the last `run_once`."""
-        # Not plain descriptors: another thread may still be in `post`, and their numbers are in use again at once.
+        """Close the wake-up sockets. Call this after the last `run_once`."""
+        # These are socket objects, and not raw descriptors, on purpose. Another thread may still be in `post`. Writing
+        # to a closed socket object fails safely, while a raw descriptor's number may already belong to another file.
         self._wakeup_reader.close()
         self._wakeup_writer.close()
 
     def now(self) -> float:
-        """Return the time by which timers run."""
+        """Return the current time on the monotonic clock that the timers use."""
         return time.monotonic()
 
     # ---- for other threads
@@ -133,9 +135,10 @@ class Scheduler:
     def post(self, call: Callable[[], object]) -> None:
         """Have the loop's thread call a function soon."""
         self._posted.append(call)
-        # The loop looks for posted functions once more after it has set this.
+        # No wake-up is lost if the loop is just about to sleep, because it checks for posted functions once more after
+        # it has set `_is_asleep`.
         if self._is_asleep:
-            # If this fails, the loop has enough wake-ups, or has ended.
+            # Errors are harmless here: either the socket's buffer is already full of wake-ups, or the loop has ended.
             with suppress(OSError):
                 self._wakeup_writer.send(b"\0")
 
@@ -215,7 +218,8 @@ class Scheduler:
             self._end(task, None, failure)
         else:
             if task.is_waiting:
-                # A cancellation that came before the wait takes effect now.
+                # The task has just begun to wait. If its scope was cancelled while it ran, deliver that cancellation
+                # now.
                 self._cancel_if_due(task)
         finally:
             self.current = None
@@ -228,13 +232,13 @@ class Scheduler:
     # ---- time
 
     def at(self, when: float, call: Callable[[], object]) -> Timer:
-        """Call a function at some time, unless `cancel_timer` is called before."""
+        """Schedule `call` for the time `when`, and return a timer that can be passed to `cancel_timer`."""
         timer = Timer(call)
         heapq.heappush(self._timers, (when, next(self._count), timer))
         return timer
 
     def cancel_timer(self, timer: Timer) -> None:
-        """Forget a timer. One that has run already is ignored."""
+        """Cancel a timer. This does nothing if it has already fired."""
         if timer.call is None:
             return
         timer.call = None
@@ -255,7 +259,7 @@ class Scheduler:
     # ---- the loop
 
     def run_once(self) -> None:
-        """Wait until there is something to do, and do what is there."""
+        """Run one iteration of the loop: wait for work, then handle I/O, timers, posted calls and ready tasks."""
         self._is_asleep = True
         pause_s = 0.0
         if not self._ready and not self._posted:
@@ -274,5 +278,5 @@ class Scheduler:
             self._step(self._ready.popleft())
 
     def poll(self, pause_s: float) -> None:
-        """Handle what happened to files, or wait for it."""
+        """Handle pending events on file descriptors, and wait up to `pause_s` if there are none."""
         self.files.poll(pause_s)

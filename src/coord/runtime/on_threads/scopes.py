@@ -12,7 +12,7 @@ from coord.runtime.primitives import ABORT_FAILED
 
 
 class Scope(CancelStatus):
-    """A block that can be cancelled, or that is protected from outside cancellation."""
+    """A cancel scope, as in Trio: a block that can be cancelled, or that is shielded from outside cancellation."""
 
     __slots__ = ("_deadline", "_scheduler", "_task", "_timer", "cancelled_caught")
 
@@ -43,12 +43,16 @@ class Scope(CancelStatus):
         self._unlink()
         self._task = None
         if isinstance(error, Cancelled) and self.cancel_called:
-            # If an outer scope is cancelled too, it ends the outer block.
+            # Swallow the exception, unless a cancellation of an outer scope reaches this block too. In that case let it
+            # propagate, so that it ends the outer block as well.
             self.cancelled_caught = self.is_shield or self.outer is None or not self.outer.is_cancelled()
         return self.cancelled_caught and isinstance(error, Cancelled)
 
     def _unlink(self) -> None:
-        """Leave the chain of scopes. A program may leave its blocks in another order than it entered them."""
+        """Remove this scope from its task's chain of nested scopes.
+
+        It need not be the innermost scope, because an application may exit its blocks out of order.
+        """
         task = self._task
         assert task is not None
         if task.scope is self:
@@ -81,7 +85,7 @@ class Scope(CancelStatus):
 
 
 class Nursery:
-    """Tasks that end before their block does."""
+    """A group of tasks, as in Trio. Its `async with` block does not exit until all its tasks have ended."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.cancel_scope = Scope(scheduler)
@@ -114,7 +118,8 @@ class Nursery:
             self.cancel_scope.cancel()
         self._parent = self._scheduler.current
         while self.child_tasks:
-            # A cancellation reaches the tasks by themselves.
+            # Keep waiting even if this task is cancelled. The cancellation reaches the child tasks through their
+            # scopes, and the last child to end wakes this task.
             await self._scheduler.wait(lambda _: ABORT_FAILED)
         is_caught = self.cancel_scope.__exit__(kind, error, trace)
         if self._errors:
