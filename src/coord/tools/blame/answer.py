@@ -1,7 +1,7 @@
-"""Joins the ends that the store's history has with the reasons that the logs have. Pure.
+"""Matches the deletes and overwrites in the store's history with the log lines that explain them. Pure.
 
-A line belongs to an end only if it has the end's revision, or tells of the end of its lease. That a deleted range
-covers the name proves nothing, because the key may have been written and deleted again since.
+A log line matches such a write (an `End`) only if it has the same revision, or reports the end of the key's lease. It
+is not enough that a logged range delete covers the key, because the key may have been written and deleted again since.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from coord.tools.blame.search import Found
 from coord.tools.blame.sentences import Wording
 
 _TTL_S_ASSUMED: Final = 10.0
-"""The history does not have the TTL of a lease that has ended. This stands for it if no line has it either."""
+"""The TTL to assume for an ended lease if neither the logs nor a current holder give one. The history has no TTLs."""
 _SAME_TIME_S: Final = 3.0
 _RANGE_KINDS: Final = ("keys_deleted", "keys_changed", "large_delete")
 _ACTION: Final = "action"
-"""The kind of a line that tells of no loss, such as the delete of a key that was only waiting."""
+"""The incident kind for a logged action by which no holder lost anything, such as deleting a waiter's key."""
 
 
 @frozen
 class Logged:
-    """What the logs say of the name, of the leases that its keys had, and of the cluster."""
+    """The incidents from the logs: about the queried key, lock or service, about its leases, and cluster faults."""
 
     of_name: Sequence[Incident]
     of_leases: Sequence[Incident] = ()
@@ -43,7 +43,11 @@ class Logged:
 
 @define
 class Answer:
-    """`incidents` has the losses and the faults near them, and `changes` the ends that were no fault."""
+    """The result of `coord explain` for a key, lock or service.
+
+    `incidents` lists the losses and the cluster faults shortly before them. `changes` lists harmless writes, such as a
+    holder's own release. `unseen` has notes on the limits of the search.
+    """
 
     incidents: list[Incident] = field(factory=list)
     changes: list[Incident] = field(factory=list)
@@ -51,12 +55,12 @@ class Answer:
 
 
 def leases_of(found: Found) -> frozenset[str]:
-    """Return the leases whose lines may tell the reason of an end, as the log writes them."""
+    """Return the ids of the leases whose expiry or revocation may have deleted the keys, in hex as in the logs."""
     return frozenset(f"{end.main.pair.lease:x}" for end in found.ends if end.may_end_lease)
 
 
 def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
-    """Return the ends with their reasons, the faults near them, and what only the logs have."""
+    """Build the answer: each reported write with its logged reason, nearby faults, and incidents only the logs have."""
     found = words.found
     result = Answer(unseen=list(words.extent()))
     releases = Releases(found.all_ends, [*logs.of_name, *logs.of_leases])
@@ -67,7 +71,8 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
     for stored in found.ends:
         reasons = [one for one in logged if any(_belongs_to(line, stored) for line in one.evidence)]
         reason = min(reasons, key=lambda one: one.kind not in KINDS, default=None)
-        # A rule tells repeats as one incident. That is shown once, with the newest of its ends.
+        # The log analysis merges repeated events into one incident. Show that incident only once, with the newest write
+        # that it matches.
         news = None if reason in told else reason
         told += reasons
         is_named = reason is not None and reason.kind in KINDS and reason in of_name
@@ -89,7 +94,7 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
         (result.changes if one.kind == _ACTION else result.incidents).append(evolve(one, advice=advice))
     result.incidents += [one for one in near.values() if (one.kind, one.node, one.began_s) not in causes]
     for incidents in (result.incidents, result.changes):
-        incidents.reverse()  # ends of the same second keep the order of their revisions
+        incidents.reverse()  # the sort is stable, so writes in the same second stay in revision order
         incidents.sort(key=lambda one: one.began_s)
     return result
 
@@ -99,13 +104,14 @@ def _belongs_to(line: Mapping[str, Any], end: End) -> bool:
         return bool(line["revision"] == end.revision)
     if line.get("event") not in ABOUT_LEASES or not end.may_end_lease:
         return False
-    # Without an author, the key may have been released in order, long before its lease ended.
+    # If the author of the delete is unknown, the holder may have released the key cleanly long before its lease ended.
+    # In that case the log line must also be close in time.
     is_near = abs((parse_time(line.get("at")) or 0) - (end.time_ms or 0) / 1000) <= _SAME_TIME_S
     return line.get("lease") == f"{end.main.pair.lease:x}" and (end.author is not None or is_near)
 
 
 def _still_counts(logged: Incident, found: Found) -> bool:
-    """Return whether to show what the logs say, although it belongs to none of the ends that are shown."""
+    """Return whether to show a logged incident even though it matches none of the reported writes."""
     if logged.kind not in (*_RANGE_KINDS, _ACTION):
         return True
     is_unsearched = all(line.get("revision", 0) <= found.searched_after for line in logged.evidence)
@@ -113,7 +119,11 @@ def _still_counts(logged: Incident, found: Found) -> bool:
 
 
 def _corrected(words: Wording, end: End, reason: Incident | None, *, is_named: bool) -> End:
-    """Take the word of the node that has logged an end. It knew the ids of clients, and the permits of a semaphore."""
+    """Return `end`, corrected by what the logs say about whether its key was a holder's or a waiter's.
+
+    The node that logged the event is trusted over the history, because it knew the client ids and the number of permits
+    of a semaphore.
+    """
     main = end.main
     recipe = recipe_of(main.pair)
     if reason is None or recipe is None:
@@ -155,7 +165,8 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
     taken = {(line["event"], line.get("lease")) for line in evidence if line.get("event") in TAKEN}
     is_lent = main.holder is not None and any(names_another(line, main.holder) for line in lines)
     if is_logged_loss and is_lent:
-        # The logs call the client that was granted the lease the holder. Only of an expiry do they know more.
+        # The logs name the client that was granted the lease as the holder, but a different client wrote this key. So
+        # the logged summary only adds information if the lease expired.
         of_lease = "" if taken else f"The lease was granted to another client, which the logs name: {logged}"
         sentences = [words.act(end), words.whose(end), of_lease]
     elif is_named and is_logged_loss and tells_write:
@@ -191,7 +202,7 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
 def _coincidences(
     found: Found, end: End, reason: Incident | None, faults: Sequence[Incident]
 ) -> Iterator[tuple[Incident, str]]:
-    """Yield the faults within one TTL before an end, each with a sentence that says so."""
+    """Yield the cluster faults within one lease TTL before the write `end`, each with a sentence that says so."""
     logged = [line["ttl_s"] for line in (reason.evidence if reason else ()) if type(line.get("ttl_s")) is int]
     ttl_s = max(logged or [one.ttl_s for one in found.holders if one.ttl_s] or [_TTL_S_ASSUMED])
     ended_s = (end.time_ms or 0) / 1000

@@ -1,8 +1,9 @@
-"""Finds out from the writes to some keys how each holding of a key ended, and which ends are worth telling. Pure.
+"""Works out from the history of some keys how each holder's ownership ended, and which cases to report. Pure.
 
-One rule serves all clients. A key is held by the client that gave it its lease or, without a lease, its value. The
-holding ends when the key is deleted, or when a put replaces that lease or value. The authors of these two writes tell
-whether the holder has ended it itself. A put that changes neither the value nor the lease ends nothing.
+The same rule applies to all clients. A key is held by the client that attached its lease or, if it has no lease, wrote
+its value. That "holding" ends when the key is deleted, or when a put replaces the lease or value. Comparing the author
+of the write that began the holding with the author of the write that ended it shows whether the holder gave up the key
+itself. A put that changes neither the value nor the lease does not end a holding.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ _OTHERS_SHOWN: Final = 2
 
 
 class Verdict(Enum):
-    """Who has ended a holding."""
+    """Who deleted or overwrote a key, relative to the client that held it."""
 
     OWN = auto()
     ALIKE = auto()
-    """A client of etcd with the holder's user agent, user and host. Nothing tells the two apart."""
+    """An etcd client with the same user agent, user and host as the holder. It may or may not be the holder itself."""
     SAME_PROGRAM = auto()
-    """Another process of the holder's program on its host, as in a script that runs one command after the other."""
+    """Another process of the same program on the holder's host, such as the next command in a shell script."""
     UNKNOWN = auto()
     OTHER = auto()
     EXPIRED = auto()
@@ -44,7 +45,10 @@ class Verdict(Enum):
 
 @frozen
 class Holding:
-    """A key as it was just before its end. `taken_at` is the revision at which its holder took it."""
+    """One client's ownership of a key, which a delete or an overwrite has ended.
+
+    `pair` is the key just before that write, and `taken_at` is the revision at which the holder acquired it.
+    """
 
     pair: KeyValue
     taken_at: int
@@ -54,26 +58,29 @@ class Holding:
     is_last: bool
     """True if no later change of the key is known."""
     repeated_at: int = 0
-    """The newest of the puts that have since written the same value again, or 0."""
+    """The revision of the newest later put that only rewrote the key's value unchanged, or 0 if there is none."""
     holder: Author | None = None
     verdict: Verdict = Verdict.UNKNOWN
     is_logged_loss: bool = False
 
     @property
     def is_overwrite(self) -> bool:
-        """True if a key without a lease has only got another value."""
+        """True if the key had no lease and was overwritten rather than deleted."""
         return not self.is_deleted and not self.pair.lease
 
     @property
     def is_loss(self) -> bool:
-        """True if a holder, and not a waiter, has expired or was removed by somebody else."""
+        """True if a holder (not a waiter) lost the key, because its lease expired or another client removed it."""
         is_lost = self.is_logged_loss or self.verdict in (Verdict.OTHER, Verdict.EXPIRED)
         return is_lost and not (self.is_waiter or self.is_overwrite)
 
 
 @frozen
 class End:
-    """The holdings that one write has ended. `is_whole` is False if the write had more keys than were read."""
+    """A write that ended the ownership of one or more keys, by deleting or overwriting them.
+
+    `is_whole` is False if the write changed more keys than the search read.
+    """
 
     revision: int
     time_ms: int | None
@@ -83,12 +90,12 @@ class End:
 
     @property
     def main(self) -> Holding:
-        """The holding that the reader most needs to know about."""
+        """The most important of the affected keys to report: losses come first, then holders before waiters."""
         return min(self.holdings, key=lambda one: (not one.is_loss, one.is_waiter, one.is_overwrite))
 
     @property
     def may_end_lease(self) -> bool:
-        """True unless the write is known to have left the lease of its keys alive."""
+        """True if this write may be the expiry or revocation of the key's lease, rather than an ordinary write."""
         is_plain_write = self.author is not None and self.author.kind not in (EXPIRY, REVOKE)
         return bool(self.main.pair.lease) and self.main.is_deleted and not is_plain_write
 
@@ -99,7 +106,10 @@ def recipe_of(pair: KeyValue) -> Owned | None:
 
 
 class Queues:
-    """The contenders that live at one revision. `permits` has the semaphores that are known, by name."""
+    """The keys that hold or wait for each lock at one revision, in order of creation.
+
+    `permits` maps the name of each known semaphore to its number of permits.
+    """
 
     def __init__(self, pairs: Iterable[KeyValue], permits: Mapping[bytes, int]) -> None:
         self._permits = permits
@@ -108,7 +118,7 @@ class Queues:
             self.add(pair)
 
     def add(self, pair: KeyValue) -> None:
-        """Put a key into its queue, if it is a contender."""
+        """Add a key to its lock's queue. Keys that neither hold nor wait for a lock are ignored."""
         if (recipe := recipe_of(pair)) and recipe.rivals:
             insort(self._created[prefix_of(pair.key)], pair.create_revision)
 
@@ -121,7 +131,7 @@ class Queues:
                 del created[at]
 
     def is_waiter(self, pair: KeyValue) -> bool:
-        """Return whether so many older contenders live that this key has to wait (S25)."""
+        """Return whether the key is waiting for its lock, because older keys take up all the permits (S25)."""
         if (recipe := recipe_of(pair)) is None:
             return False
         ahead = sum(bisect_left(self._created[prefix], pair.create_revision) for prefix in recipe.rivals)
@@ -129,9 +139,11 @@ class Queues:
 
 
 def find_ends(writes: Sequence[Write], present: Iterable[KeyValue], permits: Mapping[bytes, int]) -> list[End]:
-    """Return the ends among the writes. Both are the newest first, and `present` has the keys after the newest write.
+    """Return the writes that ended a client's ownership of a key, newest first.
 
-    A waiter's key ends just like a holder's. So this undoes one write after the other, to see who was ahead of it.
+    `writes` must be newest first too, and `present` has the keys as of the newest write. Deleting a waiter's key looks
+    just like deleting a holder's, so this function undoes the writes one by one to see who was ahead in the queue at
+    the time.
     """
     taken_at = takings(writes)
     repeated_at: dict[bytes, int] = {}
@@ -168,9 +180,10 @@ def find_ends(writes: Sequence[Write], present: Iterable[KeyValue], permits: Map
 
 
 def takings(writes: Sequence[Write]) -> dict[tuple[bytes, int], int]:
-    """Return the puts that have continued a holding, by key and revision, each with the revision that began it.
+    """Find the puts that did not change a key's holder, and map each to the revision at which that holder took the key.
 
-    Such a put keeps the key's lease or, without a lease, its value. An empty value stands for one that was not read.
+    The result is keyed by (key, revision of the put). Such a put keeps the key's lease or, if there is no lease, its
+    value. An empty value means that the value was not read, so it never counts as unchanged.
     """
     taken_at: dict[tuple[bytes, int], int] = {}
     values: dict[bytes, bytes] = {}
@@ -186,7 +199,7 @@ def takings(writes: Sequence[Write]) -> dict[tuple[bytes, int], int]:
 
 
 def writes_of(ends: Iterable[End]) -> list[tuple[bytes, int]]:
-    """Return the writes whose authors `judged` needs, each as a key and a revision."""
+    """Return the (key, revision) of each write whose author must be looked up before calling `judged`."""
     keys = {}
     for end in ends:
         keys[end.revision] = end.holdings[0].pair.key
@@ -195,9 +208,10 @@ def writes_of(ends: Iterable[End]) -> list[tuple[bytes, int]]:
 
 
 def judged(end: End, authors: Mapping[int, Author]) -> End:
-    """Return an end with its author, its holders and their verdicts."""
+    """Return a copy of `end` with its author filled in, and with each key's holder and `Verdict`."""
     author = authors.get(end.revision)
-    # A client releases what it holds under one lease. If look-alikes lose keys of several, the write was not theirs.
+    # A client that releases its own keys only deletes keys of one lease. So if a write deletes keys of several leases,
+    # it was not a release, even if its author looks like the holder.
     is_sweep = len({one.pair.lease for one in end.holdings if one.is_deleted} - {0}) > 1
     holdings = []
     for one in end.holdings:
@@ -217,13 +231,18 @@ def _verdict(author: Author | None, holder: Author | None, pair: KeyValue) -> Ve
         return Verdict.OTHER
     if author.name == holder.name:
         return Verdict.OWN if author.name and not is_user_agent(author.name) else Verdict.ALIKE
-    # The key of a lock or an instance belongs to a session, which lives in one process.
+    # The key of a lock or a service instance belongs to a session, which lives in one process. For such keys, another
+    # process of the same program counts as a different client.
     is_same_program = program_of(author.name) == program_of(holder.name) and recipe_of(pair) is None
     return Verdict.SAME_PROGRAM if is_same_program else Verdict.OTHER
 
 
 def worth_telling(ends: Sequence[End]) -> list[End]:
-    """Return the newest end and the newest ones of each sort that later routine must not hide, the newest first."""
+    """Select the writes to report, newest first.
+
+    These are the newest write overall plus the newest few of each important category, so that later routine writes
+    cannot hide, say, a lost lock.
+    """
     removals = [end for end in ends if not end.main.is_overwrite]
     held = [end for end in removals if not end.main.is_waiter]
     sorts = (
@@ -231,7 +250,8 @@ def worth_telling(ends: Sequence[End]) -> list[End]:
         (removals, 1),
         (held, 1),
         ((end for end in held if end.main.is_loss), LOSSES_SHOWN),
-        # If these were losses, nothing would show it. etcd's clients release a lock by a delete, and not by a revoke.
+        # A lease revoked by an etcd client that looks like the holder may be a loss that nothing else would reveal. It
+        # is suspicious because etcd's clients release a lock with a delete, not a revoke.
         ((end for end in held if end.main.verdict is Verdict.ALIKE and end.may_end_lease), 1),
         ((end for end in held if end.main.verdict in (Verdict.SAME_PROGRAM, Verdict.UNKNOWN)), 1),
         # Keys without a lease that are still missing may have been deleted by mistake, even by their own writer.

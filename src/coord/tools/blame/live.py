@@ -1,4 +1,4 @@
-"""Runs the search on the first node that can serve it."""
+"""Searches the history of a key, lock or service in a running cluster, on the first node that supports it."""
 
 from __future__ import annotations
 
@@ -19,24 +19,28 @@ from coord.tools.errors import describe_error
 from coord.tools.logs.nodes import incidents_of
 
 _SEARCH_S: Final = 15.0
-"""After this time, no older writes are read."""
+"""The time budget of the search. Once it is used up, the search goes no further back in the history."""
 
 
 @define
 class Live:
-    """`found` is None if the store gave no answer, and `why_not` then has the reason."""
+    """The result of searching the store's history. If the search failed, `found` is None and `why_not` says why."""
 
     found: Found | None = None
     why_not: str = ""
     cluster: str = ""
     of_leases: list[Incident] = field(factory=list)
-    """What the logs say of the leases that have ended, for a user who may read no events."""
+    """Logged incidents about the ended leases. They are fetched here for non-root users, who may not read the raw log
+    events."""
 
 
 def ask_store(
     urls: Sequence[str], connect: Callable[[Sequence[str]], BlockingClient], subject: Subject, *, is_root: bool
 ) -> Live:
-    """Ask one of the nodes at `urls`, which have a quorum. A failure is no error, because the logs may still answer."""
+    """Search the history on the first of `urls` that supports it. The caller passes only nodes that have a quorum.
+
+    A failure is returned in `Live.why_not` instead of raised, because the logs may still provide an answer.
+    """
     live = Live(why_not="the cluster has no quorum")
     for url in urls:
         try:

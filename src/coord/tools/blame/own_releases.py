@@ -1,8 +1,9 @@
-"""Takes out of the logs' losses those that were a holder's own release. Pure.
+"""Filters out logged lock losses that were really the holder's own release. Pure.
 
-A node logs a delete as a loss whenever it cannot be sure that the holder made it. It takes the client that was granted
-the lease for the holder, and it doubts every write of several keys by a client of etcd. The history knows who wrote
-the key, so its verdict wins, unless the line has a fact that the history lacks.
+A node logs a delete as a loss whenever it cannot be sure that the holder made it. The node assumes that the holder is
+the client that was granted the lease, and it treats every multi-key write by an etcd client as suspect. The store's
+history records who really wrote the key, so the history's verdict wins, unless the log line has information that the
+history lacks.
 """
 
 from __future__ import annotations
@@ -27,11 +28,15 @@ Line = Mapping[str, Any]
 
 
 class Releases:
-    """Judges lines by all `ends` that the history has, including those that are not shown."""
+    """Recognizes log lines that only report a holder's own release, by comparing them with the store's history.
+
+    `ends` must have all deletes and overwrites that the search found, including those that are not displayed.
+    """
 
     def __init__(self, ends: Iterable[End], logged: Sequence[Incident]) -> None:
         self._verdicts: dict[tuple[int, str], Verdict] = {}
-        """By revision and lease. The line of a revoke has no revision, so a revoke is also stored under 0."""
+        """Who ended each holding, keyed by (revision, lease id in hex). The log line of a revoke has no revision, so
+        possible revokes are also stored under revision 0."""
         for end in ends:
             for one in end.holdings:
                 for revision in (end.revision, 0) if end.may_end_lease else (end.revision,):
@@ -45,7 +50,7 @@ class Releases:
                 self._ranges[line.get("revision", 0)] = line
 
     def taken_out_of(self, logged: Iterable[Incident]) -> Iterator[Incident]:
-        """Yield the incidents without the lines of releases, and leave out those that told of nothing else."""
+        """Yield the incidents without their log lines about holders' own releases. Drop those with no loss left."""
         for one in logged:
             kept = tuple(line for line in one.evidence if not self._is_release(line))
             if len(kept) == len(one.evidence):
@@ -54,7 +59,10 @@ class Releases:
                 yield self._retold(one, kept)
 
     def _retold(self, joined: Incident, kept: tuple[dict[str, Any], ...]) -> Incident:
-        """A rule joins all that one client has deleted, so its sentence has named the releases too."""
+        """Rebuild an incident's summary, advice and times from only the log lines in `kept`.
+
+        The log analysis merges everything that one client deleted, so the original summary also mentioned the releases.
+        """
         run = [_event(line) for line in kept if line["event"] in LOSSES]
         deleted = self._ranges.get(int(run[0].number("revision")))
         finding = taken_in(run, _event(deleted) if deleted else None)
@@ -73,7 +81,8 @@ class Releases:
         if revision and (len(self._leases[revision]) > 1 or _covers(self._ranges.get(revision), line)):
             return False
         if _is_holder(line, line.get("client"), line.get("user"), line.get("peer")):
-            # Outside a transaction, a node logs a client that looks like the holder only if their ids differ.
+            # The deleting client looks like the holder. Outside a transaction, the node only logs such a delete if the
+            # two client ids differ, so it cannot have been the holder's own release.
             return line.get("operation") == "txn"
         return verdict is not Verdict.UNKNOWN
 
@@ -84,7 +93,7 @@ def _event(line: Line) -> Event:
 
 
 def _covers(deleted: Line | None, line: Line) -> bool:
-    """Return whether the keys of a line went as a part of a range. No client releases what it holds in that way."""
+    """Return whether the keys in `line` were removed by the range delete `deleted`, which is never a normal release."""
     if deleted is None or deleted.get("keys") == 1:
         return False
     start = key_of(deleted.get("start") or "")
@@ -94,7 +103,7 @@ def _covers(deleted: Line | None, line: Line) -> bool:
 
 
 def _is_holder(line: Line, name: str | None, user: str | None, address: str | None) -> bool:
-    """Return whether a client looks like the one that a line calls the holder."""
+    """Return whether the client with this name, user and address looks like the holder named in the log line."""
     holder = line.get("holder") or ""
     is_alike = holder == (name or "") or (is_user_agent(holder) and is_user_agent(name or ""))
     is_near = host_of(line.get("holder_peer") or "") == host_of(address or "")
@@ -102,7 +111,10 @@ def _is_holder(line: Line, name: str | None, user: str | None, address: str | No
 
 
 def names_another(line: Line, holder: Author) -> bool:
-    """Return whether a line about a loss names another client than the `holder`, because that one had the lease."""
+    """Return whether a log line about a loss names a client other than `holder`, who wrote the key.
+
+    That happens when the lease was granted to one client and used by another.
+    """
     if line.get("event") not in LOSSES:
         return False
     name = line.get("holder") if "holder" in line or line["event"] in (LOCK_DELETED, REVOKED) else line.get("client")

@@ -1,4 +1,7 @@
-"""Asks the store who holds a name, and how its holdings have ended. These are steps, so they do no I/O themselves."""
+"""Queries the store for who holds a key, lock or service now, and how earlier holders lost or released it.
+
+The functions are generators (`Steps`) that yield their requests to the caller, so they do no I/O themselves.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, ta
 from coord.types import Holder, KeyValue, PermissionType
 
 WRITTEN_KEYS_MAX: Final = 100_000
-"""The search goes no further back when it has read so many changes of keys."""
+"""The search stops going back in the history once it has read this many key changes."""
 _KEYS_OF_WRITE_MAX: Final = 1_000
 _PRESENT_KEYS_MAX: Final = 10_000
 _QUEUES_READ_MAX: Final = 100
@@ -38,7 +41,7 @@ _REVERTS_TRIED: Final = 3
 
 @frozen
 class Subject:
-    """The name that is asked for, without the client's namespace. `about` is `key`, `lock` or `service`."""
+    """The key, lock or service to explain. `about` is `key`, `lock` or `service`, and `name` has no namespace."""
 
     about: str
     name: bytes
@@ -48,7 +51,10 @@ class Subject:
 
 @frozen
 class Held:
-    """A key that exists. `taker` gave it its lease, `writer` made its last put, and `grantee` asked for the lease."""
+    """A key that currently exists, with the clients involved.
+
+    `taker` attached the lease to the key, `writer` made the last put, and `grantee` was granted the lease.
+    """
 
     pair: KeyValue
     writer: Author | None = None
@@ -59,7 +65,10 @@ class Held:
 
 @frozen
 class Revert:
-    """A revert that undoes one write, and no later one. `puts` counts the keys of a prefix that this write has put."""
+    """The key or prefix for a `coord revert` command that undoes one write without undoing any later write.
+
+    For a prefix, `puts` counts the keys under it that the write put, because the revert undoes those puts too.
+    """
 
     key: bytes
     is_prefix: bool
@@ -68,22 +77,22 @@ class Revert:
 
 @define
 class Found:
-    """What the store knows of a name. All writes above the revision `searched_after` were read."""
+    """What the search found about a key, lock or service. All writes after revision `searched_after` were read."""
 
     holders: list[Held] = field(factory=list)
     holder_count: int = 0
     waiter_count: int = 0
     has_more_keys: bool = False
     ends: list[End] = field(factory=list)
-    """Those that are worth telling."""
+    """The deletes and overwrites selected for display, a subset of `all_ends`."""
     all_ends: list[End] = field(factory=list)
     loss_count: int = 0
     reverts: dict[int, Revert] = field(factory=dict)
-    """By the revision of the end."""
+    """Safe ways to undo the writes in `ends`, keyed by the revision of the write."""
     searched_after: int = 0
     compact_revision: int = 0
     oldest_ms: int | None = None
-    """The time of the oldest write that was read, if the search has stopped at its bound."""
+    """The time of the oldest write that was read. Only set if the search stopped early at its size or time limit."""
     is_cut: bool = False
     is_one_key: bool = False
     denied: list[bytes] = field(factory=list)
@@ -92,13 +101,13 @@ class Found:
 
 @define
 class _Range:
-    """A key, or all keys that begin with it, and what was read of them."""
+    """A single key or a prefix to search, with the keys and writes that were read for it."""
 
     key: bytes
     is_prefix: bool
     present: list[KeyValue] = field(factory=list)
     then: list[KeyValue] = field(factory=list)
-    """The keys as the newest of the `writes` has left them."""
+    """The keys as they were at the newest searched revision, which is in the past if `--until` was given."""
     writes: list[Write] = field(factory=list)
     has_more_keys: bool = False
 
@@ -113,9 +122,9 @@ class _Range:
 
 @define
 class Search:
-    """One question. Once `is_late` returns True, the search reads no older writes.
+    """One search of the history of a key, lock or service. It goes no further back once `is_late` returns True.
 
-    `user` is the name of a user without the role root, and otherwise empty.
+    `user` is the name of the calling user if that user lacks the root role, and is empty otherwise.
     """
 
     subject: Subject
@@ -126,16 +135,19 @@ class Search:
     _ranges: list[_Range] = field(factory=list)
     _has_exact_key: bool = False
     _until: int = 0
-    """The newest revision that the question is about."""
+    """The newest revision to search."""
     _keys_left: int = WRITTEN_KEYS_MAX
 
     def steps(self) -> Steps[Found]:
-        """Raises `Unimplemented` on a node before 0.9, and `PermissionDenied` if none of the keys may be read."""
+        """Run the search, yielding each request for the caller to send, and return what was found.
+
+        Raises `Unimplemented` on a node before 0.9, and `PermissionDenied` if none of the keys may be read.
+        """
         found = self._found
         if self.subject.until_ms:
             self._until = max(1, (yield from ask_once(history.revision_at(self.subject.until_ms))).high)
         if self.user:
-            with suppress(PermissionDenied, FailedPrecondition):  # its roles may change meanwhile
+            with suppress(PermissionDenied, FailedPrecondition):  # the user's roles may change meanwhile
                 self._readable = yield from _readable_by(self.user)
         yield from self._read_ranges()
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
@@ -180,7 +192,8 @@ class Search:
             if not (yield from self._read(_Range(name, True))) and not self._ranges and not name.endswith(b"/"):
                 yield from self._read(_Range(name + b"/", True))
         else:
-            # The history of the key `db` must not be buried under that of `db_pool`.
+            # The name is an exact key, so do not search it as a prefix: the history of `db` must not be buried under
+            # that of `db_pool`.
             self._has_exact_key = True
             self._found.is_one_key = True
             if any(map(recipe_of, self._ranges[0].versions)):
@@ -193,9 +206,10 @@ class Search:
             raise PermissionDenied("you may not read these keys")
 
     def _read(self, keys: _Range) -> Steps[bool]:
-        """Read the keys of a range and their newest writes. Return whether there are any."""
+        """Read a range's current keys and recent writes into `keys`. Return whether any keys or writes were found."""
         try:
-            # A node logs each refusal as a warning, which would turn this question into an incident of its own.
+            # Check the permission locally first. A node logs each denied request as a warning, so the search itself
+            # would show up as an incident.
             if self._readable is not None and not self._readable.covers(*intervals.interval(keys.key, keys.end)):
                 raise PermissionDenied("")
             page = yield from _list(keys, 0)
@@ -214,7 +228,7 @@ class Search:
         return bool(keys.present or keys.writes)
 
     def _read_queues(self, keys: _Range) -> Steps[None]:
-        """Read the queues in which a contender has ended, as they were after the newest write that was read."""
+        """Read the queues of the locks whose keys were deleted or overwritten, as of the newest searched revision."""
         recipes = (recipe_of(one.before) for write in keys.writes for one in write.keys if one.before)
         for prefix in islice({one: 0 for recipe in recipes if recipe for one in recipe.rivals}, _QUEUES_READ_MAX):
             with suppress(PermissionDenied, Compacted):
@@ -242,7 +256,10 @@ class Search:
             query = evolve(query, until=page.older)
 
     def _permits(self) -> Steps[dict[bytes, int]]:
-        """The history does not have the permits of a semaphore. They are known while it has a contender."""
+        """Return the number of permits of each matching semaphore, by name.
+
+        The history does not record permits, so they are only known while the semaphore has a holder or a waiter.
+        """
         prefix = self.subject.name.rstrip(b"/")
         listed = yield from ask_once(locks.locks(prefix_of(prefix)[:-1] if lease_in_name(prefix) else prefix))
         return {lock.name: lock.permits for lock in listed.locks if lock.permits > 1}
@@ -250,12 +267,12 @@ class Search:
     def _asked(self, ends: list[End]) -> Iterator[End]:
         for end in ends:
             holdings = [one for one in end.holdings if self._concerns(one.pair)]
-            # The store dates all writes of a second by the first of them.
+            # All writes within one second get the timestamp of the first, so allow a second of slack.
             if holdings and (end.time_ms is None or end.time_ms + 1000 > self.subject.since_ms):
                 yield evolve(end, holdings=holdings)
 
     def _concerns(self, pair: KeyValue) -> bool:
-        """Return whether a key belongs to the name, and not to another lock or service whose keys lie below it."""
+        """Return whether a key belongs to the queried name, rather than to another lock or service nested under it."""
         name = self.subject.name
         if self.subject.about == "key":
             return pair.key == name or pair.key.startswith(name + b"/" * self._has_exact_key)
@@ -276,7 +293,7 @@ class Search:
         return None
 
     def _reverts(self, end: End) -> Iterator[Revert]:
-        """Yield the reverts that would undo an end, the most complete one first."""
+        """Yield the keys or prefixes whose revert would undo the write `end`, the most complete first."""
         plain = [one for one in end.holdings if not one.pair.lease and not one.has_lease_after]
         keys = [one.pair.key for one in plain]
         name = self.subject.name

@@ -1,4 +1,7 @@
-"""Words what the store knows of a name. Keys are shown whole, with their namespace, as the logs have them. Pure."""
+"""Turns the results of a history search into the sentences that `coord explain` prints. Pure.
+
+Keys are shown with their namespace, as they appear in the logs.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ _BY_WHOM: Final = {
 
 @frozen
 class Wording:
-    """The sentences for one question."""
+    """Builds the sentences that `coord explain` prints about one key, lock or service."""
 
     subject: Subject
     namespace: bytes
@@ -37,7 +40,7 @@ class Wording:
         return _text_of(self.namespace + key)
 
     def thing(self, pair: KeyValue) -> str:
-        """Return what a key stands for."""
+        """Return a phrase that names what the key represents: a plain key, a lock or a service instance."""
         recipe = recipe_of(pair)
         if recipe is None:
             return f"the key {self.key(pair.key)}"
@@ -47,7 +50,7 @@ class Wording:
         return f"{'an' if title.startswith('item') else 'the'} {title}"
 
     def present(self) -> Iterator[str]:
-        """Yield who holds the name now."""
+        """Yield the "Now: ..." sentences, which say who currently holds the key, lock or service."""
         found = self.found
         name = self.key(self.subject.name)
         yield from (printable(self._holder(one)) for one in found.holders)
@@ -71,7 +74,8 @@ class Wording:
         grantee = held.grantee
         taker = held.taker
         is_lent = grantee and taker and (grantee.name, host_of(grantee.address)) != (taker.name, host_of(taker.address))
-        # If both are one client, the lease's record is the better one, because it has the port.
+        # If the lease was granted to the client that wrote the key, prefer the lease's record of that client, because
+        # it includes the port.
         holder = taker if is_lent else grantee or taker
         said = f"Now: {holder or 'an unknown client'} holds {self.thing(pair)}, with the lease {pair.lease:x}."
         if is_lent:
@@ -81,7 +85,7 @@ class Wording:
         return said
 
     def _ended(self, end: End) -> str:
-        """Return the keys of an end, as the object of a sentence."""
+        """Return a phrase for the keys that a write deleted or overwrote, such as "the key a and 2 other keys"."""
         main = end.main
         first = f"the key {self.key(main.pair.key)}"
         if recipe_of(main.pair) is not None:
@@ -105,15 +109,15 @@ class Wording:
         return said
 
     def included(self, end: End, said: str) -> str:
-        """Return the keys of an end, to follow what was `said` of the whole write, unless that has named them."""
+        """Return a sentence that lists the affected keys, or "" if the preceding text `said` already names them."""
         return "" if f"{self._ended(end)} " in said else f"That included {self._ended(end)}."
 
     def effect(self, end: End) -> str:
-        """Return the keys and the revision of an end, to follow a sentence that tells who has ended their lease."""
+        """Return the sentence "That deleted ...", which follows a sentence about who ended the keys' lease."""
         return f"That deleted {self._ended(end)} (revision {end.revision})."
 
     def whose(self, end: End) -> str:
-        """Return whose the keys were."""
+        """Return sentences that say who held the keys that the write deleted or overwrote."""
         main = end.main
         role = "waiter" if main.is_waiter else "holder" if main.pair.lease else "previous writer"
         holder = str(main.holder or "")
@@ -126,12 +130,12 @@ class Wording:
         return said
 
     def revert(self, end: End) -> str:
-        """Return how to undo an end, if that is safe."""
+        """Return advice on undoing the write with `coord revert`, a warning if that is unsafe, or ""."""
         revert = self.found.reverts.get(end.revision)
         if revert is None:
             is_plain = not end.main.pair.lease and not end.main.has_lease_after
             return "That was written again since, so do not undo it." * is_plain
-        # With the namespace spelled out, the command is right wherever the reader's own namespace came from.
+        # Pass `--namespace` explicitly, so that the command works however the user's namespace was configured.
         flags = f"--namespace={shell_word(_text_of(self.namespace), 'NAMESPACE')} " if self.namespace else ""
         flags += f"--to {end.revision - 1}" + ("" if revert.is_prefix else " --one-key")
         command = f"'coord revert {flags} {shell_word(_text_of(revert.key), 'PREFIX' if revert.is_prefix else 'KEY')}'"
@@ -143,7 +147,7 @@ class Wording:
         return said
 
     def extent(self) -> Iterator[str]:
-        """Yield how far back the search has looked, and what it has left out."""
+        """Yield sentences that say how far back the history was searched, and what the search left out."""
         found = self.found
         if found.is_cut:
             at = f" ({show_second(found.oldest_ms / 1000)})" if found.oldest_ms else ""
@@ -162,7 +166,7 @@ class Wording:
             yield printable(f"Where an author is unknown, {found.why_unknown}.")
 
     def as_json(self) -> dict[str, Any]:
-        """Return the facts behind the sentences."""
+        """Return the search results in the form used for JSON output."""
         found = self.found
         holders = [
             {
@@ -195,7 +199,11 @@ class Wording:
 
 
 def _text_of(key: bytes) -> str:
-    """A key that is cut, or is no UTF-8, gets characters for which `shell_word` keeps it out of commands."""
+    """Return a key as printable text, truncated if it is long.
+
+    A truncated or non-UTF-8 key contains "…" or a backslash, which makes `shell_word` replace it with a placeholder in
+    suggested commands.
+    """
     cut = "…" * (len(key) > _KEY_BYTES_SHOWN)
     return printable(key[:_KEY_BYTES_SHOWN].decode(errors="backslashreplace")) + cut
 
