@@ -1,7 +1,7 @@
-"""Takes the facts out of the library's error texts: which request failed, what the server said, or why it said nothing.
+"""Parses the error texts of `obstore`: which request failed, and what the server replied or why it did not reply.
 
-Those texts have many lines, with signed URLs and with answers that repeat the credentials. So only single facts are
-taken from them, and `without_secrets` cleans each one before it is shown.
+These texts span many lines, and contain signed URLs and responses that echo the credentials. So only individual facts
+are extracted, and `without_secrets` cleans each one before it is shown.
 """
 
 from __future__ import annotations
@@ -29,19 +29,21 @@ _SECRET_SHAPES: Final = (
     r"()\beyJ[\w.-]+",
     r"()(?=[A-Za-z+/=%_]*\d)[\w+/=%]{40,}",
 )
-"""Secrets that are in no variable, such as signatures and the tokens of a role. Each begins with a group that stays."""
+"""Patterns for secrets that are not in any environment variable, such as signatures and a role's temporary tokens. The
+first group of each pattern is kept, and the rest of the match is hidden."""
 _SHORT_SECRET_MAX: Final = 7
 _SEARCHED_MAX: Final = 4_000
 _SHOWN_MAX: Final = 500
-"""Amazon's message for a missing permission names the user, the action and the object, and gives the reason last."""
+"""The most characters of an error text to show. It is generous because Amazon's message for a missing permission gives
+the reason last, after the user, the action and the object."""
 
 
 @frozen
 class Answer:
-    """What an error of the library says. A fact that it lacks is empty."""
+    """The facts parsed from an `obstore` error text. A field is empty if the text does not have that fact."""
 
     summary: str
-    """The library's own words, without anything that the server has sent."""
+    """The part of the error text that `obstore` wrote itself, without the server's response."""
     method: str
     server: str
     path: str
@@ -49,11 +51,11 @@ class Answer:
     code: str
     message: str
     cause: str
-    """The library's dump of the errors below, on one line. Errors of an upload have none."""
+    """The debug dump of the underlying errors, joined into one line. Upload errors have no such dump."""
 
     @classmethod
     def of(cls, error: str) -> Answer:
-        """Take the text of an error apart."""
+        """Parse the text of an `obstore` error."""
         summary, _, dump = error.partition("\n\nDebug source:")
         status = code = message = ""
         if found := _ANSWER.search(summary):
@@ -71,29 +73,30 @@ class Answer:
 
     @property
     def is_lost(self) -> bool:
-        """True if the request got no whole answer."""
+        """True if the request failed without a complete HTTP response."""
         return not self.status and "HTTP error" in self.summary
 
     @property
     def may_pass(self) -> bool:
-        """True if a request was lost although the server takes connections."""
+        """True if the failure may be transient: the connection succeeded, but no complete response arrived."""
         return self.is_lost and "kind: Connect," not in self.cause
 
     @property
     def is_of_cleanup(self) -> bool:
-        """True if an upload in parts could not be completed, and this error of its removal has replaced the reason."""
+        """True if this error comes from aborting a failed multipart upload, and so hides the original error."""
         return self.method == "DELETE" and "uploadId=" in self.path
 
     @property
     def may_be_written(self) -> bool:
-        """True if the object may exist although its write has failed.
+        """True if the object may exist even though the write reported this error.
 
-        The first try may have succeeded without its answer arriving, so that the server refuses the second. Another
-        host may also have written the same name at the same moment.
+        The first attempt may have succeeded with its response lost, so that the server rejects the retry. Another host
+        may also have written the same name at the same moment.
         """
         if self.is_of_cleanup or self.status == "409" or self.code in ("NoSuchUpload", "InvalidBlockList"):
             return True
-        # A server that has not answered the repeated request would only keep the caller waiting once more.
+        # The write is in doubt if its only attempt got no response, or if a retry was rejected. If the retries got no
+        # response either, checking for the object would only make the caller wait again.
         return self.is_lost != (" retries, " in self.summary)
 
     @property
@@ -114,7 +117,7 @@ class Answer:
 
 
 def _read_body(body: str) -> tuple[str, str]:
-    """Return the code and the message of a storage's XML, of a token service's JSON, or of a proxy's page."""
+    """Return the error code and message from a response: a storage's XML, a token service's JSON or a proxy's page."""
     if "<Code>" in body or "<Message>" in body:
         return _element("Code", body), _element("Message", body)
     if body.lstrip().startswith("{"):
@@ -133,9 +136,10 @@ def _first(pattern: str, text: str) -> str:
 
 
 def without_secrets(text: str, environ: Mapping[str, str]) -> str:
-    """Return a text from outside as one printable line of bounded length, without credentials or signatures."""
+    """Return untrusted text as one printable line of bounded length, without credentials or signatures."""
     for value, name in sorted(_secrets_in(environ), key=lambda secret: -len(secret[0])):
-        # A test server's key may be "id", which must not garble the word "invalid".
+        # Replace short secrets only as whole words. A test server's key may be "id", which must not garble the word
+        # "invalid".
         edge = r"\b" if len(value) <= _SHORT_SECRET_MAX and value.isalnum() else ""
         text = re.sub(edge + re.escape(value) + edge, name, text)
     text = " ".join(text[:_SEARCHED_MAX].split())
@@ -146,7 +150,7 @@ def without_secrets(text: str, environ: Mapping[str, str]) -> str:
 
 
 def _secrets_in(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield each secret of the environment in the forms that a request may give it, with what to show instead."""
+    """Yield (secret, variable name) for each secret in the environment, in plain, URL-encoded and URL-decoded form."""
     for name, value in environ.items():
         secrets = [value, _first(r"\bsig=([^&]+)", value)] if _SECRET_NAME.fullmatch(name) else []
         if "PROXY" in name.upper():

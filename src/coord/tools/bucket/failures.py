@@ -1,6 +1,6 @@
-"""One sentence for each way in which object storage fails, with the reason that the server or the library gives.
+"""Turns each kind of object storage failure into a one-line error, with the server's or the library's reason.
 
-A sentence has advice only where that reason leaves no doubt about the remedy.
+A message includes advice only if that reason leaves no doubt about the remedy.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ _ODD_NAME: Final = re.compile(r'object with invalid path: [^"]*("(?:[^"\\]|\\.)*
 
 
 class DeniedError(CommandError):
-    """The server forbids one request. The same credentials may be good for others."""
+    """The server denied a request (HTTP 403). The same credentials may still be allowed to make other requests."""
 
 
 class OddNameError(CommandError):
-    """The library lists no folder in which one object has a name that it would not write."""
+    """`obstore` refuses to list a folder, because an object in it has `//` or a control character in its name."""
 
 
 class MissingError(CommandError):
-    """The object does not exist. The answer may not tell whether its bucket does."""
+    """The object does not exist. Its bucket may be missing too, since the response does not always say."""
 
 
 def check_variables(url: BucketUrl, environ: Mapping[str, str]) -> None:
-    """Raise `CommandError` for the values at which the library would panic, and print its stack."""
+    """Raise `CommandError` for environment variables whose values would make `obstore` panic with a stack trace."""
     for name, value in environ.items():
         if not name.startswith(url.cloud):
             continue
@@ -57,7 +57,7 @@ def _is_endpoint(text: str) -> bool:
 
 
 def explain(error: str, action: str, url: BucketUrl, environ: Mapping[str, str]) -> CommandError:
-    """Return the error for the library's text. `action` is a verb, such as "read"."""
+    """Convert the text of an `obstore` error into a `CommandError`. `action` is a verb, such as "read"."""
     failed = f"cannot {action} {url}"
     answer = Answer.of(error)
     summary = answer.summary
@@ -87,7 +87,7 @@ def _said(answer: Answer) -> str:
 
 
 def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, str]) -> CommandError:
-    """Return the error for an answer of the server. Callers decide by its class whether they can go on."""
+    """Convert a server's error response into a `CommandError`. Callers use its subclass to decide whether to go on."""
     failed = f"cannot {action} {url}"
     server = answer.server or "the server"
     status = answer.status
@@ -116,7 +116,7 @@ def _refusal(answer: Answer, action: str, url: BucketUrl, environ: Mapping[str, 
 
 
 def _wants_checksum(said: str) -> bool:
-    """Return True if a server misses a checksum, and False if it has found a wrong one or does not take any."""
+    """Return True if the server's error asks for a missing checksum, not if it rejects a wrong or unsupported one."""
     is_about_one = re.search(r"(?i)checksum|content-?md5", said)
     return bool(is_about_one and not re.search(r"(?i)match|BadDigest|not ?(supported|implemented)|unsupported", said))
 

@@ -1,4 +1,4 @@
-"""The names of the backups in a folder: how `save` makes one, which is the newest, and which may go."""
+"""Names the backups in a bucket folder, and uses those names to find the newest backup and the ones to delete."""
 
 from __future__ import annotations
 
@@ -15,17 +15,19 @@ from coord.tools.errors import CommandError
 
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _NAME: Final = re.compile(r"coord-([0-9a-f]{16})-([^/]+-)?(\d{8}T\d{6}Z)-(\d{1,19})\.snapshot", re.ASCII)
-"""A node puts its own name after the cluster. People copy such files into the same folder."""
+"""Matches the file name of a backup. The optional second group is the node's name, which a node's own backups have.
+Those are recognized too, because people copy them into the same folder."""
 _REVISION_MAX: Final = 2**53
-"""No restore leads higher."""
+"""A restore never raises the revision above this, so names with a revision this high are ignored."""
 _CLUSTERS_SHOWN: Final = 5
 _SAME_ROUND: Final = timedelta(hours=1)
-"""How far apart the names of simultaneous saves can be. S3 refuses a host whose clock is off by over 15 minutes."""
+"""Backups whose timestamps are at most this far apart may have been saved at the same moment by hosts with skewed
+clocks. S3 rejects a host whose clock is off by more than 15 minutes."""
 
 
 @frozen(order=True)
 class Named:
-    """What the name of a backup says. The time is not the object's own, which a copy would change."""
+    """The parsed file name of a backup. The time comes from the name, as copying changes an object's own timestamp."""
 
     made_at: datetime
     revision: int
@@ -34,7 +36,7 @@ class Named:
     is_of_node: bool
 
     def is_kin(self, other: Named) -> bool:
-        """Return True for the same cluster, also before or after a restore or a recovery."""
+        """Return True if both backups are of the same cluster, even if a restore or a recovery has changed its id."""
         return self.cluster_id == other.cluster_id or is_related(self.cluster_id, other.cluster_id)
 
 
@@ -44,17 +46,20 @@ def name_for(cluster_id: int, revision: int, now: datetime) -> str:
 
 
 def backups_among(names: Iterable[str]) -> list[Named]:
-    """Return the backups that `save` or a node has named, the oldest first."""
+    """Parse the names that have the format of coord's backups, and return them oldest first. Ignore other names."""
     found = []
     for match in filter(None, map(_NAME.fullmatch, names)):
-        with suppress(ValueError):  # no date
+        with suppress(ValueError):  # the digits are not a valid date
             made_at = datetime.strptime(match[3], _TIME).replace(tzinfo=UTC)
             found.append(Named(made_at, int(match[4]), match[0], int(match[1], 16), bool(match[2])))
     return sorted(found)
 
 
 def newest(backups: Sequence[Named], folder: str) -> Named:
-    """Return the last of `backups_among`. Raises `CommandError` if there is none, or a doubt whose to take."""
+    """Return the newest of `backups`, which must be sorted oldest first.
+
+    Raises `CommandError` if there are none, or if they belong to several unrelated clusters.
+    """
     if not backups:
         raise CommandError(f"{folder} has no backup that coord has named", hint="give the whole URL of another file")
     of_each: list[Named] = []
@@ -69,23 +74,27 @@ def newest(backups: Sequence[Named], folder: str) -> Named:
 
 
 def highest(backups: Sequence[Named], name: str) -> Named | None:
-    """Return the backup whose revision a restore of `name` must exceed (S55). Unrelated clusters do not count."""
+    """Return the backup with the highest revision, which a restore of the backup `name` must exceed (S55).
+
+    Backups of unrelated clusters are ignored.
+    """
     own = backups_among([name])
     kin = (one for one in backups if all(map(one.is_kin, own)) and one.revision < _REVISION_MAX)
     return max(kin, key=lambda one: (one.revision, one.made_at), default=None)
 
 
 def surplus(backups: Sequence[Named], saved: str, keep: int) -> list[str]:
-    """Return what `--keep` removes. Other hosts may be saving and removing at the same moment.
+    """Return the names of the backups that `--keep` deletes. Other hosts may be saving and deleting at the same time.
 
-    The last `keep` names stay, so all hosts spare the same backups, whichever of them each has seen. `saved` stays
-    too, but if its clock is behind, it takes none of those places, because another host may remove it.
+    The newest `keep` names are kept, so all hosts spare the same backups, whichever of them each host has seen. The
+    backup that was just `saved` is always kept. If this host's clock is behind, that backup does not count as one of
+    the `keep`, because another host may delete it.
 
-    Backups from just after `saved` are left to the hosts that made them. Otherwise, if the last places are taken by
-    names from a clock that was far ahead, two hosts would remove each other's new backup.
+    Backups dated shortly after `saved` are left for the hosts that made them to delete. Otherwise, if the newest names
+    all came from a clock that was far ahead, two hosts would delete each other's new backup.
 
-    The backups from before a restore stay too, as those of a node do. Otherwise the timer of a practice restore would
-    remove those of the real cluster.
+    Backups from before a restore (with another cluster id) and a node's own backups are kept too. Otherwise the backup
+    timer of a cluster restored for practice would delete the real cluster's backups.
     """
     (new,) = backups_among([saved])
     own = sorted({new, *(one for one in backups if one.cluster_id == new.cluster_id and not one.is_of_node)})

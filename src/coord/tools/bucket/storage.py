@@ -24,15 +24,17 @@ if TYPE_CHECKING:
     from obstore import GetOptions, ObjectMeta
 
 _PART_BYTES: Final = 5 * MIB
-"""The least that S3 takes. It allows 10 000 parts."""
+"""The size of each part of a transfer. It is the smallest that S3 accepts in a multipart upload, which can have up to
+10 000 parts."""
 _PARTS_AT_ONCE: Final = 2
 SILENCE_S: Final = 30.0
 """A request fails after this long without an answer. The whole transfer has no time limit."""
 RETRY_S: Final = 15.0
-"""A request is repeated for this much longer than one silence lasts, so that a timeout is followed by another try."""
+"""Retries go on for the read timeout plus this many seconds, so that a request that timed out is still retried."""
 _TRIES_MAX: Final = 3
 _TAIL_BYTES: Final = 64
-"""Snapshots of coord and of etcd end in a SHA-256 of their content, so this much of the end identifies one."""
+"""Snapshots of coord and etcd end with a SHA-256 of their content, so comparing this many final bytes is enough to
+identify a snapshot."""
 _ERRORS: Final = (BaseError, OSError, ValueError)
 
 T = TypeVar("T")
@@ -40,7 +42,7 @@ T = TypeVar("T")
 
 @frozen
 class Version:
-    """The content that an object had at one moment."""
+    """One version of an object, identified by its ETag."""
 
     url: BucketUrl
     size_bytes: int
@@ -49,14 +51,17 @@ class Version:
 
 @frozen
 class Storage:
-    """One bucket."""
+    """A client for one bucket."""
 
     _store: ObjectStore
     _retry_s: float
 
     @classmethod
     def of(cls, url: BucketUrl, silence_s: float = 0) -> Storage:
-        """Return the bucket of a URL. The library takes credentials, region and endpoint from the environment."""
+        """Return a client for the URL's bucket.
+
+        `obstore` reads credentials, region and endpoint from the environment.
+        """
         check_variables(url, os.environ)
         silence_s = max(SILENCE_S, silence_s)
         retry_s = silence_s + RETRY_S
@@ -64,7 +69,7 @@ class Storage:
             store = from_url(
                 url.root,
                 client_options={
-                    "allow_http": True,  # only an endpoint that the operator has written begins so
+                    "allow_http": True,  # only used if the operator has configured an http:// endpoint
                     "read_timeout": timedelta(seconds=silence_s),
                     "timeout": timedelta(days=1),
                 },
@@ -76,7 +81,7 @@ class Storage:
         return cls(store, retry_s)
 
     def sizes(self, folder: BucketUrl) -> dict[str, int]:
-        """Return the bytes of each object in a folder by its name, without the objects in folders below it."""
+        """Return the size in bytes of each object in a folder, by name. Subfolders are not included."""
         key = folder.key
         objects = self._ask("list", folder, lambda: obstore.list_with_delimiter(self._store, key or None))["objects"]
         return {one["path"].removeprefix(key): one["size"] for one in objects if one["path"].startswith(key)}
@@ -86,12 +91,12 @@ class Storage:
         return list(self.sizes(folder))
 
     def check_bucket(self, url: BucketUrl) -> None:
-        """Fail if the bucket is missing. Some servers would create it at a write, and so hide a mistyped name."""
+        """Fail if the bucket does not exist. Some servers create a bucket on the first write, which hides a typo."""
         with suppress(DeniedError, OddNameError):
             self.names(url)
 
     def version(self, url: BucketUrl) -> Version:
-        """Return what an object has now."""
+        """Return the current size and ETag of an object."""
         try:
             found = self._head(url)
         except (MissingError, DeniedError) as error:
@@ -106,12 +111,13 @@ class Storage:
                 return obstore.head(self._store, url.key)
             except _ERRORS as error:
                 if Answer.of(str(error)).status.startswith("4"):
-                    # The answer to HEAD has no body. The same refusal of a GET has one, which gives the reason.
+                    # A response to HEAD has no body. Repeat the request as a GET, whose error response gives the
+                    # reason.
                     obstore.get(self._store, url.key, options={"range": (0, 1)})
                 raise
 
     def read(self, version: Version) -> Iterator[bytes]:
-        """Yield the content in parts. Each is a request of its own, so a broken connection costs only that one."""
+        """Yield an object's content in parts, one request each, so that a broken connection only repeats one part."""
         for start in range(0, version.size_bytes, _PART_BYTES):
             yield self._part(version, start, min(start + _PART_BYTES, version.size_bytes))
 
@@ -124,9 +130,10 @@ class Storage:
 
     @contextmanager
     def writing(self, url: BucketUrl, *, is_name_new: bool = False) -> Iterator[Callable[[bytes], None]]:
-        """Yield how to write an object. It exists only once the block has ended without an error.
+        """Yield a function that appends bytes to a new object, which appears only if the `with` block succeeds.
 
-        `is_name_new` promises that an object with this name can only be a backup of the same cluster and moment.
+        Pass `is_name_new` if any object with this name must be a backup of the same cluster at the same moment. After
+        an ambiguous failure, the existence of the name then counts as success.
         """
         with _explained("write", url):
             writer = obstore.open_writer(self._store, url.key, buffer_size=_PART_BYTES, max_concurrency=_PARTS_AT_ONCE)
@@ -147,7 +154,8 @@ class Storage:
         try:
             yield write
         except BaseException as error:
-            # This removes the parts, which cost money. A storage that is down would only double the wait.
+            # Abort the upload, because leftover parts cost money. Skip that if a write to the storage has failed: if it
+            # is down, the abort would only double the wait.
             if is_answering:
                 with suppress(BaseError, OSError):
                     writer.__exit__(type(error), error, None)
@@ -160,7 +168,10 @@ class Storage:
                     raise
 
     def _has_arrived(self, url: BucketUrl, tail: bytes, is_name_new: bool) -> bool:
-        """Return True if a write is known to have succeeded. The credentials may allow only listing or reading."""
+        """Return True if the object was stored even though its write reported an error.
+
+        Both listing and reading are tried, because the credentials may allow only one of them.
+        """
         with suppress(CommandError):
             if is_name_new and self._is_listed(url):
                 return True
@@ -173,22 +184,23 @@ class Storage:
         return url.key.rpartition("/")[2] in self.sizes(url.beside(""))
 
     def remove(self, url: BucketUrl) -> None:
-        """Remove an object, unless another `save` has."""
+        """Delete an object. It is not an error if another host's `save` has already deleted it."""
         try:
             self._ask("remove", url, lambda: obstore.delete(self._store, url.key))
         except MissingError:
             return
         except CommandError:
-            # Servers differ in what they answer when two hosts remove the same object at once.
+            # Servers return various errors when two hosts delete the same object at once, so check whether the object
+            # is gone.
             with suppress(CommandError):
                 if not self._is_listed(url):
                     return
             raise
 
     def _ask(self, action: str, url: BucketUrl, send: Callable[[], T]) -> T:
-        """Send a request that is safe to repeat.
+        """Send an idempotent request, and retry it if the response is lost.
 
-        The library repeats most lost requests by itself, but neither a delete nor a list whose answer breaks off.
+        `obstore` retries most lost requests by itself, but not a delete, nor a listing whose response is cut off.
         """
         give_up_at = time.monotonic() + self._retry_s
         with _explained(action, url):

@@ -14,7 +14,7 @@ CLOUDS: Final = {
     "gs": "GOOGLE",
     **dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE"),
 }
-"""For each scheme, how the variables of its cloud begin."""
+"""Maps each URL scheme to the prefix of its cloud's environment variables."""
 EXAMPLE: Final = "s3://BUCKET/coord/"
 _URL: Final = re.compile(r"(?s)([A-Za-z][A-Za-z0-9+]*)://([^/]*)/?(.*)")
 _BUCKET: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -23,7 +23,7 @@ _CONTAINER: Final = re.compile(r"[a-z0-9-]+@[a-z0-9.]+")
 
 @frozen
 class BucketUrl:
-    """An object or a folder. As in the clouds' own commands, `key` is taken as it is written."""
+    """The URL of an object or a folder. As in the clouds' own tools, `key` is taken literally, not URL-decoded."""
 
     scheme: str
     bucket: str
@@ -39,16 +39,16 @@ class BucketUrl:
 
     @property
     def cloud(self) -> str:
-        """See `CLOUDS`."""
+        """The prefix of this cloud's environment variables: `AWS`, `GOOGLE` or `AZURE`."""
         return CLOUDS[self.scheme]
 
     @property
     def is_folder(self) -> bool:
-        """True if coord chooses the object."""
+        """True if the URL names a folder rather than an object, in which case coord picks the object's name."""
         return not self.key or self.key.endswith("/")
 
     def beside(self, name: str) -> BucketUrl:
-        """Return the object `name` in this folder, or in that of this object. With no name, return the folder."""
+        """Return the URL of `name` in this folder, or next to this object. An empty `name` gives the folder itself."""
         folder, slash, _ = self.key.rpartition("/")
         return evolve(self, key=folder + slash + name)
 
@@ -64,7 +64,7 @@ def is_bucket_url(text: str) -> bool:
 
 
 def parse_url(text: str) -> BucketUrl:
-    """Raises `CommandError`, which does not repeat the text, because a wrong URL often has a secret."""
+    """Parse a bucket URL. Raises `CommandError`, without quoting the text, because a wrong URL often has a secret."""
     found = _URL.fullmatch(text)
     if found is None or not is_bucket_url(text):
         hint = "another server of S3's protocol goes into AWS_ENDPOINT_URL"
