@@ -1,7 +1,10 @@
-"""TLS certificates: `issue.py` makes them, `files.py` keeps them in a directory, `describe.py` checks them.
+"""Creates, stores and checks TLS certificates.
 
-Only this package uses `cryptography`. It takes 0.1 s to load, so a command imports from
-here only when it runs. If it is missing, this import ends the command and says what to do.
+Read `issue.py` first, which creates certificates in memory. `files.py` keeps them in a directory, `describe.py` and
+`verify.py` check them, and `cluster_ca.py` handles the CA that `coord init` creates.
+
+Only this package uses `cryptography`. That takes 0.1 s to load, so commands import this package only when they run. If
+`cryptography` is missing or too old, the import raises a `CommandError` that says how to install it.
 """
 
 import sys
@@ -10,7 +13,7 @@ from typing import Final
 from coord.tools.errors import CommandError
 
 _OLDEST: Final = 42
-"""The major release that coord asks for: systems often bring an older one of their own."""
+"""The oldest supported major version of `cryptography`. Operating systems often ship an older one."""
 
 try:
     import cryptography

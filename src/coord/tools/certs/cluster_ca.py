@@ -1,4 +1,7 @@
-"""The CA whose key every member has: `coord init` makes it, and it signs for nodes, for root and for its successor."""
+"""The cluster's own CA, which `coord init` creates and whose private key every member has.
+
+It signs the certificates of the nodes, of the user root, and of the CA that replaces it in a rotation.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,11 @@ def new_ca() -> tuple[str, str]:
 
 
 def new_successor(state: CaState) -> tuple[str, str, str]:
-    """Return the arguments of `CaState.begun`. Raises `CommandError`."""
+    """Create the next CA for a rotation, and return its certificate, key and cross-signed certificate as PEM.
+
+    These are the arguments of `CaState.begun`. The last is empty if the old CA cannot cross-sign. Raises
+    `CommandError`.
+    """
     old = _pair(state, state.signing_key)
     new = _make_ca(_late_enough(datetime.now(UTC), old.certificate, CA_DAYS))
     cross = cross_sign(old, new)
@@ -62,16 +69,22 @@ def fingerprint_of(host_key: Path) -> bytes:
 
 
 def read_signers(ca_file: Path, key_file: Path, now: datetime) -> tuple[KeyPair, KeyPair]:
-    """Return the CA that signs for the node, and the newest, which signs for clients. Raises `CommandError`."""
+    """Return the CA that signs node certificates, and the newest CA, which signs client certificates.
+
+    The two differ only during a CA rotation. Raises `CommandError`.
+    """
     try:
         state = parse_ca_state(read_pem(key_file).decode("ascii", "ignore"))
-    except (OSError, ValueError):  # there was no rotation, or the next line says what is wrong
+    except (OSError, ValueError):  # no rotation state, or a bad file, which the next line reports
         return (ca := read_ca_files(ca_file, key_file, now)), ca
     return _pair(state, state.signing_key), _pair(state, state.keys[0])
 
 
 def sign_root(ca_file: Path, key_file: Path, host_key: Path | None = None) -> tuple[str, str]:
-    """Return a certificate for the user root, and its key. It lies beside the CA's key, so it may last as long."""
+    """Return a client certificate for the user root, and its key, as PEM.
+
+    The certificate is valid for as long as the CA. That adds no risk, because it is stored next to the CA's key.
+    """
     now = datetime.now(UTC)
     return _root(read_signers(ca_file, key_file, now)[1], now, read_key(host_key) if host_key else None)
 
@@ -79,35 +92,42 @@ def sign_root(ca_file: Path, key_file: Path, host_key: Path | None = None) -> tu
 def sign_node(
     ca_file: Path, key_file: Path, directory: Path, hosts: Iterable[str], days: int, host: HostFiles | None = None
 ) -> None:
-    """Write `node.crt` and `node.key`, and the `host`'s key and certificate of root. Raises `CommandError`."""
+    """Sign a node certificate, and write `node.crt` and `node.key` to `directory`. Raises `CommandError`.
+
+    If `host` is given, also write the host's key file and its client certificate for the user root.
+    """
     now = datetime.now(UTC)
     (path, key_path) = pair_paths(directory, "node")
     ca, newest = read_signers(*(host.current_ca(ca_file, key_file) if host else (ca_file, key_file)), now)
     with suppress(CommandError):
         now = _late_enough(now, read_certificates(path)[0], days)
-    # The cluster knows the host by its key. It lies in two places, so either may be lost.
+    # The cluster identifies a host by its key, so reuse the existing key. It is stored in two files, and either one may
+    # have been lost.
     places = [] if host is None else [host.key, key_path]
     key = next((read_key(place) for place in places if os.path.exists(place)), None)  # noqa: PTH110  # never raises
     pair = make_node(ca, "coord node", [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days, key, start=ALWAYS)
     write_all(directory, {"node": evolve(pair, chain=ca.chain)}, replace=True)
     if host is not None:
-        with suppress(OSError):  # the node warns that it cannot write the members file
+        with suppress(OSError):  # the node already warns that it cannot write the members file
             if not host.key.exists():
                 write_atomically(host.key, pair.key_pem().decode(), 0o600)
             write_atomically(host.root, _root(newest, now, pair.key)[0], 0o644)
 
 
 def _make_ca(now: datetime) -> KeyPair:
-    return make_ca(now, CA_DAYS, start=ALWAYS, path_length=1)  # for its successor
+    return make_ca(now, CA_DAYS, start=ALWAYS, path_length=1)  # path length 1 lets it cross-sign the next CA
 
 
 def _root(ca: KeyPair, now: datetime, key: PrivateKey | None) -> tuple[str, str]:
     root = make_client(ca, "root", _late_enough(now, ca.certificate, CA_DAYS), CA_DAYS, key, start=ALWAYS)
-    return _texts(evolve(root, chain=ca.chain))  # for a member that lacks the new CA yet
+    return _texts(evolve(root, chain=ca.chain))  # the chain is for members that lack the new CA
 
 
 def _late_enough(now: datetime, earlier: x509.Certificate, days: int) -> datetime:
-    """Return a time from which `days` last as long as an earlier certificate, because the clock may be behind."""
+    """Return `now`, or a later time if needed so that a certificate valid for `days` does not expire before `earlier`.
+
+    This guards against a clock that is behind.
+    """
     return max(now, earlier.not_valid_after_utc - timedelta(days=days))
 
 

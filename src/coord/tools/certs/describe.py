@@ -1,4 +1,4 @@
-"""What `coord cert show` says of a certificate, and what is wrong with it. Pure."""
+"""Computes the details and the problems that `coord cert show` prints for a certificate. Pure."""
 
 from __future__ import annotations
 
@@ -103,7 +103,10 @@ def _problems(file: CertificateFile, number: int, now: datetime) -> Iterator[str
 
 
 def _problems_of_chain(file: CertificateFile, now: datetime) -> Iterator[str]:
-    """Follow the chain in a file to a CA: each certificate may be signed by the next."""
+    """Yield a problem if the file's certificate chain does not lead to a known, unexpired CA.
+
+    Each certificate must be signed either by one of the CAs or by the next certificate in the file.
+    """
     for certificate, following in zip(file.certificates, [*file.certificates[1:], None], strict=True):
         ca = next((one for one in file.cas if is_signed(certificate, one)), None)
         if ca is not None:

@@ -1,4 +1,4 @@
-"""The directory of `coord cert`: `ca.crt`, `ca.key`, and a `.crt` and a `.key` for each node and client."""
+"""Reads and writes the directory of `coord cert`: `ca.crt`, `ca.key`, and a `.crt` and `.key` per node and client."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CA: Final = "ca"
 _LOCAL: Final = "localhost"
 _SELF_SIGNED: Final = "node"
 _RENEW_BEFORE: Final = timedelta(days=30)
-"""Local certificates that expire sooner are renewed."""
+"""The certificate for localhost is renewed if it expires within this time."""
 _CERTIFICATE_MODE: Final = 0o644
 _KEY_MODE: Final = 0o600
 
@@ -45,7 +45,7 @@ class CertificateFile:
     ca_path: Path
     cas: Sequence[x509.Certificate]
     refusal: str = ""
-    """Why a node cannot use the files."""
+    """Why a node would reject this certificate, its key or its CA. Empty if it would accept them."""
 
 
 @frozen
@@ -58,9 +58,9 @@ class LocalFiles:
 
 
 def local_files(directory: Path) -> LocalFiles:
-    """Return the files of a CA, and of a certificate and its key for localhost. Valid ones are reused.
+    """Return the paths of a CA and of a certificate and key for localhost, creating them if necessary.
 
-    So clients that trust the CA keep working after a restart. Raises `CommandError`.
+    Valid files are reused, so clients that trust the CA keep working after a restart. Raises `CommandError`.
     """
     files = LocalFiles(pair_paths(directory, CA)[0], *pair_paths(directory, _LOCAL))
     now = datetime.now(UTC)
@@ -72,7 +72,7 @@ def local_files(directory: Path) -> LocalFiles:
 
 
 def make_self_signed(directory: Path, hosts: Iterable[str], days: int) -> None:
-    """Make a node's certificate, and a CA for it unless one is valid for as long. Raises `CommandError`."""
+    """Write a node certificate, and a new CA unless the existing CA is valid for `days`. Raises `CommandError`."""
     now = datetime.now(UTC)
     ca = None
     made = {}
@@ -95,12 +95,12 @@ def _are_valid(files: LocalFiles, until: datetime) -> bool:
 
 
 def pair_paths(directory: Path, name: str) -> tuple[Path, Path]:
-    """Return where the certificate `name` and its key are."""
+    """Return the paths of the certificate file and the key file for `name`."""
     return directory / f"{name}.crt", directory / f"{name}.key"
 
 
 def read_or_make_ca(directory: Path, now: datetime) -> tuple[KeyPair, dict[str, KeyPair]]:
-    """Return the CA of `directory`, and what has to be written: the CA if it is new."""
+    """Return the CA in `directory`, or a new one, and the pairs to pass to `write_all`: the new CA, or nothing."""
     if any(_exists(path) for path in pair_paths(directory, CA)):
         return read_ca(directory, now), {}
     ca = make_ca(now, CA_DAYS)
@@ -124,7 +124,7 @@ def read_ca_files(path: Path, key_path: Path, now: datetime) -> KeyPair:
             hint="run this where the CA was made",
         )
     key = read_key(key_path)
-    # During a CA rotation, the file holds both.
+    # During a CA rotation, the file holds both the old and the new CA. Pick the one that matches the key.
     certificate = next((one for one in certificates if key_matches(key, one)), None)
     if certificate is None:
         raise CommandError(f"{key_path} is not the key of {path}", hint="restore the two that belong together")
@@ -181,7 +181,8 @@ def load_with_key_and_ca(path: Path, ca_path: Path | None) -> CertificateFile:
     cas = read_certificates(ca_path or beside) if ca_path or _exists(beside) else ()
     ca_path = ca_path or beside
     key_path = path if b"PRIVATE KEY-----" in _read(path) else path.with_suffix(".key")
-    # A node does not read the key of a CA, which may well have a password. Nor does one CA vouch for another.
+    # Check only what a node would check. It never reads a CA's key, which may have a password, and it does not verify a
+    # self-signed certificate against another CA.
     is_presented = path != ca_path and _exists(key_path)
     is_signed_by_ca = cas and not is_signed(certificates[0], certificates[0])
     with file_errors():
@@ -191,7 +192,7 @@ def load_with_key_and_ca(path: Path, ca_path: Path | None) -> CertificateFile:
 
 def _key_problem(path: Path, certificate: x509.Certificate) -> str:
     try:
-        # Without its password a key cannot be compared.
+        # An encrypted key cannot be compared with the certificate, so it is assumed to match.
         if not _exists(path) or b"ENCRYPTED" in _read(path) or key_matches(read_key(path), certificate):
             return ""
     except CommandError as failure:
@@ -217,9 +218,9 @@ def _read(path: Path) -> bytes:
 
 
 def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -> None:
-    """Write the files of all `pairs`, by their names, or change nothing. Only their owner can read keys.
+    """Write `<name>.crt` and `<name>.key` for each of `pairs`, all or nothing. Keys are readable only by their owner.
 
-    Raises `CommandError`, also if one exists and `replace` is off.
+    Raises `CommandError` on failure, including if a file exists and `replace` is False.
     """
     files: dict[Path, bytes] = {}
     for name, pair in pairs.items():
@@ -240,7 +241,7 @@ def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -
 
 
 def _claim(path: Path) -> None:
-    """Create an empty file: of two commands at once, one fails here."""
+    """Reserve `path` by creating it exclusively, so that only one of two concurrent commands succeeds."""
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _KEY_MODE))
     except FileExistsError:
@@ -254,7 +255,7 @@ def _claim(path: Path) -> None:
 
 
 def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
-    """Write `data` beside `path`, under another name."""
+    """Write `data` to a temporary file next to `path`, and return that file's path. `undo` deletes it on failure."""
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.is_dir():
         raise IsADirectoryError(EISDIR, os.strerror(EISDIR), str(path))
@@ -267,7 +268,8 @@ def _stage(path: Path, data: bytes, undo: ExitStack) -> Path:
         file.flush()
         os.fsync(descriptor)
         with suppress(FileNotFoundError, PermissionError):
-            # Root renews files that belong to the node's user, who has to read them afterwards.
+            # Keep the owner of the existing file. If root renews the certificates, the node's user must still be able
+            # to read them.
             owner = path.stat()
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
     return fresh

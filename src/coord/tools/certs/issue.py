@@ -19,9 +19,10 @@ from coord.tools.cert_subjects import Host
 PrivateKey = CertificateIssuerPrivateKeyTypes
 
 _CLOCK_SKEW: Final = timedelta(hours=1)
-"""A certificate's validity begins this much earlier, because the clock of its machine may be slow."""
+"""Certificates are backdated by this much, because the clock of a machine that checks them may be slow."""
 ALWAYS: Final = datetime(2000, 1, 1, tzinfo=UTC)
-"""The `start` of what is signed unattended. A clock that is ahead would else make it invalid once it is corrected."""
+"""The start of validity for certificates that are signed automatically. If the current time were used and the clock was
+ahead, the certificate would be "not yet valid" once the clock is corrected."""
 
 
 @frozen
@@ -64,7 +65,10 @@ def make_ca(now: datetime, days: int, *, start: datetime | None = None, path_len
 
 
 def cross_sign(old: KeyPair, new: KeyPair) -> x509.Certificate | None:
-    """Return the new CA as an intermediate of the old one, or None if that allows none, as those of release 0.4."""
+    """Return the new CA's certificate signed by the old CA, so that whoever trusts the old CA accepts the new one.
+
+    Returns None if the old CA does not allow intermediates, like the CAs created by release 0.4.
+    """
     if old.certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length == 0:
         return None
     names = (new.certificate.subject, old.certificate.subject)
@@ -83,7 +87,7 @@ def make_node(
     *,
     start: datetime | None = None,
 ) -> KeyPair:
-    """Return the certificate of a node that others reach at `hosts`. It is for a server, and for a client of peers."""
+    """Return a certificate for a node reachable at `hosts`, usable both as a server and as a client of its peers."""
     names = [x509.DNSName(host) if isinstance(host, str) else x509.IPAddress(host) for host in dict.fromkeys(hosts)]
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     return _make_signed(ca, name, uses, x509.SubjectAlternativeName(names), now, days, key or new_key(), start)
@@ -97,7 +101,7 @@ def make_client(
 
 
 def is_signed(certificate: x509.Certificate, by: x509.Certificate) -> bool:
-    """Return True if the certificate `by` is the issuer of this one."""
+    """Return True if `certificate` was issued directly by the certificate `by`."""
     try:
         certificate.verify_directly_issued_by(by)
     except (ValueError, TypeError, InvalidSignature):
@@ -135,7 +139,7 @@ def _make_signed(
 
 
 def _signed(builder: x509.CertificateBuilder, key: PrivateKey) -> x509.Certificate:
-    # These two kinds of keys bring their own hash.
+    # Ed25519 and Ed448 have a built-in hash, so no hash algorithm may be passed for them.
     has_hash = isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
     return builder.sign(key, None if has_hash else hashes.SHA256())
 
@@ -156,7 +160,7 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(start)
         .not_valid_after(end)
-        # Python 3.13 refuses certificates without the identifiers of their own key and of the CA's.
+        # Python 3.13 rejects certificates that lack the subject key identifier or the authority key identifier.
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 

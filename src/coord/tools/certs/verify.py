@@ -1,4 +1,7 @@
-"""Tries certificates as a node and its clients do, with OpenSSL. `cryptography` reads more forms, and checks less."""
+"""Tests certificates with OpenSSL, in the way that a node and its clients use them.
+
+The `cryptography` package is not enough for this, because it accepts more formats and checks less.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,14 @@ from coord.transport.tls.context import ServerTls, Tls, read_pem
 from coord.transport.tls.pem import pem_flaw
 
 _OUT_OF_DATE: Final = (9, 10)
-"""OpenSSL's codes for a certificate that is not valid yet, or has expired. `describe` says that, with the dates."""
+"""OpenSSL's verification codes for "not yet valid" and "expired". They are ignored here, because `describe` reports
+these problems with the dates."""
 
 
 def why_refused(path: Path, key_path: Path | None, ca_path: Path | None) -> str:
     """Return why a node cannot use these files, or an empty text. Raises `OSError`."""
     for file in filter(None, (path, ca_path)):
-        # OpenSSL skips a flawed certificate without a word, if the file has another.
+        # OpenSSL silently skips a malformed certificate if the file contains another one, so check the PEM text first.
         if flaw := pem_flaw(read_pem(file)):
             return f"{file}: {flaw}"
     try:
@@ -36,7 +40,10 @@ def why_refused(path: Path, key_path: Path | None, ca_path: Path | None) -> str:
 
 
 def _why_untrusted(cert_file: str, key_file: str, ca_file: str, *, as_client: bool) -> str:
-    """Make a handshake in memory, in which one side verifies the certificate."""
+    """Run an in-memory TLS handshake, and return why the certificate was rejected, or "" if it was accepted.
+
+    `as_client` chooses whether it is presented as a client certificate or as a server certificate.
+    """
     if as_client:
         server = ServerTls(cert_file=cert_file, key_file=key_file, trusted_ca_file=ca_file).context()
         client = Tls(cert_file=cert_file, key_file=key_file, verify=False).context()
