@@ -1,4 +1,4 @@
-"""The state of `coord dev`: its nodes, what each key does, and the status line. Pure."""
+"""The state of the `coord dev` screen: its nodes, what each key press does, and the status line. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Condition(StrEnum):
 
 
 class Action(StrEnum):
-    """What a key does to a node."""
+    """The action that a key press in `coord dev` triggers."""
 
     KILL = "kill"
     PAUSE = "pause"
@@ -33,7 +33,7 @@ class Action(StrEnum):
 
 @frozen
 class KeyCommand:
-    """Do `action` to `node`. `QUIT` has no node."""
+    """The result of a key press: apply `action` to the node named `node`. `QUIT` has no node."""
 
     action: Action
     node: str = ""
@@ -48,21 +48,22 @@ class NodeState:
     condition: Condition = Condition.RUNNING
     is_cut: bool = False
     is_reachable: bool = False
-    """False if it did not answer the last poll."""
+    """True if the node answered the last status poll."""
     errors: Sequence[str] = ()
-    """The errors in its status. At its start, one says that its vote does not count yet (S1)."""
+    """The errors in the node's last status response. Just after startup, one says that its vote does not count yet
+    (S1)."""
     term: int = 0
     leader_id: int = 0
     revision: int = 0
 
     @property
     def is_leader(self) -> bool:
-        """True if it says so itself."""
+        """True if the node is reachable and reports itself as the leader."""
         return self.is_reachable and self.leader_id == self.member_id
 
     @property
     def summary(self) -> str:
-        """Its part of the status line."""
+        """This node's part of the status line, such as "follower rev 12"."""
         words = []
         if self.condition is not Condition.RUNNING:
             words.append(self.condition.value)
@@ -92,13 +93,13 @@ _KEYS_SHOWN: Final = "k kill  p pause  c cut off  r bring back  h help  q quit"
 
 @define
 class Board:
-    """The nodes, the one that keys act on, and whether every log event is shown."""
+    """The state of the `coord dev` screen: the nodes, which one is selected, and whether all log events are shown."""
 
     nodes: Sequence[NodeState]
     selected: int = 0
     shows_all: bool = False
     notice: str = ""
-    """The message about the last key."""
+    """The message to show in response to the last key press, or empty."""
     _by_id: dict[int, NodeState] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -106,23 +107,23 @@ class Board:
 
     @property
     def node(self) -> NodeState:
-        """The node that keys act on."""
+        """The selected node, which key presses act on."""
         return self.nodes[self.selected]
 
     @property
     def names(self) -> Mapping[str, str]:
-        """Names by member id, as log lines write ids."""
+        """The nodes' names, keyed by member id in hex, which is how ids appear in log lines."""
         return {f"{member_id:x}": node.name for member_id, node in self._by_id.items()}
 
     @property
     def leader(self) -> NodeState | None:
-        """The leader: of several that think so, the one with the highest term."""
+        """The current leader, or None. If several nodes claim to lead, the one with the highest term counts."""
         leaders = [node for node in self.nodes if node.is_leader]
         return max(leaders, key=lambda node: node.term, default=None)
 
     @property
     def is_stable(self) -> bool:
-        """True if all nodes follow one leader and may vote. Then the cluster survives the loss of any one."""
+        """True if all nodes follow the same leader and may vote, so that the cluster can survive the loss of a node."""
         leader = self.leader
         return leader is not None and all(
             node.is_reachable and node.leader_id == leader.member_id and node.revision and not node.errors
@@ -130,7 +131,7 @@ class Board:
         )
 
     def press(self, key: str) -> list[KeyCommand]:
-        """Handle a key, and return what to do. For a key that needs no action, `notice` says what it did."""
+        """Handle a key press, and return the commands to run. Any message for the user is left in `notice`."""
         self.notice = ""
         node = self.node
         if key in _DIGITS[: len(self.nodes)]:
@@ -186,7 +187,7 @@ class Board:
         return line
 
     def update(self, name: str, **found: Any) -> None:
-        """Store the result of a poll. Without `found`, the node did not answer."""
+        """Store the result of polling a node's status. Passing no keyword arguments marks the node as unreachable."""
         node = next(node for node in self.nodes if node.name == name)
         node.is_reachable = bool(found)
         for attribute, value in found.items():

@@ -1,4 +1,4 @@
-"""The processes of `coord dev`: its nodes, the proxies between them, and the faults that keys inject."""
+"""Runs the node processes of `coord dev` and the proxies between them, and injects the faults that the user picks."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 TOKEN: Final = "coord-dev"
 PORT_STEP: Final = 10_000
 STOP_TIMEOUT_S: Final = 12.0
-"""A graceful shutdown takes at most 10 s."""
+"""How long to wait for the nodes to stop. A graceful shutdown takes at most 10 s."""
 _STATUS_INTERVAL_S: Final = 0.25
-"""The screen shows a new leader about as fast as it is elected."""
+"""How often each node's status is polled. This is short enough to show a new leader about as soon as it is elected."""
 _STATUS_TIMEOUT_S: Final = 1.0
-"""The nodes run on this machine, and a paused one should show soon."""
+"""The timeout of a status poll. It is short because the nodes are local, and a paused node should be noticed soon."""
 _LINE_BYTES_MAX: Final = 1024 * 1024
 _BOLD: Final = "1"
 _SILENT: Final = LinkFault(is_silent=True)
@@ -45,48 +45,51 @@ _SILENT: Final = LinkFault(is_silent=True)
 
 @define(eq=False)
 class DevNode:
-    """One node: where it is reached, and its process while there is one."""
+    """One node of `coord dev`: its ports, its data directory, and its process once started."""
 
     name: str
     client_port: int
     directory: Path
     files: LocalFiles | None = None
-    """Its certificate, if clients speak TLS."""
+    """The node's TLS files, or None if clients connect without TLS."""
     process: trio.Process | None = None
     is_end_expected: bool = False
 
     @property
     def url(self) -> str:
-        """Where clients and health checks reach it."""
+        """The node's client URL, which health checks use too."""
         return f"{'https' if self.files else 'http'}://{self.endpoint}"
 
     @property
     def tls(self) -> coord.Tls | None:
-        """What clients need for TLS."""
+        """The TLS settings for a client of this node, or None without TLS."""
         return coord.Tls(ca_file=str(self.files.ca)) if self.files else None
 
     @property
     def relay_port(self) -> int:
-        """Where other members reach it."""
+        """The port of the fault-injecting proxy in front of this node. Other members connect to this port."""
         return self.client_port + 1
 
     @property
     def peer_port(self) -> int:
-        """Where it listens for them, behind its relay."""
+        """The port on which the node itself listens for peer traffic, which its proxy forwards."""
         return self.client_port + 2
 
     @property
     def peer_url(self) -> str:
-        """The URL that it advertises to other members."""
+        """The peer URL that the node advertises, which points at its proxy."""
         return f"http://{HOST}:{self.relay_port}"
 
     @property
     def endpoint(self) -> str:
-        """Where clients reach it."""
+        """The `host:port` at which clients reach this node."""
         return f"{HOST}:{self.client_port}"
 
     def command(self, initial_cluster: str, extra_flags: Sequence[str]) -> list[str]:
-        """Return the command line that runs it. Members speak without TLS, so that their relays know who dials."""
+        """Return the command line that starts this node.
+
+        Peer traffic does not use TLS, because the proxies must read it to find out which member is connecting.
+        """
         tls = [f"--cert-file={self.files.certificate}", f"--key-file={self.files.key}"] if self.files else []
         return [
             sys.executable, "-m", "coord", "serve", f"--name={self.name}", f"--data-dir={self.directory}",
@@ -98,20 +101,26 @@ class DevNode:
 
 
 def nodes_of(count: int, port: int, directory: Path, files: LocalFiles | None = None) -> list[DevNode]:
-    """Return `count` nodes: n1 with clients at `port`, each next one 10 000 above. `files` are for TLS."""
+    """Return `count` nodes named n1, n2, ..., whose client ports start at `port` and are 10 000 apart.
+
+    `files` enables TLS for clients.
+    """
     names = [f"n{number + 1}" for number in range(count)]
     return [DevNode(name, port + place * PORT_STEP, directory / name, files) for place, name in enumerate(names)]
 
 
 def board_of(nodes: Sequence[DevNode]) -> Board:
-    """Return the board for these nodes; their member ids follow from the flags."""
+    """Return the screen state for these nodes, with member ids derived from their flags just as the nodes do it."""
     states = [NodeState(node.name, initial_member_id(TOKEN, node.name, [node.peer_url])) for node in nodes]
     return Board(states)
 
 
 @define(eq=False)
 class DevCluster:
-    """Runs the nodes. `write_line` gets each line to show, and `on_change` is called when the board has changed."""
+    """Runs the nodes of `coord dev`.
+
+    `write_line` gets each output line, and `on_change` is called to redraw the status.
+    """
 
     nodes: Sequence[DevNode]
     board: Board
@@ -138,7 +147,7 @@ class DevCluster:
             await nursery.start(self._run_node, node)
 
     async def do(self, command: KeyCommand, nursery: trio.Nursery) -> None:
-        """Do to a node what a key asked for."""
+        """Apply the command from a key press to its node: start, kill, pause, resume, cut off or heal it."""
         node = next(node for node in self.nodes if node.name == command.node)
         state = self._state(node)
         self.write_line(f"── {command.action} {node.name}")
@@ -185,7 +194,7 @@ class DevCluster:
             node.process.send_signal(number)
 
     def _set_links(self, name: str, fault: LinkFault) -> None:
-        """Set the fault of all links of a node, in both directions. Links to other isolated nodes stay as they are."""
+        """Apply `fault` to all links of a node, in both directions, except links to other nodes that are cut off."""
         for other in self.board.nodes:
             if other.name != name and not other.is_cut:
                 self.relays[name].set_fault(other.name, fault)
@@ -197,7 +206,8 @@ class DevCluster:
     async def _run_node(self, node: DevNode, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run a node's process until it ends."""
         initial = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
-        # Ctrl-C is for `coord dev` alone, which shuts its nodes down. Their options come only from here.
+        # The nodes get their own process group, so that Ctrl-C reaches only `coord dev`, which then shuts them down.
+        # `COORD_*` variables are removed, so that the nodes are configured only by their flags.
         environ = {name: value for name, value in os.environ.items() if not name.startswith("COORD_")}
         node.process = await trio.lowlevel.open_process(
             node.command(initial, self.extra_flags),
@@ -232,7 +242,7 @@ class DevCluster:
         try:
             record: dict[str, Any] = json.loads(line)
         except ValueError:
-            # Output of Python itself, such as a traceback.
+            # A line that is not JSON comes from Python itself, for example a traceback.
             self.write_line(f"{node.name}  {printable(line)}")
             return
         self._explanations.explainer.feed(record)
@@ -240,7 +250,10 @@ class DevCluster:
             self.write_line(format_event(record, color, self.board.names, self.is_colored))
 
     async def _explain(self) -> None:
-        """Show what `coord explain` would say about the faults that keys cause. The log's times are UTC too."""
+        """Periodically print what `coord explain` says about the injected faults.
+
+        Times are in UTC, like the log lines.
+        """
         while True:
             await trio.sleep(INTERVAL_S)
             for incident in self._explanations.news(time.time()):

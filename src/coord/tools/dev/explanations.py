@@ -1,4 +1,4 @@
-"""Chooses what `coord dev` says about the faults that its keys cause. Pure."""
+"""Chooses the explanations that `coord dev` prints after the user has injected a fault. Pure."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 
 INTERVAL_S: Final = 1.0
-"""Often enough for a person who has pressed a key."""
+"""How often to look for new incidents. This is fast enough for a user who has just pressed a key."""
 FOLLOWED_S: Final = 30.0
-"""How long the rules run after a key. Some faults show only when a link times out."""
+"""How long after a key press to keep looking for incidents. Some faults only become visible when a link times out."""
 _NUMBER: Final = re.compile(r"[\d.]+ m?s")
 
 _Wording = tuple[str, str | None, str]
@@ -22,7 +22,10 @@ _Wording = tuple[str, str | None, str]
 
 @define
 class Explanations:
-    """Finds the incidents after a key. `explainer` must get the log lines of all nodes. Times are Unix time."""
+    """Finds the incidents that follow a key press in `coord dev`.
+
+    The caller must feed the log lines of all nodes to `explainer`. Times are Unix time.
+    """
 
     explainer: Explainer = field(factory=Explainer)
     _since_s: float = 0.0
@@ -31,22 +34,23 @@ class Explanations:
     _shown: set[tuple[_Wording, int]] = field(factory=set)
 
     def follow(self, now_s: float) -> None:
-        """Note that a key has caused or ended a fault."""
+        """Start or extend the search for incidents, because the user has just injected or healed a fault."""
         if now_s > self._until_s:
             self._since_s = now_s
         self._until_s = now_s + FOLLOWED_S
 
     def news(self, now_s: float) -> list[Incident]:
-        """Return the incidents to show now. Call it every `INTERVAL_S`.
+        """Return the new incidents to show now. Call this every `INTERVAL_S`.
 
-        An incident changes while the logs come in. So it is shown when its words have stayed for one interval.
+        An incident's summary changes as more log lines arrive, so it is only shown once its wording has been stable for
+        one interval.
         """
         if now_s > self._until_s:
             return []
         counts: Counter[_Wording] = Counter()
         found = {}
         for incident in self.explainer.incidents():
-            # The lines of these two kinds are on the screen already.
+            # Skip plain warnings and errors, because their log lines are already on the screen.
             is_raw = incident.kind in ("warning", "error")
             if not is_raw and (incident.ended_s is None or incident.ended_s >= self._since_s):
                 wording = (incident.kind, incident.node, _NUMBER.sub("", incident.summary))

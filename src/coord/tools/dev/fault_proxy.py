@@ -1,11 +1,11 @@
 """A TCP proxy (`Relay`) in front of each local node, which injects faults into the links between peers.
 
-A node advertises its relay's address as its peer URL. A fault belongs to a *directed* link, from dialer to node. All
-peers dial the same relay, since all nodes have equal flags. So the relay finds the dialer in the first message of a
-link, the hello, which holds the dialer's peer URL (S2).
+A node advertises its relay's address as its peer URL. A fault applies to a *directed* link, from the dialing peer to
+the node. All peers dial the same relay, since all nodes have the same flags. The relay therefore identifies the dialer
+from the first message on a link, the hello, which contains the dialer's peer URL (S2).
 
-A relay listens exactly while its node does. So a peer of a killed node is refused at once, as it would be without
-relays, and draws the same conclusion (S10).
+A relay only listens while its node does. So a connection to a killed node is refused immediately, as it would be
+without relays, and the peer concludes in the same way that the process has died (S10).
 """
 
 from __future__ import annotations
@@ -27,23 +27,26 @@ HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 64 * 1024
 _DELAYED_CHUNKS_MAX: Final = 256
 _PACKET_BYTES: Final = 4 * 1024
-"""A narrow link delivers so much at a time."""
+"""A link with limited bandwidth delivers data in pieces of this size."""
 _HELLO_BYTES_MAX: Final = 256 * 1024
 _PROBE_INTERVAL_S: Final = 0.05
 _DYING_S: Final = 0.005
-"""A process that is killed loses its sockets one after the other, not all at one moment."""
+"""How long to wait after a connection closes before probing the node. A killed process closes its sockets one by one,
+so its listener may briefly outlive the connection."""
 _HEAD_END: Final = b"\r\n\r\n"
 _RESET: Final = struct.pack("ii", 1, 0)
-"""Linger for no time: closing sends a reset."""
+"""The `SO_LINGER` value with a timeout of zero, which makes `close` send a TCP reset."""
 
 
 @frozen
 class LinkFault:
-    """What is wrong with a link.
+    """The faults to inject into a link between two peers.
 
-    `is_cut`: it is reset, and so is each new one. `is_silent`: it stays open but delivers nothing, as when packets are
-    lost; what was sent arrives when the fault ends. `delay_s`: half of its round trip. `bytes_left`: it is reset after
-    so many more bytes, even in the middle of a frame. `bytes_per_s`: its bandwidth in each direction, if limited.
+    - `is_cut`: open connections are reset, and so is each new one.
+    - `is_silent`: connections stay open but deliver nothing, as with packet loss. The data arrives when the fault ends.
+    - `delay_s`: the one-way delay.
+    - `bytes_left`: the connection is reset after this many more bytes, even in the middle of a frame.
+    - `bytes_per_s`: the bandwidth in each direction, or 0 for no limit.
     """
 
     is_cut: bool = False
@@ -57,7 +60,7 @@ HEALTHY: Final = LinkFault()
 
 
 class HelloReader:
-    """Finds the first message of a WebSocket's dialer in its bytes. Pure."""
+    """Extracts the first WebSocket message, the peer's hello, from the bytes that a dialing peer sends. Pure."""
 
     def __init__(self) -> None:
         self._head = bytearray()
@@ -65,10 +68,11 @@ class HelloReader:
         self._is_past_head = False
 
     def feed(self, data: bytes) -> tuple[bytes, bytes, bytes | None]:
-        """Take bytes; return those to pass on at once, those to hold back, and the message if it is complete.
+        """Consume `data`, and return the bytes to forward now, the bytes held back so far, and the hello if complete.
 
-        The request's head passes, since the node answers it before the hello is sent; the hello is held back until its
-        link is known. Raises `ProtocolViolation` for what is no WebSocket.
+        The HTTP upgrade request is forwarded, because the node must answer it before the peer sends its hello. The
+        hello is held back until the relay knows who sent it. Raises `ProtocolViolation` if the data is not WebSocket
+        traffic.
         """
         if not self._is_past_head:
             self._head += data
@@ -107,7 +111,7 @@ class HelloReader:
 
 
 class _InjectedReset(Exception):
-    """A fault resets a connection."""
+    """Raised to reset a connection because of an injected fault."""
 
 
 @define(eq=False)
@@ -118,18 +122,21 @@ class _Connection:
     back: trio.SocketStream
     scope: trio.CancelScope
     dialer: str = ""
-    """Empty until its hello was seen."""
+    """The name of the node that opened the connection. Empty until its hello message has been read."""
     bytes_left: int | None = None
     is_dropped: bool = False
     open_ends: int = 2
 
     def reset(self) -> None:
-        """End both sides by a reset, as a crash or a middlebox does."""
+        """Make both sockets send a TCP reset when they are closed, as after a crash or from a middlebox."""
         for stream in (self.front, self.back):
             stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
 
     async def receive(self, source: trio.SocketStream) -> bytes:
-        """Return the next bytes of one side, or none at its end. A dropped flow passes on no reset."""
+        """Return the next bytes from `source`, or b"" at EOF.
+
+        On a connection dropped by `drop_flows`, a reset counts as EOF, so that it does not reach the other side.
+        """
         try:
             return await source.receive_some(_CHUNK_BYTES)
         except trio.BrokenResourceError:
@@ -138,7 +145,10 @@ class _Connection:
             raise
 
     async def discard(self, source: trio.SocketStream) -> None:
-        """Throw away what one side sends. Return only for the side that gives up last."""
+        """Discard everything that `source` sends, and return only if the other side has already closed too.
+
+        The side that closes first blocks here, so that its peer does not notice the close.
+        """
         while await self.receive(source):
             pass
         self.open_ends -= 1
@@ -148,9 +158,9 @@ class _Connection:
 
 @define(eq=False)
 class Relay:
-    """The relay of one node: from `port`, which its peers dial, to `target_port`, where it listens.
+    """The proxy in front of one node. It forwards from `port`, which peers dial, to the node's `target_port`.
 
-    `names` has the names of the nodes by the peer URLs that they advertise.
+    `names` maps each advertised peer URL to its node's name.
     """
 
     port: int
@@ -162,7 +172,7 @@ class Relay:
     _changed: trio.Event = field(factory=trio.Event)
 
     def set_fault(self, dialer: str, fault: LinkFault) -> None:
-        """Change what is wrong with the links of `dialer`, open ones and future ones."""
+        """Set the fault for current and future connections from the node named `dialer`."""
         self._faults[dialer] = fault
         for connection in self._connections:
             if connection.dialer == dialer:
@@ -174,9 +184,9 @@ class Relay:
         self._changed = trio.Event()
 
     def drop_flows(self, dialer: str) -> int:
-        """Forget the open links of `dialer`, as a firewall may, and return how many there were.
+        """Silently drop the open connections from `dialer`, as a firewall may, and return their number.
 
-        They deliver nothing any more, not even their end. New links work.
+        They no longer deliver anything, not even a close. New connections work normally.
         """
         dropped = [one for one in self._connections if one.dialer == dialer and not one.is_dropped]
         for connection in dropped:
@@ -194,7 +204,7 @@ class Relay:
                 try:
                     await trio.serve_listeners(self._serve, self._listeners, handler_nursery=connections)
                 except* trio.ClosedResourceError:
-                    pass  # the node went, and with it the listeners
+                    pass  # the node has died, so the listeners were closed
                 finally:
                     self._stop_listening()
 
@@ -267,7 +277,7 @@ class Relay:
     async def _copy(
         self, connection: _Connection, source: trio.SocketStream, target: trio.SocketStream, held: bytes = b""
     ) -> None:
-        """Relay one direction until it ends. It reads on while chunks are delayed, so that delays do not add up."""
+        """Copy data in one direction until EOF. Reading continues while chunks are delayed, so delays do not add up."""
         delayed = deque([(self._due_at(connection), held)] if held else [])
         while not connection.is_dropped:
             due_at = delayed[0][0] if delayed else math.inf

@@ -9,7 +9,7 @@ from typing import Any, Final
 from coord.helpers.printable import printable
 
 COLORS: Final = ("36", "33", "35", "32", "34", "96", "93")
-"""One for each node, as terminals number them (SGR)."""
+"""The ANSI (SGR) color codes for the nodes, one per node."""
 _DIM: Final = "2"
 _LEVEL_COLORS: Final = {"warn": "33", "error": "31;1"}
 _OMITTED: Final = frozenset({"ts", "level", "event", "node", "cluster", "seq", "role", "term", "began", "debug_lines"})
@@ -24,7 +24,8 @@ DELAYS: Final = frozenset(
     }
 )
 _DELAY_SHOWN_MS: Final = 1_000
-"""A busy laptop has shorter stalls and slow syncs all the time. They cause no election, and would hide the greeting."""
+"""Stalls and slow syncs shorter than this are hidden. A busy laptop has them all the time: they cause no election, and
+would push the welcome text off the screen."""
 
 TEMPLATES: Final[Mapping[str, str]] = {
     "node.process.started": "starts (process {pid})",
@@ -57,7 +58,8 @@ TEMPLATES: Final[Mapping[str, str]] = {
     "alarm.state.raised": "alarm {alarm}: {reason}",
     "alarm.state.cleared": "alarm {alarm} is over: {reason}",
 }
-"""Sentences for the decisions, with their fields in braces. These and warnings are shown, other events on demand."""
+"""The sentence for each important log event, with its fields in braces. By default only these events, warnings and
+errors are shown."""
 
 
 def colorize(text: str, color: str, is_colored: bool) -> str:
@@ -66,7 +68,7 @@ def colorize(text: str, color: str, is_colored: bool) -> str:
 
 
 def is_shown(record: Mapping[str, Any], shows_all: bool) -> bool:
-    """Return True for a decision or a warning, and for every event if `shows_all`."""
+    """Return whether to print a log event: one in `TEMPLATES`, a warning or an error, or any event if `shows_all`."""
     if shows_all or record["event"] in TEMPLATES:
         return True
     if record.get("condition", record["event"]) in DELAYS:
@@ -75,7 +77,7 @@ def is_shown(record: Mapping[str, Any], shows_all: bool) -> bool:
 
 
 def format_event(record: Mapping[str, Any], color: str, names: Mapping[str, str], is_colored: bool) -> str:
-    """Return the line for one log event; `names` has the nodes' names by member id, which are easier to read."""
+    """Format one log event as a line. `names` maps member ids to node names, which are shown instead of the ids."""
     fields = {name: _shown(value, names) for name, value in record.items() if name not in _OMITTED}
     template = TEMPLATES.get(record["event"], "")
     used = {name for _, name, _, _ in Formatter().parse(template) if name}
@@ -91,7 +93,10 @@ def format_event(record: Mapping[str, Any], color: str, names: Mapping[str, str]
 
 
 def _ending(record: Mapping[str, Any], fields: Mapping[str, str]) -> str:
-    """Return the sentence for the end of a condition. Its first line has shown the other fields."""
+    """Return the sentence for a `log.condition.ended` event, which sums up a repeated warning.
+
+    Most fields are left out, because the first occurrence of the warning has already shown them.
+    """
     about = next((f" ({fields[name]})" for name in ("name", "member", "client", "peer") if name in fields), "")
     state = {"worse": "gets worse", "shutdown": "ends with the process"}.get(record["ended_by"], "is over")
     times = "once" if record["count"] == 1 else f"{record['count']} times in {record['lasted_ms'] / 1000:.1f} s"
@@ -100,7 +105,7 @@ def _ending(record: Mapping[str, Any], fields: Mapping[str, str]) -> str:
 
 
 class _Fields(dict[str, str]):
-    """Fields for a template; one that does not apply to this event is a dash."""
+    """The fields for a sentence template. A field that the event lacks is shown as a dash."""
 
     def __missing__(self, name: str) -> str:
         return "–"
