@@ -1,4 +1,4 @@
-"""Runs a command under a lock: starts its guardian, and sends it the lease's deadlines and the signals."""
+"""Runs a command under a lock: starts the guardian process, and forwards lease deadlines and signals to it."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ from coord.tools.quoting import quote
 from coord.tools.signal_wakeup import WAKE_SIGNAL
 
 _KILL_SHARE: Final = 0.8
-"""The command has this share of the margin between SIGTERM and SIGKILL. The rest is for the kill to arrive."""
+"""The fraction of the lease's safety margin that the command gets between SIGTERM and SIGKILL. The rest of the margin
+is left for SIGKILL to take effect."""
 _POLLS_PER_TTL: Final = 12
-"""How often in a TTL the lease's deadline is checked, to pass a renewal on to the guardian."""
+"""How many times per TTL the lease's deadline is checked, so that each renewal is passed on to the guardian process."""
 _POLL_S: Final = 0.05
 _SI_KERNEL: Final = 0x80
 _TYPED: Final = (signal.SIGINT, signal.SIGQUIT)
@@ -44,7 +45,8 @@ class CommandExit:
     exit_code: int
     was_terminated: bool
     stop_signal: int = 0
-    """A forwarded signal that asked it to end, or 0. One that only its leftovers have got does not count."""
+    """The last terminating signal that was forwarded to the command, or 0. A signal that arrived after the command had
+    exited, and so only reached processes it left behind, does not count."""
 
     @property
     def status(self) -> int:
@@ -53,11 +55,11 @@ class CommandExit:
 
 
 class CannotRun(CommandError):
-    """The command has not begun."""
+    """The command could not be started."""
 
 
 def cannot_run(command: Sequence[str], error_number: int = 0) -> CannotRun:
-    """Return the failure of a command that cannot be run, in etcdctl's words."""
+    """Return the error for a command that cannot be started, worded as etcdctl words it."""
     why = os.strerror(error_number).lower() if error_number else "executable file not found in $PATH"
     return CannotRun(f"exec: {quote(command[0])}: {why}")
 
@@ -78,10 +80,12 @@ def check_executable(command: Sequence[str]) -> None:
 class GuardedCommand:
     """A command that runs while a lock is held. Leaving this context manager ends the command.
 
-    The guardian terminates it when the lock is lost, or at the local deadline of the lease (S24). It does not depend on
-    this process for that. Without a lock, it terminates the command only if this process ends.
+    A separate guardian process terminates the command when the lock is lost, or at the lease's local deadline (S24),
+    even if this process is stopped or dead. If `lock` is None, there is no deadline, and the guardian only terminates
+    the command if this process ends.
 
-    `stdin` is as for `subprocess.Popen`. The file descriptor `tail` gets the end of the command's error output.
+    `stdin` is as for `subprocess.Popen`. The last bytes of the command's stderr are written to the file descriptor
+    `tail`.
     """
 
     def __init__(
@@ -107,7 +111,7 @@ class GuardedCommand:
         self._has_exited = False
         self._ended: CommandExit | None = None
         self._is_over = False
-        self._send_lock = threading.RLock()  # a signal handler may interrupt a send of its own thread
+        self._send_lock = threading.RLock()  # reentrant: a signal handler may send during another send
 
     def __enter__(self) -> Self:
         self._report, report = os.pipe()
@@ -135,9 +139,9 @@ class GuardedCommand:
             os.close(self._report)
 
     def wait(self, on_exit: Callable[[int], object] = lambda _: None) -> CommandExit:
-        """Wait for the end of the command, and of what it leaves behind. Raises `CommandError` if it could not be run.
+        """Wait for the command, and any processes it leaves behind, to end. Raises `CommandError` if it could not run.
 
-        `on_exit` gets the exit code as soon as the command has ended, unless the lock was lost before.
+        `on_exit` is called with the exit code as soon as the command itself exits, unless the lock was lost first.
         """
         if self._ended is not None:
             return self._ended
@@ -156,18 +160,20 @@ class GuardedCommand:
                 else:
                     self._ended = CommandExit(int(numbers[0]), numbers[1] == b"1", self._stop_signal)
                     return self._ended
-        # Somebody has killed the guardian: the command must not run without one.
+        # The report pipe closed without a final report, so the guardian was killed. The command must not keep running
+        # unguarded.
         self._kill_orphans()
         raise CommandError(f"the guardian of {quote(self._command[0])} has gone, and so it was killed")
 
     @contextmanager
     def forwarding_signals(self, before_sigterm: Callable[[], float] | None = None) -> Iterator[None]:
-        """Forward signals to the command during the block. Ignored signals stay ignored.
+        """Forward signals to the command during the `with` block. Ignored signals stay ignored.
 
-        Start the command inside the block. An earlier signal then waits in the pipe, and does not interrupt the start.
+        Start the command inside the block. A signal that arrives before the start then waits in the guardian's pipe
+        instead of interrupting the start.
 
-        The first SIGTERM calls `before_sigterm`, and waits for the seconds that it returns, or for the command's end.
-        Further ones are dropped until then.
+        The first SIGTERM calls `before_sigterm`, and is only forwarded after the number of seconds that it returns, or
+        once the command has ended. Further SIGTERMs are dropped during that wait.
         """
 
         def forward(number: int, _: object) -> None:
@@ -175,7 +181,7 @@ class GuardedCommand:
             if number == signal.SIGTERM and before_sigterm is not None:
                 signal.signal(number, lambda *_: None)
                 wait_s = before_sigterm()
-                # The guardian does not exist if the signal has come before the start.
+                # `self._guardian` is not set yet if the signal arrived before the command was started.
                 with suppress(AttributeError, subprocess.TimeoutExpired):
                     self._guardian.wait(wait_s)
                 before_sigterm = None
@@ -193,7 +199,8 @@ class GuardedCommand:
                 signal.signal(number, before[number])
 
     def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
-        # If the guardian is killed, its descendants come to this process. Those that are here already are not its own.
+        # Become a subreaper, so that this process inherits the command's processes if the guardian is killed. Remember
+        # the descendants that already exist, so that they are not killed along with those orphans.
         self._others = {one.pid for one in process.descendants()} if process.set_subreaper(True) else None
         for number in pipes:
             os.set_inheritable(number, True)
@@ -201,9 +208,10 @@ class GuardedCommand:
             words,
             env=self._environ,
             stdin=self._stdin,
-            # The command gets the files that this process was given, as in `diff <(a) <(b)`.
+            # The command inherits the file descriptors that this process was given, as `diff <(a) <(b)` needs.
             close_fds=False,
-            # Neither in the group of the command, nor in that which a terminal interrupts.
+            # The guardian gets its own process group, so that neither signals to the command's group nor Ctrl-C reach
+            # it.
             process_group=0,
         )
 
@@ -211,10 +219,12 @@ class GuardedCommand:
         self._guardian.wait()
 
     def _forward_typed_signals(self) -> None:
-        """Until the next report, tell Ctrl-C from `kill -INT`. A command in this process group must not get it twice.
+        """Forward SIGINT and SIGQUIT until the guardian's next report, noting whether they came from the terminal.
 
-        A handler does not learn the sender. Linux gives a signal to the main thread if that waits for it. The wait has
-        no timeout, because a Ctrl-C between two waits would go to the handler.
+        A command in this process group gets Ctrl-C directly from the terminal and must not get it twice, whereas `kill
+        -INT` has to be forwarded. A Python signal handler cannot see the sender, so this uses `sigwaitinfo`: Linux
+        delivers a signal to the main thread if that thread is waiting for it. The wait has no timeout, because a Ctrl-C
+        between two waits would go to the handler.
         """
         if sys.platform != "linux":
             return
@@ -255,7 +265,7 @@ class GuardedCommand:
             time.sleep(_POLL_S)
 
     def _send_deadlines(self, lock: BlockingOwnership) -> None:
-        """Send each new deadline, until the lock is lost or released."""
+        """Send the lease's new deadline to the guardian after each renewal, until the lock is lost or released."""
         while not lock.lost.wait(self._lease_deadline.ttl_s / _POLLS_PER_TTL):
             if self._lease_deadline.expires_at != self._sent_deadline:
                 self._sent_deadline = self._lease_deadline.expires_at
@@ -269,9 +279,10 @@ class GuardedCommand:
 
 
 class BackgroundCommand(GuardedCommand):
-    """One of several commands that threads run side by side. It has no terminal, so Ctrl-C reaches only this process.
+    """A guarded command that runs in parallel with others, each started by its own thread.
 
-    If its guardian is killed, only its process group is ended. Other descendants could be those of another command.
+    It has no terminal, so Ctrl-C reaches only this process. If its guardian is killed, only the command's process group
+    is killed, because other orphaned processes could belong to another command.
     """
 
     def _start(self, words: list[str], pipes: Sequence[int]) -> subprocess.Popen[bytes]:
@@ -279,7 +290,8 @@ class BackgroundCommand(GuardedCommand):
         return subprocess.Popen(words, env=self._environ, stdin=self._stdin, pass_fds=files, start_new_session=True)
 
     def _reap_guardian(self) -> None:
-        # It stays for as long as a daemon of the command may write errors.
+        # Reap the guardian in the background. It keeps running for as long as a daemon started by the command may write
+        # to stderr.
         threading.Thread(target=self._guardian.wait, daemon=True).start()
 
     def _forward_typed_signals(self) -> None:

@@ -1,15 +1,17 @@
-"""The guardian of `coord lock`: a process that runs the command, and ends it when the lock may be lost.
+"""The guardian of `coord lock`: a process that runs the command, and terminates it when the lock may be lost.
 
-It is a separate process because `coord lock` can end nothing once it is killed, or stopped for longer than its TTL. The
-pipe shows that `coord lock` has gone, and the clock that no renewal was acknowledged in time. On Linux the guardian is
-a subreaper, so all that the command starts stays below it. Elsewhere it knows only the command's process group.
+It is a separate process because `coord lock` cannot terminate anything once it has been killed, or stopped for longer
+than its TTL. The guardian detects the first case when its control pipe closes, and the second when the lease's deadline
+passes without a renewal. On Linux the guardian is a subreaper, so every process that the command starts remains its
+descendant. On other systems it only knows the command's process group.
 
 It is started as a script, by its path and without site-packages. It imports only a few standard modules, so it starts
 within milliseconds and stays small.
 
-The control pipe brings lines: `until <deadline>`, `signal <number>`, `typed <number>` for a signal from the terminal,
-and `lost`. The report pipe takes lines: `began <pid>` or `failed <errno>`, and then `ended <exit code> <1 if lost>`.
-Between them comes `exited <exit code>` if the command has ended before any loss. What it has left may still run.
+It reads these lines from the control pipe: `until <deadline>`, `signal <number>`, `typed <number>` for a signal from
+the terminal, and `lost`. It writes these lines to the report pipe: `began <pid>` or `failed <errno>`, and finally
+`ended <exit code> <1 if lost>`. In between it writes `exited <exit code>` if the command exits before the lock is lost.
+Processes that the command left behind may still be running at that point.
 """
 
 # ruff: noqa: PTH115, PTH116, PTH123, PTH208, SIM105  # pathlib and contextlib take time to load
@@ -25,20 +27,23 @@ import stat
 import sys
 import time
 
-# S24: counted as the lease is, the time while the machine was suspended included.
+# S24: use the same clock as the lease's deadline, which keeps counting while the machine is suspended.
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _POLL_S = 0.25
-"""`select` does not count that time, so the clock is checked this often."""
+"""The longest time between checks of the clock. A `select` timeout does not count time during which the machine is
+suspended, so one long wait could miss the deadline."""
 _POLL_MIN_S = 0.01
-"""Far below the margin of a lease, but no busy loop."""
+"""The shortest wait. It is far below a lease's safety margin, but long enough to avoid a busy loop."""
 _QUIET_S = 1.0
-"""A shorter wait for what the command leaves behind is not worth a warning. Most filters end at once."""
+"""Warn about waiting for the command's leftover processes only after this long. Most of them are pipeline filters,
+which exit almost at once."""
 _LINGER_S = 3.0
-"""How long the processes that the command leaves behind may go on."""
+"""How long processes left behind by the command may keep running before they are terminated."""
 _FILTER_S = 600.0
-"""The same for those that read a pipe. They end by themselves once its writers have gone."""
+"""How long leftover processes that read from a pipe (filters such as `gzip`) may keep running after the command exits.
+They normally exit by themselves once the pipe's writers are gone."""
 _UNKILLABLE_S = 5.0
-"""A process that survives SIGKILL for so long belongs to another user, or hangs in the kernel."""
+"""Give up on a process that survives SIGKILL for this long. It belongs to another user, or is stuck in the kernel."""
 TAIL_BYTES = 4096
 _PIPE_BYTES_MAX = 1 << 20
 """One read of this size empties a pipe."""
@@ -47,7 +52,8 @@ _NEVER = float("inf")
 _PR_SET_CHILD_SUBREAPER = 36
 _ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 _IGNORED_SIGNALS = (*_ENDING_SIGNALS, signal.SIGHUP, signal.SIGTSTP, signal.SIGTTOU, signal.SIGUSR1, signal.SIGUSR2)
-"""What a terminal, or whoever signals all processes of a session or a service, sends to the guardian too."""
+"""The signals that must not end the guardian. It gets them from the terminal, or when all processes of a session or a
+service are signalled."""
 
 
 class Process:
@@ -55,7 +61,7 @@ class Process:
 
     def __init__(self, pid: int) -> None:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            # The name may hold any character.
+            # The process name is in parentheses, and may itself contain spaces and parentheses.
             name, _, rest = file.read(4096).partition(b"(")[2].rpartition(b")")
         self.pid = pid
         self.label = f"{repr(name)[2:-1]}[{pid}]"
@@ -70,7 +76,7 @@ def set_subreaper(is_on: bool) -> bool:
         import ctypes
 
         arguments = map(ctypes.c_ulong, (is_on, 0, 0, 0))
-        # The /proc of another PID namespace would name other processes.
+        # If /proc belongs to another PID namespace, its pids would refer to the wrong processes.
         is_ours = os.readlink("/proc/self") == str(os.getpid())
         return is_ours and not ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *arguments)
     except (ImportError, OSError, AttributeError):
@@ -78,7 +84,7 @@ def set_subreaper(is_on: bool) -> bool:
 
 
 def descendants() -> list[Process]:
-    """Return all processes below this one, each after its parent."""
+    """Return all descendants of the current process, with parents before their children."""
     children: dict[int, list[Process]] = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
@@ -102,7 +108,7 @@ def without(processes: list[Process], pids: set[int]) -> list[Process]:
 
 
 def kill(pid: int, number: int) -> bool:
-    """Send a signal to a process, or to the group `-pid`. Return whether anybody got it."""
+    """Send a signal to a process, or to a process group if `pid` is negative. Return whether it was delivered."""
     try:
         os.kill(pid, number)
     except (ProcessLookupError, PermissionError):
@@ -119,10 +125,10 @@ def open_terminal() -> int | None:
 
 
 class ErrorRelay:
-    """Passes the command's error output on, and keeps its end in the file `tail`.
+    """Copies the command's stderr to this process's stderr, and saves its last bytes in the file `tail`.
 
-    It is here, because a command must still be able to write once its worker is killed. It has a thread, because a
-    reader that stalls must not keep the guardian from ending the command.
+    The guardian does this because the command must still be able to write after the coord worker that started it is
+    killed. It uses a thread, so that a stalled reader of stderr cannot keep the guardian from terminating the command.
     """
 
     def __init__(self, tail: int) -> None:
@@ -134,23 +140,26 @@ class ErrorRelay:
         self._passing = _thread.allocate_lock()
 
     def start(self) -> None:
-        """Begin, once the command has `sink`."""
+        """Start the copying thread. Call this after the command has been spawned with `sink` as its stderr."""
         os.close(self.sink)
         self._keeping.acquire()
         self._passing.acquire()
         _thread.start_new_thread(self._run, ())
 
     def note_exit(self) -> None:
-        """Keep only what comes within a moment, as through a filter. Later output is not the command's."""
+        """Record that the command has exited, so that `tail` stops being updated shortly afterwards.
+
+        The short delay catches output that passes through a filter. Anything later comes from other processes.
+        """
         self._keeps_until = time.clock_gettime(_CLOCK) + _POLL_S
 
     def wait_for_tail(self) -> None:
-        """Return once the command's own output is kept and passed on."""
+        """Block until the command's own stderr output has been saved in `tail` and forwarded."""
         self._keeping.acquire()
 
     def wait_for_writers(self) -> None:
-        """Return once nobody has the pipe. A daemon would die of SIGPIPE if its reader left."""
-        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # leaves no zombies meanwhile
+        """Block until every writer has closed the stderr pipe. A daemon would die of SIGPIPE if the guardian left."""
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap children automatically while waiting
         os.closerange(0, 2)
         self._passing.acquire()
 
@@ -167,7 +176,8 @@ class ErrorRelay:
         tail = b""
         is_last = False
         while not is_last:
-            # After a slow write, the command's last words may still be in the pipe. So one more read follows.
+            # If forwarding was slow, the command's final output may still be in the pipe at the cutoff time, so read
+            # once more after it.
             is_last = time.clock_gettime(_CLOCK) >= self._keeps_until
             if select.select([self._source], [], [], 0 if is_last else _POLL_S)[0]:
                 if not (data := os.read(self._source, _PIPE_BYTES_MAX)):
@@ -181,10 +191,11 @@ class ErrorRelay:
 
 
 class Job:
-    """A command with all that it starts. Raises `OSError` if it cannot be run.
+    """A running command, together with all processes that it starts. Raises `OSError` if it cannot be run.
 
-    In a terminal it joins the process group of `coord lock`. Prompts, pagers and job control then work as without a
-    lock. Otherwise, and where descendants cannot be listed, it gets a group of its own.
+    In a terminal, the command joins the process group of `coord lock`, so that prompts, pagers and job control work as
+    they would without a lock. Without a terminal, or on systems where descendants cannot be listed, it gets its own
+    process group.
     """
 
     def __init__(self, command: list[str], relay: ErrorRelay | None) -> None:
@@ -196,22 +207,23 @@ class Job:
         self._terminated: dict[str, None] = {}
         self.exit_code: int | None = None
         self.spares_daemons = True
-        """A command that ends by itself may have been run to start a daemon."""
+        """Whether to leave alone descendants that have started their own session. A command that exits by itself may
+        have been run precisely to start a daemon."""
         group = self._callers_group if self._is_subreaper and self._terminal is not None else 0
         try:
             self.pid = _spawn(command, group, relay)
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
-            # Shells, cron and flock run a script without a #! line too.
+            # Run a script without a #! line through the shell, as shells, cron and flock do.
             self.pid = _spawn(["/bin/sh", "-c", 'exec "$0" "$@"', *command], group, relay)
-        # The guardian uses the terminal from the background.
+        # The guardian uses the terminal from a background process group, and must not be stopped for that.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         if relay is not None:
             relay.start()
 
     def poll(self) -> bool:
-        """Reap what has ended. Return whether anything is left to wait for."""
+        """Reap the children that have exited. Return whether any process is left to wait for."""
         try:
             while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
                 if found[0] == self.pid and self.exit_code is None:
@@ -223,20 +235,25 @@ class Job:
             return not self._is_subreaper and kill(-self.pid, 0)
         if self.exit_code is None:
             return True
-        # There is a child, so an empty list has missed it.
+        # `waitpid` has shown that a child still exists. If the listing is empty, it has missed that child, so keep
+        # waiting.
         everyone = self._everyone()
         return not everyone or bool(self._workers(everyone))
 
     def forward(self, number: int, is_typed: bool) -> None:
-        """Send a signal to the command's group. The terminal has sent a typed one to the caller's group already."""
+        """Forward a signal to the command's processes.
+
+        If `is_typed`, the signal came from the terminal, which has already sent it to the process group of `coord
+        lock`. Processes in that group are then skipped.
+        """
         shared = [] if is_typed else [one.pid for one in self._everyone() if one.group == self._callers_group]
         for pid in (-self.pid, *shared):
             _kill_and_continue(pid, number)
 
     def terminate(self, number: int) -> None:
-        """Send SIGTERM or SIGKILL to all that works under the lock."""
+        """Send the signal `number` (SIGTERM or SIGKILL) to the command and its descendants, except spared daemons."""
         workers = self._workers(self._everyone())
-        # No fork escapes a signal to a group.
+        # Signal the whole process group first, because that also reaches children that were forked after the listing.
         if _kill_and_continue(-self.pid, number) and not self._is_subreaper:
             self._terminated[f"process group {self.pid}"] = None
         for one in workers:
@@ -244,7 +261,11 @@ class Job:
                 self._note(one)
 
     def terminate_all_but_filters(self, number: int) -> bool:
-        """If a filter still runs, signal the rest, which may hold its pipe open. Return whether one runs."""
+        """Signal the leftover processes other than filters, if any filter is running, and return whether one is.
+
+        A filter is a process whose stdin is a pipe, and which should exit by itself at EOF. The other processes may be
+        keeping that pipe open.
+        """
         everyone = self._everyone()
         workers = self._workers(everyone)
         endless = {_pipe_of(one.pid, fd) for one in set(everyone) - set(workers) for fd in (1, 2)}
@@ -256,7 +277,7 @@ class Job:
         return bool(filters)
 
     def offer_terminal(self) -> None:
-        """Put the command's own group in the foreground once it has stopped, as it does at a prompt."""
+        """Give the terminal to the command's process group if it was stopped, as happens when it prompts for input."""
         if self._terminal is None or not kill(-self.pid, 0):
             return
         is_stopped = self._is_stopped or any(one.group == self.pid and one.state == b"T" for one in self._everyone())
@@ -265,12 +286,12 @@ class Job:
             kill(-self.pid, signal.SIGCONT)
 
     def warn_of_wait(self) -> None:
-        """Say which processes keep the lock held after the command's end."""
+        """Print a warning that lists the processes that keep the lock held although the command has exited."""
         left = [one.label for one in self._workers(self._everyone()) if one.state != b"Z"]
         _warn("the command has ended, and coord waits for", left if self._is_subreaper else ["its process group"])
 
     def close(self) -> None:
-        """Give the terminal back, and say what was terminated and what was not."""
+        """Return the terminal to `coord lock`, and warn about processes that were terminated or are still running."""
         self._move_terminal((self.pid,), self._callers_group)
         if self.relay is not None:
             self.relay.wait_for_tail()
@@ -300,7 +321,10 @@ class Job:
 
 
 class Guardian:
-    """Runs one job. It gets SIGTERM at `deadline`, or when the control pipe closes, and SIGKILL `grace_s` later."""
+    """Supervises one job.
+
+    The job gets SIGTERM at `deadline` or when the control pipe closes, and SIGKILL after `grace_s`.
+    """
 
     def __init__(self, job: Job, control: int, report: int, woken: int, deadline: float, grace_s: float) -> None:
         self._job = job
@@ -313,11 +337,12 @@ class Guardian:
         self._ended_at = _NEVER
         self._received = b""
         self._may_warn = job.relay is not None
-        """Only a worker says that it waits. cron would mail that for each run of a script with a slow filter."""
+        """Whether to warn about waiting for leftover processes. Only commands run by a coord worker, which have a
+        relay, do so. Under cron, the warning would be mailed for every run of a script with a slow filter."""
         self.is_lost = False
 
     def run(self) -> None:
-        """Return when the job is over: the lock is released only when nobody works under it."""
+        """Supervise the job until all its processes have ended, because only then may the lock be released."""
         while self._job.poll():
             now = time.clock_gettime(_CLOCK)
             if now >= self._deadline:
@@ -326,7 +351,8 @@ class Guardian:
                 self._note_exit(now)
             if now >= self._ended_at + _QUIET_S and self._may_warn and not self.is_lost:
                 self._may_warn = False
-                # A write that blocks must not delay the end of those processes.
+                # Print the warning from a thread, so that a blocked stderr cannot delay terminating the leftover
+                # processes.
                 _thread.start_new_thread(self._job.warn_of_wait, ())
             if now >= self._kill_at:
                 self._job.terminate(signal.SIGKILL)
@@ -407,7 +433,8 @@ def _pipe_of(pid: int, fd: int) -> str:
 
 
 def _warn(text: str, labels: list[str]) -> None:
-    # The guardian says it, because `coord lock` may have gone. A full pipe must not keep the lock held.
+    # The guardian prints warnings itself, because `coord lock` may be dead. The warning is skipped if stderr is not
+    # writable, since blocking on a full pipe would keep the lock held.
     if labels and select.select([], [2], [], _POLL_S)[1]:
         more = f" and {len(labels) - _NAMED_MAX} more" * (len(labels) > _NAMED_MAX)
         _write(2, f"Warning: {text} {', '.join(labels[:_NAMED_MAX])}{more}")
@@ -428,12 +455,13 @@ def _write_all(fd: int, data: bytes) -> None:
 
 
 def _catch_signals() -> int:
-    """Make signals only wake `select`. Return the wakeup pipe."""
+    """Install handlers so that signals do nothing but wake up `select`. Return the read end of the wakeup pipe."""
     woken, waking = os.pipe()
     os.set_blocking(waking, False)
     signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
     for number in (*_IGNORED_SIGNALS, signal.SIGCHLD):
-        # By a handler, which the command does not inherit; what was ignored before stays so for the command.
+        # Use a no-op handler rather than `SIG_IGN`, which the command would inherit. Signals that were already ignored
+        # are left alone, so that they stay ignored for the command.
         if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
             signal.signal(number, lambda *_: None)
     return woken
