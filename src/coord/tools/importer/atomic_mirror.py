@@ -1,7 +1,10 @@
-"""The mirror of `coord import`. A kill leaves the target with no keys, or with those of one moment of the source.
+"""The mirror that `coord import` uses to copy from a running etcd.
 
-What is too large for a transaction is a `Batch`, which ends with the new checkpoint. No comparison can guard a batch.
-So the checkpoint names it first, and whoever takes over resolves it.
+If the import is killed, the target has either no imported keys, or the keys of one consistent revision of the source.
+
+Changes that are too large for a transaction are written as a `Batch`, whose last write is the new checkpoint. A batch
+cannot be guarded by a compare. So its lease is first recorded in the checkpoint, and an import that takes over waits
+for that batch or cancels it.
 """
 
 from __future__ import annotations
@@ -43,36 +46,41 @@ class BatchFailed(MirrorError):
 
 @define(eq=False)
 class AtomicMirror(Mirror):
-    """A mirror to coord. `client` is connected to the target."""
+    """A mirror into a coord cluster that applies each set of changes atomically.
+
+    `client` is connected to the target.
+    """
 
     client: BlockingClient = field(kw_only=True)
     notify: Callable[[str], None] = field(kw_only=True)
-    """Gets advice for the operator."""
+    """A callback that shows advice to the operator."""
     spared_until: Callable[[int], Catalog] = field(kw_only=True)
-    """Returns the queues and jobs to leave alone, of those that the target had at a revision."""
+    """Given a revision of the target, returns the queues and jobs that existed then and that the import must not
+    touch."""
     spared: Catalog = field(init=False, factory=Catalog)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
-        """Take over, and find what the target had before the import."""
+        """Take over the checkpoint, after finding the target's queues and jobs that existed before the import began."""
         began_at = checkpoint.began_at if revision else self.target.revision(self.mapping.target)
         with batch_errors():
             self.spared = self.spared_until(began_at)
         if self.spared.markers:
             checkpoint = evolve(checkpoint, began_at=began_at)
         elif checkpoint.began_at:
-            # Only a comparison finds the keys that were skipped so far.
+            # Earlier runs skipped some keys that are no longer protected. Reset the checkpoint, because only a full
+            # comparison of both sides will find those keys.
             checkpoint = evolve(checkpoint, began_at=0, revision=0, part=0)
         super().begin(checkpoint, revision)
 
     def skips(self, key: bytes) -> bool:
-        """Return True also for the keys of what is spared."""
+        """Return True for keys that the mirror ignores, including those of the target's protected queues and jobs."""
         return super().skips(key) or self.spared.owner_of(key) is not None
 
     @contextmanager
     def batch(self) -> Iterator[Batch]:
-        """Collect changes, and make all or none.
+        """Yield a `Batch`, whose changes are applied all or nothing when the `with` block ends.
 
-        The block has to put or delete the checkpoint. Raises `CheckpointConflict`.
+        The block must put or delete the checkpoint key. Raises `CheckpointConflict`.
         """
         try:
             with batch_errors(), batch(self.client, replaces_leased=True) as changes:
@@ -121,7 +129,8 @@ def batch_errors() -> Iterator[None]:
     except ImportUnfinished as error:
         raise BatchFailed(error.text, error.hint, is_transient=True) from error
     except (Unavailable, DeadlineExceeded, ConnectionFailed, SessionLost, ClientExpired, NotFound) as error:
-        # The last three come if the target was unreachable for longer than the lease of a batch.
+        # `SessionLost`, `ClientExpired` and `NotFound` occur if the target was unreachable for longer than the TTL of
+        # the batch's lease.
         raise BatchFailed(f"the target has not taken the changes: {error}", is_transient=True) from error
     except FailedPrecondition as error:
         is_transient = error.kind is Kind.IMPORT_INTERRUPTED

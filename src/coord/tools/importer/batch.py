@@ -28,31 +28,38 @@ from coord.tools.errors import CommandError
 from coord.tools.wait import Wait
 
 Item = tuple[bytes, bytes, int]
-"""The key, value and lease of a pair."""
+"""A key to import, as (key, value, lease id)."""
 
 _Result = TypeVar("_Result")
 
 _NESTED: Final = 16
-"""Only the longest list of each level counts against --max-txn-ops. So `_WHOLE` puts count as 49 operations."""
+"""The most operations per level of the nested transaction that writes a small import. Only the longest list on each
+level counts against --max-txn-ops, so `_WHOLE` puts count as 49 operations."""
 _WHOLE: Final = _NESTED**3
 _WHOLE_BYTES: Final = MIB
-"""A node takes larger requests with its default settings."""
+"""The most bytes to send as a single transaction. This is below a node's default request size limit."""
 _PART: Final = 256
 _PART_BYTES: Final = 256 * KIB
-"""Other clients hardly wait for a part of this size."""
+"""The most bytes in one uploaded part. A part of this size hardly delays other clients."""
 _SENT_AT_ONCE: Final = 2
-"""Each part waits for the disks of the nodes. So the next one is on its way meanwhile."""
+"""How many parts are in flight at once. Each part waits for the nodes' disks, so the next one is sent in the
+meantime."""
 _TTL_S: Final = 10
-"""The cluster drops the parts of a killed command after this time."""
+"""The TTL of the lease that owns the uploaded parts. If the command is killed, the cluster drops them after this
+time."""
 
 
 class ImportUnfinished(CommandError):
-    """A batch is committed, but its end could not be awaited."""
+    """The batch was committed, but waiting for the cluster to finish applying it failed."""
 
 
 @define
 class Batch:
-    """Collects changes. A few puts are one transaction. More are stored first (`mvcc.writes.imports`)."""
+    """Collects the changes of an import, and applies them all or nothing.
+
+    A small number of puts is sent as one transaction. Anything larger is first uploaded to the cluster in parts, and
+    then committed (see `mvcc.writes.imports`).
+    """
 
     _client: BlockingClient
     _pool: Executor
@@ -60,27 +67,29 @@ class Batch:
     _has_ended: threading.Event
     _replaces_leased: bool
     spared: int = 0
-    """After the commit: how many puts were not made, because their key had another lease at that moment (S51)."""
+    """Set by `commit`: the number of puts that were skipped because their key had a different lease at that moment
+    (S51)."""
     is_unguarded: bool = False
-    """After the commit: the cluster was too old to spare leased keys in a batch of this kind."""
+    """Set by `commit`: True if the cluster was too old to protect leased keys from the puts of an uploaded batch."""
     _puts: list[Item] = field(factory=list)
     _others: list[list[Any]] = field(factory=list)
-    """In a part, they are applied before the puts."""
+    """The pending operations other than puts. Within a part, they are applied before the puts."""
     _locks: set[bytes] = field(factory=set)
-    """The prefixes of the contenders in `_puts`."""
+    """The prefixes of the locks that already have a holder's or waiter's key in `_puts`."""
     _size_bytes: int = 0
     _lease: int = 0
-    """What the stored parts belong to, once there are any."""
+    """The lease that owns the uploaded parts, or 0 if it has not been granted yet."""
     _parts: int = 0
     _sent: deque[Future[Any]] = field(factory=deque)
     _refusal: CoordError | None = None
 
     def put(self, item: Item) -> None:
         """Put a key."""
-        # The key is in a compare too.
+        # The key counts twice, because the transaction also has a compare on it.
         size_bytes = 2 * (len(self._client.namespace.encode()) + len(item[0])) + len(item[1])
         lock = prefix_of(item[0]) if is_named_after(item[0], item[2]) else None
-        # S25: two contenders with one create revision would both be first.
+        # Upload the pending puts if they are too many or too large, or already include a key of the same lock. Two keys
+        # of one lock with the same create revision would both be first in line (S25).
         if len(self._puts) == _WHOLE or self._size_bytes + size_bytes > _WHOLE_BYTES or lock in self._locks:
             self.store()
         if lock is not None:
@@ -89,20 +98,20 @@ class Batch:
         self._size_bytes += size_bytes
 
     def delete(self, key: bytes) -> None:
-        """Delete a key that this batch has not put so far."""
+        """Add a delete to the batch. The key must not have been put earlier in this batch."""
         if self._size_bytes + len(key) > _PART_BYTES:
             self.store()
         self.write(Op.DELETE_RANGE, key)
         self._size_bytes += len(key)
 
     def write(self, op: Op, *arguments: Any) -> None:
-        """Grant a lease, or add to users and roles."""
+        """Add an operation other than a put to the batch, such as a lease grant or a change to users and roles."""
         if len(self._others) == _PART:
             self.store()
         self._others.append([int(op), list(arguments)])
 
     def commit(self) -> None:
-        """Make all changes, and wait for that."""
+        """Apply all collected changes atomically, and wait until they are applied."""
         if self._replaces_leased or self._lease or self._others or any(lease for _, _, lease in self._puts):
             self.store()
             for sent in self._sent:
@@ -112,13 +121,16 @@ class Batch:
             self._commit_whole()
 
     def lease(self) -> int:
-        """Return the lease of the parts, for `resolve_batch`. After this call, even a few changes are stored first."""
+        """Return the lease that owns the uploaded parts, granting it if necessary. `resolve_batch` takes this id.
+
+        After this call, even a small batch is uploaded in parts rather than sent as one transaction.
+        """
         if not self._lease:
             self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
         return self._lease
 
     def store(self) -> None:
-        """Send what was collected. Later changes are made after it."""
+        """Upload the changes collected so far, without committing. Changes added later are applied after them."""
         lease = self.lease()
         for puts in _parts(self._puts):
             if len(self._sent) == _SENT_AT_ONCE:
@@ -132,7 +144,10 @@ class Batch:
         self._locks.clear()
 
     def _through_limit(self, call: Callable[..., _Result], *arguments: object) -> _Result:
-        """S53: a command that ended at a limit would begin from nothing again, and never get further."""
+        """Call `call`, and keep retrying while the cluster rejects it because one of the user's limits is reached.
+
+        An import that gave up at a limit would have to start from scratch, and would never get any further (S53).
+        """
         while True:
             try:
                 return call(*arguments)
@@ -147,7 +162,8 @@ class Batch:
         try:
             self.spared = _failed_compares(self._through_limit(lambda: self._client.txn(then=nested)).responses)
         except AnswerGone as error:
-            # It is applied, and no key that it has put had a lease at its revision.
+            # The transaction was applied, but its response is no longer available. The keys that it put had no lease at
+            # its revision, so those with a lease are the ones that it skipped.
             read = partial(self._client.range_response, revision=error.details[0])
             self.spared = sum(pair.lease != 0 for key, _, _ in self._puts for pair in read(key).kvs)
 
@@ -157,7 +173,8 @@ class Batch:
             if not self._replaces_leased:
                 spare()
         except (Unimplemented, FailedPrecondition):
-            # Its upgrade is not finished. If the reason is another one, the commit is refused too.
+            # The cluster has not finished upgrading to a version that supports this request. If the cause is something
+            # else, the commit below fails too.
             self.is_unguarded = True
         self._through_limit(_call, self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
@@ -187,7 +204,7 @@ def _failed_compares(responses: Sequence[object]) -> int:
 
 
 def resolve_batch(client: BlockingClient, lease: int) -> None:
-    """Resolve the batch of another command: wait for its changes if it is committed, and else drop it for good."""
+    """Settle a batch left by another command: wait for it if it was committed, and otherwise discard it for good."""
     with suppress(NotFound):
         client.lease_revoke(lease)
     _wait(client, lease)
@@ -202,7 +219,7 @@ def _call(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
-    """Yield at least one part."""
+    """Split `puts` into parts of limited count and size. Always yields at least one part, which may be empty."""
     part: list[list[Any]] = []
     size_bytes = 0
     for key, value, lease in puts:
@@ -217,9 +234,9 @@ def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
 
 @contextmanager
 def batch(client: BlockingClient, *, replaces_leased: bool = False) -> Iterator[Batch]:
-    """Collect changes, and make them if the block ends without an error.
+    """Yield a `Batch`, and commit it if the `with` block ends without an error.
 
-    No put takes the lease of a key, unless `replaces_leased`.
+    Unless `replaces_leased` is set, a put is skipped if its key is attached to a different lease.
     """
     with ExitStack() as stack, ThreadPoolExecutor(_SENT_AT_ONCE) as pool:
         changes = Batch(client, pool, stack, has_ended := threading.Event(), replaces_leased)
@@ -227,4 +244,4 @@ def batch(client: BlockingClient, *, replaces_leased: bool = False) -> Iterator[
             yield changes
             changes.commit()
         finally:
-            has_ended.set()  # the pool waits for its threads
+            has_ended.set()  # stop the retries, because the pool waits for its threads

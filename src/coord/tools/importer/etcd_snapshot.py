@@ -24,7 +24,7 @@ def import_etcd(
     is_dry_run: bool,
     spared_in: Callable[[BlockingClient], Catalog],
 ) -> ImportResult:
-    """Import the keys, leases, users and roles of a file of etcd. Nothing is written before the file is checked."""
+    """Import the keys, leases, users and roles of an etcd snapshot. The file is checked before anything is written."""
     bolt = open_bolt(file, name)
     if bolt is None:
         raise CommandError(
@@ -42,7 +42,7 @@ def import_etcd(
             spared = spared_in(client)
             existing = existing_keys(client)
             result = import_keys(client, changes, live_keys(bolt), is_dry_run, spared, missing, existing)
-            # Also those without keys. A session that holds no lock at the moment has such a lease.
+            # Also grant the leases that have no keys, such as that of a session that holds no lock at the moment.
             for lease in () if is_dry_run else leases:
                 missing.need(lease)
             import_users(client, changes, auth, result, is_dry_run)
@@ -56,7 +56,11 @@ def import_etcd(
 def compare_counts(
     client: BlockingClient, result: ImportResult, origin: str, keys: int, leases: int, auth: StoredAuth
 ) -> bool:
-    """Add the counts of the `origin` and of the cluster to `result`. Return False if the cluster has less."""
+    """Record the numbers of keys, leases, users and roles in the source and in the cluster in `result`.
+
+    `origin` is the word for the source in the message. Returns False if the cluster has fewer of anything than
+    expected.
+    """
     there = {"keys": keys, "leases": leases, "users": len(auth.users), "roles": len(auth.roles)}
     here = {"keys": count(client), "leases": len(client.leases()) if leases else 0, "users": 0, "roles": 0}
     if auth.users or auth.roles:
@@ -64,12 +68,13 @@ def compare_counts(
     result.counts = {origin: there, "cluster": here}
     texts = [", ".join(f"{number} {what}" for what, number in counts.items()) for counts in (there, here)]
     result.notes.append(f"The {origin} has {texts[0]}. The cluster now has {texts[1]}.")
-    # A key that was not written may be gone by now, or never have been here.
+    # Do not expect the keys that the import deliberately skipped. They may have been deleted since, or never have
+    # existed in this cluster.
     wanted = there | {"keys": keys - (result.keys - result.changes - result.same)}
     return all(here[what] >= number for what, number in wanted.items())
 
 
 def warn_if_auth_disabled(client: BlockingClient, result: ImportResult, auth: StoredAuth) -> None:
-    """Add a warning to `result` if authentication is enabled in etcd, but not here."""
+    """Add a warning to `result` if authentication is enabled in the source etcd, but not in the target cluster."""
     if auth.is_enabled and not client.auth_status().enabled:
         result.notes.append("Authentication is enabled in that etcd. To enable it here: coord auth enable")

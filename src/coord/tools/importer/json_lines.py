@@ -1,6 +1,7 @@
-"""Finds the keys and values in what `coord export`, `consul kv export` and `etcdctl get -w json` have printed.
+"""Parses keys and values from the output of `coord export`, `consul kv export` and `etcdctl get -w json`.
 
-The last two have Base64 under the names under which the first has text. So the fields around them decide.
+Consul and etcd put Base64 in the same fields in which coord puts plain text. So the format is recognized from the other
+fields of each record.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from coord.tools.importer.json_text import EXAMPLE, JsonText, too_large
 from coord.tools.quoting import quote
 
 _FIELDS: Final = ("key", "key_base64", "value", "value_base64", "lease", "create_revision", "mod_revision", "version")
-"""What `coord export` prints."""
+"""The fields of a record that `coord export` prints."""
 _FIELDS_MAX: Final = 100
 _SHOWN_MAX: Final = 100
 _ANSWER_FIELDS: Final = ("header", "kvs", "more", "count")
@@ -30,7 +31,7 @@ _Item = dict[str, Any]
 
 @frozen
 class _Tool:
-    """A program whose records have the fields `encoded` in Base64."""
+    """Another program whose JSON output can be imported. `encoded` names the fields that it encodes in Base64."""
 
     name: str
     encoded: tuple[str, ...]
@@ -42,22 +43,24 @@ _CONSUL: Final = _Tool("'consul kv export'", ("value",))
 
 @define
 class _CutOut:
-    """The records of a tool that jq has cut out. jq may have decoded them too, and earlier releases took them as text.
+    """Individual etcd or Consul records that were extracted from that tool's output, typically with jq.
 
-    One record cannot tell, because `true` and `5432` are Base64 as well. So all are kept as they are until the end.
+    They may still be in Base64, or jq may have decoded them, and earlier releases read them as text. A single record
+    does not show which, because `true` and `5432` are valid Base64 too. So the records are kept undecoded until the
+    whole file has been read.
     """
 
     pairs: dict[bytes, bytes] = field(factory=dict)
     text_line: int = 0
-    """The first one that is no Base64."""
+    """The line number of the first record that is not valid Base64, or 0."""
     valueless_line: int = 0
     has_base64: bool = False
     is_convincing: bool = False
-    """A record is Base64 in a way in which text hardly is."""
+    """True if some record is very unlikely to be plain text, for example because it has Base64 padding."""
     is_in_list: bool = False
 
     def note(self, encoded: list[bytes], line: int, *, has_value: bool) -> None:
-        """Take in what a record shows."""
+        """Use one record's possibly `encoded` fields to update the evidence on whether the records are Base64."""
         if not has_value:
             self.valueless_line = self.valueless_line or line
         if not all(len(one) % 4 == 0 and _BASE64.fullmatch(one) for one in encoded):
@@ -68,9 +71,10 @@ class _CutOut:
 
 
 def read_pairs(file: BinaryIO, name: str, warn: Callable[[list[str]], None]) -> tuple[dict[bytes, bytes], int]:
-    """Return the pairs in a file, and how many were left out because they had a lease.
+    """Return the keys and values in a file, and the number of keys that were left out because they had a lease.
 
-    Raises `CommandError`, which names the first wrong line. `name` is that of the file. `warn` gets what is ignored.
+    Raises `CommandError`, which names the first invalid line. `name` is the file's name for messages, and `warn` is
+    called with warnings, such as about ignored fields.
     """
     reader = _Reader(JsonText(file, name), warn)
     reader.read()
@@ -87,7 +91,8 @@ class _Reader:
     _known: set[str] = field(factory=lambda: set(_FIELDS))
     _size_bytes: int = 0
     _has_values: bool = False
-    """A record has a value, or an empty one that is not etcd's. etcd prints none for that, as with `--keys-only`."""
+    """True once any record has had a value. An etcd record without a `value` field does not count: etcd omits empty
+    values, but so does `--keys-only`. A Consul record always counts."""
 
     def read(self) -> None:
         while ahead := self.text.peek():
@@ -121,7 +126,7 @@ class _Reader:
                     self._cut_out[tool].is_in_list = True
 
     def _read_answer(self) -> None:
-        """Read an answer of etcd, which has all its records in one line."""
+        """Read a whole range response from `etcdctl get -w json`, record by record, since they are all on one line."""
         fields: list[tuple[str, Any]] = []
         count = 0
         for name in self.text.fields():
@@ -135,7 +140,7 @@ class _Reader:
                 fields.append((name, self.text.value()))
         item = self._item(tuple(fields))
         if item.keys() - _ANSWER_FIELDS or item.get("kvs"):
-            self._add_single(item, _tool_of(item))  # a record whose first field only has such a name
+            self._add_single(item, _tool_of(item))  # not a response, just a record with a similar field
         elif not count and _is_set(item.get("count")):
             raise self.text.wrong("counts keys, but has none", "get them without --count-only")
         elif item.get("more"):
@@ -149,7 +154,7 @@ class _Reader:
         return item
 
     def _add(self, item: _Item, tool: _Tool | None) -> None:
-        """Add a record of which it is known what it has in Base64."""
+        """Add a record whose encoding is known: Base64 as `tool` writes it, or coord's format if `tool` is None."""
         self._keep(self.pairs, item, *self._pair(item, tool, tool.encoded if tool else ()))
 
     def _add_single(self, item: _Item, tool: _Tool | None) -> None:
@@ -179,7 +184,7 @@ class _Reader:
             raise text.wrong("has a key for the second time", f"it is {quote(key[:_SHOWN_MAX])}")
         for unknown in sorted(item.keys() - self._known):  # S42
             if unknown == "flags" and not _is_set(item[unknown]):
-                continue  # Consul prints it for each key, and nothing is lost
+                continue  # Consul prints zero flags for every key, and ignoring them loses nothing
             if len(self._known) == _FIELDS_MAX:
                 raise text.wrong("has too many fields that an import does not know", EXAMPLE)
             self._known.add(unknown)
@@ -193,7 +198,10 @@ class _Reader:
             raise too_large(text.name)
 
     def _settle(self, tool: _Tool, records: _CutOut) -> None:
-        """Decide whether the records are in Base64, and say so wherever the other answer is possible."""
+        """Decide whether the extracted records are in Base64, and add them.
+
+        Warn if the other reading is possible too.
+        """
         about = f"{self.text.name} has single records of {tool.name}"
         each = ".[] | " * records.is_in_list
         remedy = "import the whole output"
@@ -217,31 +225,35 @@ class _Reader:
 
 
 def _tool_of(item: _Item) -> _Tool | None:
-    """Return the other program that may have printed a record."""
+    """Return the tool (etcdctl or Consul) that seems to have printed a record, or None for coord's own format."""
     if "key_base64" in item or "value_base64" in item:
         return None
     if "mod_revision" in item:
-        # Only their order tells coord's fields from etcd's.
+        # coord and etcd use the same field names, but coord prints `value` before `mod_revision`, and etcd after it.
         first = next(name for name in item if name in ("value", "mod_revision"))
         return None if first == "value" else _ETCD
-    # A converter or a spreadsheet may have quoted Consul's number, or left its zero out.
+    # Consul's records have a numeric `flags` field. A converter or a spreadsheet may have quoted that number, or left a
+    # zero empty.
     flags = item.get("flags") or 0
     return _CONSUL if "flags" in item and (type(flags) in (int, float) or str(flags).isdecimal()) else None
 
 
 def _is_set(number: object) -> bool:
-    """Return False for zero, which etcd's gateway and coord put in quotes."""
+    """Return False for a missing or zero number, including zero in quotes, as etcd's gateway and coord print it."""
     return bool(str(number or "").strip("0"))
 
 
 def _is_hardly_text(base64: bytes) -> bool:
-    """Return True if it is padded, or stands for text. A word that happens to be Base64 stands for random bytes."""
+    """Return True if a valid Base64 string is unlikely to be plain text: it is padded, or decodes to printable text.
+
+    An ordinary word that happens to be valid Base64 decodes to random bytes.
+    """
     decoded = b64decode(base64).decode("utf-8", "surrogateescape")
     return base64.endswith(b"=") or (bool(decoded) and "".join(decoded.split()).isprintable())
 
 
 def _bytes_of(item: _Item, name: str, encoded: tuple[str, ...]) -> bytes:
-    """Return the key or the value. Raises `ValueError`, which says what the line has instead."""
+    """Return the decoded `key` or `value` field of a record. Raises `ValueError`, which says what is wrong with it."""
     field = name if name in item else f"{name}_base64"
     if field not in item:
         raise ValueError(f"has no {name}")

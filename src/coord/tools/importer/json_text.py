@@ -1,4 +1,4 @@
-"""Reads JSON value by value from a file of any size, also after an editor or a shell has saved it in its own way."""
+"""Reads JSON one value at a time from a large file, tolerating the encodings that editors and shells produce."""
 
 from __future__ import annotations
 
@@ -18,35 +18,37 @@ TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
 EXAMPLE: Final = '{"key":"cfg/color","value":"blue"}'
 _CHUNK_BYTES: Final = MIB
 _VALUE_CHARACTERS_MAX: Final = 48 * MIB
-"""The largest request, with six characters for each byte."""
+"""The longest JSON value to accept: the largest possible request, with each byte escaped as six characters."""
 _AHEAD_CHARACTERS: Final = 256
-"""With so many in sight, the end of a chunk cuts neither a number nor the name of an object's first field."""
+"""How many characters to buffer ahead. With this many, a chunk boundary cannot split a number or the name of an
+object's first field."""
 _BEGINNING: Final = re.compile(r'(?s)(?:[^"]{0,4096}+"(?:[^"\\]++|\\.?)*+"?){0,400}+[^"]{0,4096}+')
-"""What a value can begin with. Only its strings may be long: a long list would take twenty times its size."""
+"""Matches text that may be the start of an incomplete JSON value, so that it is worth reading more. Only strings may be
+long, because a long list would take twenty times its size in memory once parsed."""
 _OF_COORD: Final = b"coord-snapshot\r\n"
-"""How a file of `coord snapshot save` begins."""
+"""The first bytes of a file written by `coord snapshot save`."""
 _OF_UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-"""PowerShell writes this encoding with `>`."""
+"""The byte order marks of UTF-16, which PowerShell uses for output redirected with `>`."""
 _GAP: Final = re.compile("[ \t\r\n\ufeff]*")
-"""What stands between values. Files that were joined have a byte order mark there."""
+"""Matches the whitespace between JSON values, and byte order marks, which appear there if files were concatenated."""
 _DECODER: Final = json.JSONDecoder(object_pairs_hook=tuple)
 
 
 def is_binary(data: bytes) -> bool:
-    """Return True if a file that begins like this is not text."""
+    """Return True if `data`, the first bytes of a file, shows that the file is binary rather than text."""
     start = data[:HEAD_BYTES]
     return start == _OF_COORD or (b"\0" in start and not start.startswith(_OF_UTF16))
 
 
 def too_large(name: str) -> CommandError:
-    """Return the error for a file that no import can take."""
+    """Return the error for a file that exceeds the size limit of an import."""
     most = f"{IMPORT_BYTES_MAX // MIB} MiB of keys and values, in {TEXT_BYTES_MAX // MIB} MiB of text"
     return CommandError(f"{name} has more than {most}: nothing was written", status=EXIT_INPUT, hint="split it")
 
 
 @define
 class JsonText:
-    """A place in a file that is read chunk by chunk. So a wrong line is found without reading all behind it.
+    """A cursor in a JSON file that is read chunk by chunk, so an invalid line is reported without reading the rest.
 
     Its methods raise `CommandError`, which names the file and the line.
     """
@@ -54,17 +56,17 @@ class JsonText:
     _file: BinaryIO
     name: str
     line: int = field(default=1, init=False)
-    """That of the place. Right after `value`, it is the one in which the value began."""
+    """The current line number. Right after a call of `value`, it is the line on which that value began."""
     _text: str = field(default="", init=False)
     _at: int = field(default=0, init=False)
     _counted: int = field(default=0, init=False)
-    """The place in `_text` that `line` is for."""
+    """The index in `_text` up to which newlines have been counted for `line`."""
     _columns: int = field(default=0, init=False)
-    """How many characters the first line of `_text` had before it."""
+    """How many characters of the first line in `_text` have already been dropped from the buffer."""
     _chunks: Iterator[bool] = field(default=Factory(lambda self: self._fill(), takes_self=True), init=False)
 
     def peek(self) -> str:
-        """Go to what comes next, and return its beginning. That is empty at the end of the file."""
+        """Skip whitespace, and return the next characters without consuming them. Returns "" at the end of the file."""
         while True:
             gap = _GAP.match(self._text, self._at)
             assert gap is not None
@@ -73,7 +75,7 @@ class JsonText:
                 return self._text[self._at : self._at + _AHEAD_CHARACTERS]
 
     def value(self) -> Any:
-        """Return the next value whole. An object is a tuple of its fields, so that one that comes twice shows."""
+        """Parse and return the next JSON value. Objects become tuples of (name, value), so duplicate fields show."""
         self.peek()
         while True:
             try:
@@ -104,7 +106,7 @@ class JsonText:
             yield name
 
     def wrong(self, why: str, hint: str = "", line: int = 0) -> CommandError:
-        """Return the error for a line, by default for the current one."""
+        """Return the error for an invalid line of the file, by default the current line."""
         text = f"{self.name}, line {line or self.line} {why}: nothing was written"
         return CommandError(text, status=EXIT_INPUT, hint=hint)
 
@@ -127,7 +129,10 @@ class JsonText:
         return self.wrong(f"is no JSON at column {self._columns_before() + 1}", hint)
 
     def _fill(self) -> Iterator[bool]:
-        """Drop the text that was used, add more, and yield True. Without more, the text stays as it is."""
+        """Refill the buffer on each iteration: drop the consumed text, append a chunk, and yield True.
+
+        At the end of the file, the generator stops and leaves the buffer unchanged.
+        """
         data = self._file.read(_CHUNK_BYTES)
         if is_binary(data):
             hint = "unpack a compressed file first. A snapshot of etcd cannot be imported from a pipe"
@@ -153,5 +158,6 @@ class JsonText:
             unused = len(self._text) - self._at
             if unused > _VALUE_CHARACTERS_MAX:
                 raise self.wrong("has more than any node takes in a request")
-            # A value that is not whole is read again with each chunk, so the chunks grow with it.
+            # An incomplete value is parsed from its start again after each chunk. Grow the chunks with the value, to
+            # avoid quadratic time.
             data = self._file.read(max(_CHUNK_BYTES, unused // 8))

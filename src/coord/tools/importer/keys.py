@@ -20,27 +20,32 @@ from coord.tools.importer.batch import Batch, Item
 from coord.types import KeyValue
 
 _READ_AT_ONCE: Final = 32
-"""With the default limits, the largest values still fit into one reply. If it does not come, each is read alone."""
+"""How many keys to read in one transaction. With the default limits, this many of the largest values fit in one
+response. If the response is too large or times out, the keys are read one at a time."""
 _COMPARED_AT_ONCE: Final = 100
 _KEYS_KNOWN_MAX: Final = 100_000
-"""If a cluster has no more keys, a large import reads their names first. Then it only asks for values that exist."""
+"""If the cluster has at most this many keys, a large import lists them first, and then only reads the values of keys
+that exist."""
 _ROWS_MAX: Final = 10_000
-"""A dry run shows no more changes, and only counts the others."""
+"""A dry run lists at most this many changes, and only counts the rest."""
 
 
 @define
 class ImportResult:
-    """What an import has done, or would do if `is_dry_run`. Then `rows` has the kind and the name of each change."""
+    """What an import did, or would do if `is_dry_run`.
+
+    In a dry run, `rows` has the kind and the name of each change.
+    """
 
     is_dry_run: bool
     rows: list[tuple[str, str]] = field(factory=list)
     changes: int = 0
     same: int = 0
     left_out: int = 0
-    """How many keys were not written because of a lease."""
+    """How many keys were skipped because of a lease in the target cluster, such as a key that another lease owns."""
     left_alone: set[Entry] = field(factory=set)
     keys: int = 0
-    """How many keys were compared."""
+    """How many keys of the source were compared with the cluster."""
     is_unguarded: bool = False
     notes: list[str] = field(factory=list)
     counts: dict[str, Any] = field(factory=dict)
@@ -51,7 +56,7 @@ class ImportResult:
             self.rows.append((change, name))
 
     def settle(self, changes: Batch) -> None:
-        """Correct the counts by what a committed batch has found."""
+        """Update the counts after the batch is committed, for the puts that it skipped because of a lease."""
         self.changes -= changes.spared
         self.left_out += changes.spared
         self.is_unguarded = changes.is_unguarded
@@ -59,16 +64,16 @@ class ImportResult:
 
 @define
 class LeaseGranter:
-    """Grants the leases that keys need, once each."""
+    """Adds a grant to the batch for each lease that the imported keys need, once per lease."""
 
     changes: Batch
     ttl_s_of: Callable[[int], int]
     living: Container[int] = ()
-    """The leases that the cluster had before."""
+    """The leases that already exist in the cluster, and so need no grant."""
     granted: set[int] = field(factory=set)
 
     def need(self, lease: int) -> None:
-        """Make sure that the lease exists. Raises `CommandError` for an id that only etcd takes."""
+        """Add a grant for `lease` unless it exists. Raises `CommandError` for a negative id, which only etcd allows."""
         if lease < 0:
             hint = "stop its owner, and then revoke it in etcd, which deletes its keys. Then repeat this"
             raise CommandError(f"coord cannot have the lease {lease:x}", hint=hint)
@@ -86,7 +91,11 @@ def import_keys(
     leases: LeaseGranter | None = None,
     existing: Container[bytes] | None = None,
 ) -> ImportResult:
-    """Add what differs to `changes`, except for `spared`. `existing` has the keys of the cluster, if they are known."""
+    """Add a put to `changes` for each item that differs from what the cluster has.
+
+    Keys of the queues and jobs in `spared` are skipped. `existing` is the set of all keys in the cluster, if known, and
+    saves reading keys that do not exist.
+    """
     result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):
         key, value, lease = item
@@ -94,9 +103,11 @@ def import_keys(
         if found is not None and found.value == value and (not lease or found.lease == lease):
             result.same += 1
             continue
-        # S51: a lease that lives here has an owner, who may have released the lock since the file was written.
+        # S51: do not recreate a lock's key if its lease is alive in this cluster. The lease's owner may have released
+        # the lock since the file was written.
         is_owners = leases is not None and lease in leases.living and is_named_after(key, lease)
-        # A key can also get its lease after this read, so the batch checks again as it writes.
+        # Skip keys that are attached to a different lease. A key can also get a lease after this read, so the batch
+        # checks again when it writes.
         if is_owners or (found is not None and found.lease not in (0, lease)):
             result.left_out += 1
             continue
@@ -115,7 +126,7 @@ def import_keys(
 def _compared(
     client: BlockingClient, items: Iterable[Item], existing: Container[bytes] | None
 ) -> Iterator[tuple[Item, KeyValue | None]]:
-    """Yield each item, with what the cluster has under its key."""
+    """Yield each item together with the cluster's current key-value for its key, or None if there is none."""
     items = iter(items)
     while some := list(islice(items, _COMPARED_AT_ONCE)):
         before = _current(client, [key for key, _, _ in some if existing is None or key in existing])
@@ -128,14 +139,14 @@ def count(client: BlockingClient) -> int:
 
 
 def existing_keys(client: BlockingClient) -> set[bytes] | None:
-    """Return the keys of the cluster, or None if there are many."""
+    """Return the set of all keys in the cluster, or None if there are more than `_KEYS_KNOWN_MAX`."""
     if count(client) > _KEYS_KNOWN_MAX:
         return None
     return {pair.key for pair in client.range(b"", prefix=True, keys_only=True)}
 
 
 def _current(client: BlockingClient, keys: list[bytes]) -> dict[bytes, KeyValue]:
-    """Return the present pairs of those keys that exist."""
+    """Read `keys` from the cluster, and return the key-values of those that exist."""
     found = {}
     at_once = _READ_AT_ONCE
     while keys:

@@ -1,4 +1,4 @@
-"""Imports from a running etcd: reads its users and roles, and makes the cutover that ends the import's mirror."""
+"""Imports from a running etcd: reads its users and roles, and performs the final cutover after mirroring its keys."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from coord.tools.mirror.retries import Retries
 
 
 def call_as_root(cluster: Cluster, path: str) -> Json:
-    """Make a call that needs the role root. A refusal says so, because no permission on keys would help."""
+    """Make a request that needs the root role. If it is denied, say so, because no permission on keys would help."""
     try:
         return cluster.call(path, {})
     except MirrorError as error:
@@ -31,8 +31,8 @@ def call_as_root(cluster: Cluster, path: str) -> Json:
 
 
 def read_auth(source: Cluster, retries: Retries) -> StoredAuth:
-    """Return the users and roles of a cluster. Only its snapshot has the hashes of the passwords."""
-    # The first call is not repeated, because its failure is most often a wrong address.
+    """Return the source's users and roles. They are read from a snapshot, because no API returns password hashes."""
+    # The first request is not retried, because its failure most often means a wrong address.
     users = call_as_root(source, "auth/user/list").get("users")
     if not users and not retries.run(lambda: source.call("auth/role/list", {})).get("roles"):
         return StoredAuth()
@@ -40,7 +40,7 @@ def read_auth(source: Cluster, retries: Retries) -> StoredAuth:
 
 
 def _auth_of_snapshot(source: Cluster) -> StoredAuth:
-    # The file has no name, so that no kill leaves the secrets on the disk.
+    # Use an unnamed temporary file, so that the snapshot's secrets do not stay on disk if this process is killed.
     with file_errors(), tempfile.TemporaryFile() as file:
         file.writelines(source.snapshot())
         file.flush()
@@ -60,7 +60,8 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
         try:
             return _end(mirror, auth, result)
         except BatchFailed as error:
-            # The batch deletes the checkpoint, so another attempt could not tell who has ended the import.
+            # Do not retry. The batch may still be applied, and it deletes the checkpoint, so a retry could not tell
+            # whether this command or another one had finished the import.
             raise CommandError(error.text, hint=error.hint) from error
 
     ended = finish(mirror, end)
@@ -76,7 +77,8 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
 def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
     """Import users, roles and leases, and delete the checkpoint, all or nothing. Return the number of leases.
 
-    Users come only now, because an import never removes a permission or a password that the source has dropped since.
+    Users are imported only at this last step, because an import never removes a permission or changes a password. An
+    earlier copy would keep whatever the source has dropped since.
     """
     with mirror.batch() as changes:
         leases = LeaseGranter(changes, partial(ttl_s_of, mirror.source))
@@ -86,7 +88,8 @@ def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
             changes.put((key, value, lease))
         for found in mirror.source.call("lease/leases", {}).get("leases", ()):
             leases.need(int(found["ID"]))
-        # The next command waits for this batch while it finds the checkpoint.
+        # Upload everything else first, so that the checkpoint is deleted last. As long as the checkpoint exists, a
+        # later command waits for this batch to finish.
         changes.store()
         changes.delete(mirror.mapping.checkpoint_key)
     return len(leases.granted)

@@ -1,4 +1,7 @@
-"""Imports users and roles into a running cluster. Existing ones get what they lack, and keep their passwords."""
+"""Imports users and roles into a running cluster.
+
+Existing users and roles only gain the roles and permissions that they lack. Existing users keep their passwords.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +55,10 @@ def import_users(
 
 
 def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_new: bool) -> Permissions:
-    """Return the grants that a role needs. A grant replaces the type, so each includes what the role has."""
+    """Return the permissions that must be granted to the role `name`.
+
+    A grant replaces the permission type of its key range, so each one is merged with what the role already has.
+    """
     has: Permissions = {} if is_new else {(p.key, p.range_end): p.type for p in client.role_get(name).permissions}
     united = dict(has)
     for keys, kind in permissions.items():
@@ -62,6 +68,7 @@ def _missing(client: BlockingClient, name: str, permissions: Permissions, *, is_
 
 
 def _check_limit(count: int, most: int, what: str) -> None:
-    # A committed import cannot fail any more. It would only leave out what is too much.
+    # Check the limit in advance. Once committed, an import cannot fail, and would just leave out whatever exceeds the
+    # limit.
     if count > most:
         raise CommandError(f"there would be {count} {what}, and there can be {most}", hint="delete some first")
