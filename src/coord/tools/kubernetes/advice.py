@@ -1,7 +1,8 @@
-"""Puts advice that works in a pod in place of a node's advice for hosts.
+"""Rewrites the advice in a node's log messages, which is written for ordinary hosts, into advice for Kubernetes.
 
-A pod has no systemd, and nobody can stop its node to work on its files. Members also quote each other's refusals, so
-the advice is changed where it is logged. `tests/tools/kubernetes/test_advice.py` finds advice that this file lacks.
+A pod has no systemd, and nobody can stop its node to work on its files. Members also quote each other's error messages,
+so the advice is rewritten at the point where it is logged. `tests/tools/kubernetes/test_advice.py` finds advice that
+has no replacement here.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from attrs import frozen
 from coord.reasons import Reason, code_of
 from coord.tools.kubernetes.release import Release
 
-# Nothing can be moved aside in a pod that does not run, so each of these says when a claim may be deleted. A pod is
-# ready only with a quorum, and then has every acknowledged write.
-# kubectl's wait can take the new pod or claim for the old one, and then never ends.
+# Data cannot be moved aside in a pod that is not running, so each of the following texts says when it is safe to delete
+# a volume claim. A ready pod has a quorum, and so has every acknowledged write. `--wait=false` is needed because
+# kubectl can mistake the new pod or claim for the old one, and then waits forever.
 _EMPTY_OWN: Final = (
     "if another pod is ready, run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data "
     "from the others. If none is, or this is the only member, keep the volume, which may have the last copy, and see "
@@ -47,7 +48,7 @@ _REMEDIES: Final = {
     "Restore this member from the others": f"To replace this member, {_EMPTY_OWN}",
     "keep a copy of its data directory, then remove|remove this member from the cluster and": _EMPTY_OWN,
     "check --data-dir, and put": _EMPTY_OWN,
-    # Members of earlier releases say "empty", and their refusals are logged here too.
+    # Members running earlier releases say "empty" instead of "move", and this node logs their error messages too.
     "remove it with 'coord member remove|(empty|move|move aside) (its|the) --data-dir": _EMPTY_NAMED,
     "stop (it; to make this host|them, (empty|move) their)": _EMPTY_NAMED,
     "replace (it|the others), then run": (f"{_EMPTY_NAMED}. Then run '{{kubectl}} exec {{pod}} -- coord alarm disarm'"),
@@ -58,7 +59,8 @@ _REMEDIES: Final = {
     "correct the peer URLs, see": "this passes when the DNS of Kubernetes has the new addresses of the pods",
     "mount it for writing, and name it in ReadWritePaths": "check the volume with '{kubectl} describe pod/{pod}'",
 }
-"""By the words with which it begins, what takes the place of advice for hosts. Advice is the end of its text."""
+"""Maps a regular expression for the start of host advice to its replacement for pods. Everything from the match to the
+end of the message is replaced."""
 _START: Final = re.compile("|".join(f"(?P<at{number}>{start})" for number, start in enumerate(_REMEDIES)))
 _SCALED: Final = (
     "If 'kubectl scale' has removed pods, run '{kubectl} scale statefulset/{name} --replicas={size}': only the "
@@ -68,27 +70,27 @@ _ADDITIONS: Final = {
     "peer.link.failed": ("error", _SCALED),
     "cluster.leader.missing": ("reason", f"{_SCALED}. If the claims are from a larger cluster, set its size first"),
 }
-"""By event, a field and what is added to it."""
+"""Maps a log event to (field name, advice to append to that field)."""
 _FIELDS: Final = ("reason", "reasons", "error", "remedy")
 
 
 @frozen
 class Advice:
-    """The advice of one pod. `size` returns the chart's value."""
+    """Rewrites the advice in one pod's log events. `size` returns the cluster size configured in the Helm chart."""
 
     release: Release
     pod: str
     size: Callable[[], int]
 
     def reword(self, text: str) -> str:
-        """Return a text without advice for hosts."""
+        """Return `text` with any advice for ordinary hosts replaced by advice for Kubernetes."""
         if (match := _START.search(text)) is None:
             return text
         remedy = list(_REMEDIES.values())[int(str(match.lastgroup).removeprefix("at"))]
         return text[: match.start()] + self._filled(remedy)
 
     def in_fields(self, event: str, fields: dict[str, Any]) -> dict[str, Any]:
-        """Return the fields of an event, with advice for a pod."""
+        """Return the fields of a log event, with their advice rewritten or extended for Kubernetes."""
         changed = {name: self._in_value(fields[name]) for name in _FIELDS if fields.get(name)}
         name, addition = _ADDITIONS.get(event, ("", ""))
         if name in changed:
@@ -106,5 +108,5 @@ class Advice:
 
 
 def _text(value: object) -> str:
-    """The log shows an exception so."""
+    """Return a field's value as text, formatting an exception in the same way as the log does."""
     return f"{type(value).__name__}: {value}" if isinstance(value, BaseException) else str(value)

@@ -21,25 +21,26 @@ from coord.tools.errors import CommandError, NotYetError
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _TIMEOUT_S: Final = 10.0
 _FINAL: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY)
-"""Even a 403 may pass, because the API server learns of a new RoleBinding a moment after it has stored it."""
+"""The HTTP statuses that are not worth retrying. 403 is retried, because the API server only honors a new RoleBinding a
+moment after storing it."""
 _GROUPS: Final = {"statefulsets": "/apis/apps/v1", "jobs": "/apis/batch/v1"}
 
 Object = Mapping[str, Any]
 
 
 class DeniedError(NotYetError):
-    """The pod's account is gone, or lacks a permission."""
+    """The API server answered 401 or 403: the pod's service account is gone, or lacks a permission."""
 
 
 class Api(ABC):
-    """Each method raises `NotYetError` if a repeat can help, and else `CommandError`."""
+    """A minimal Kubernetes client. Methods raise `NotYetError` if a retry may help, and `CommandError` otherwise."""
 
     @abstractmethod
     def request(self, method: str, path: str, body: Object | None = None) -> Object | None:
-        """Return the answer, or None if there is nothing to get."""
+        """Send a request, and return the JSON response, or None if a GET finds no such object."""
 
     def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        """Return an object, if it exists. `kind` is written as in a Role."""
+        """Return an object, or None if it does not exist. `kind` is the plural resource name, such as `pods`."""
         return self.request("GET", f"{_path(kind, namespace)}/{name}")
 
     def patch(self, kind: str, namespace: str, name: str, changes: Object) -> None:
@@ -61,19 +62,19 @@ class Api(ABC):
         self.request("DELETE", path, {"propagationPolicy": "Background"})
 
     def secret(self, namespace: str, name: str) -> dict[str, str] | None:
-        """Return the texts of a Secret, if it exists."""
+        """Return a Secret's decoded data by key, or None if the Secret does not exist."""
         if (found := self.get("secrets", namespace, name)) is None:
             return None
         return {key: b64decode(value).decode(errors="replace") for key, value in found.get("data", {}).items()}
 
     def create_secret(self, namespace: str, name: str, texts: Mapping[str, str], kind: str = "Opaque") -> None:
         """Create a Secret. The API server refuses that if it exists."""
-        # It has no label of the release, so that neither Helm nor Argo CD ever deletes it.
+        # The Secret deliberately has no label of the Helm release, so that neither Helm nor Argo CD ever deletes it.
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": kind, **_data(texts)}
         self.request("POST", _path("secrets", namespace), secret)
 
     def update_secret(self, namespace: str, name: str, texts: Mapping[str, str]) -> None:
-        """Set these texts of a Secret, and keep its others."""
+        """Set the given keys of a Secret, and keep its other keys."""
         self.patch("secrets", namespace, name, _data(texts))
 
 
@@ -87,7 +88,7 @@ def _data(texts: Mapping[str, str]) -> Object:
 
 @frozen
 class ApiServer(Api):
-    """The real `Api`."""
+    """The `Api` implementation that talks to the real API server over HTTPS."""
 
     host: str
     port: int
@@ -95,7 +96,7 @@ class ApiServer(Api):
 
     @classmethod
     def of_pod(cls, environ: Mapping[str, str]) -> ApiServer:
-        """Return the API server that the kubelet names. Raises `CommandError` outside a pod."""
+        """Return the API server named in the pod's environment variables. Raises `CommandError` outside a pod."""
         host = environ.get("KUBERNETES_SERVICE_HOST", "")
         port = environ.get("KUBERNETES_SERVICE_PORT", "")
         if not host or not port.isdecimal():
@@ -103,11 +104,12 @@ class ApiServer(Api):
         return cls(host, int(port))
 
     def request(self, method: str, path: str, body: Object | None = None) -> Object | None:
-        """See `Api`."""
+        """Send a request with the service account's token. Return the JSON response, or None if a GET gets a 404."""
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         try:
             context = ssl.create_default_context(cafile=self.account / "ca.crt")
-            # Python 3.13 would refuse the CAs of older clusters, which lack an extension. kubectl takes them.
+            # Python 3.13's strict mode rejects the CAs of older Kubernetes clusters, which lack an extension. kubectl
+            # accepts them.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             token = (self.account / "token").read_text().strip()
             headers = {"Authorization": f"Bearer {token}", "Content-Type": content_type}

@@ -1,7 +1,8 @@
-"""Which CA a release uses.
+"""Decides which CA a Helm release uses.
 
-The CA's Secret belongs to the operator, or to cert-manager, which renews a CA with a new key. No member and no program
-would know that CA. So the Jobs keep a copy, which outlasts pods and volumes, and the pods mount both Secrets.
+The CA's Secret is managed by the operator or by cert-manager, which may renew the CA with a new key. No member or
+client would trust that new CA. So the chart's Jobs keep a copy of the CA in a second Secret, which outlasts pods and
+volumes, and the pods mount both Secrets.
 """
 
 from __future__ import annotations
@@ -24,20 +25,21 @@ from coord.tools.kubernetes.release import Release
 
 CA_CERTIFICATE: Final = "tls.crt"
 CA_KEY: Final = "tls.key"
-"""The keys of a Secret of the type kubernetes.io/tls, which cert-manager writes too."""
+"""The data keys in a Secret of the type kubernetes.io/tls, which is also the type that cert-manager writes."""
 
 
 @frozen
 class Cas:
-    """The CA in the operator's Secret, and the copy, if that exists and has not expired.
+    """The CA in the operator's Secret (`given`), and the chart's `copy` of the CA, unless that is missing or expired.
 
-    Each is only the certificate that belongs to the key. The issuers in its chain sign for others too.
+    Each has only the certificate that matches the key. The issuers in its chain are left out, because they also sign
+    certificates for others.
     """
 
     given: KeyPair
     copy: KeyPair | None
     error: str = ""
-    """Why the CA's Secret cannot be used. The copy then stands for it."""
+    """Why the operator's CA Secret cannot be used, or empty. If set, `given` holds the copy instead."""
 
     @classmethod
     def read(cls, given: Path, copied: Path) -> Cas:
@@ -54,7 +56,11 @@ class Cas:
 
     @property
     def active(self) -> KeyPair:
-        """The CA to use. A renewal with the same key and subject verifies all that the former CA has signed."""
+        """The CA to sign with: the copy, unless the operator's CA has the same key and subject, or there is no copy.
+
+        A CA renewed with the same key and subject is safe to switch to, because it verifies everything that the old one
+        signed.
+        """
         if self.copy is None:
             return self.given
         new = self.given.certificate
@@ -63,11 +69,14 @@ class Cas:
 
     @property
     def for_clients(self) -> str:
-        """The CAs of a team's profile. With both, a program goes on when the members change to the new one."""
+        """The CA certificates for client profiles, as PEM: both the active CA and the one in the operator's Secret.
+
+        Trusting both lets a client keep working when the members switch to the new CA.
+        """
         return "".join(dict.fromkeys(one.certificate_pem().decode() for one in (self.active, self.given)))
 
     def warning(self, release: Release) -> str:
-        """Return what the operator has to do, if anything."""
+        """Return a warning for the operator if the CA's Secret is unusable or differs from the copy, or else ""."""
         if self.copy is None:
             return ""
         end = f"{self.copy.certificate.not_valid_after_utc:%Y-%m-%d}"
@@ -86,7 +95,10 @@ class Cas:
 
 @define(eq=False)
 class MountedCa:
-    """The two Secrets in a member's pod. The node and `kubectl exec` read the active CA from `run`, in memory."""
+    """The CA Secret and its copy, as mounted in a member's pod.
+
+    The active CA is written to the in-memory directory `run`, where the node and commands under `kubectl exec` read it.
+    """
 
     given: Path
     copied: Path
@@ -95,15 +107,19 @@ class MountedCa:
     _in_use: dict[str, str] = field(factory=dict, init=False)
 
     def read(self) -> Cas:
-        """Return what the Secrets have now. Raises `CommandError`."""
+        """Read the current CAs from the two mounted Secrets. Raises `CommandError`."""
         return Cas.read(self.given, self.copied)
 
     def is_in_use(self, cas: Cas) -> bool:
-        """Return True if the node has the active CA."""
+        """Return True if the node is already using the active CA of `cas`."""
         return texts_of(cas.active) == self._in_use
 
     def follow(self, sign_node: Callable[[], None] = lambda: None) -> Cas:
-        """Give the node the active CA, if it has another. Raises `CommandError` and `OSError`."""
+        """Re-read the Secrets and, if the active CA has changed, install it for the node. Return the CAs.
+
+        A change also renews the node's certificate, through `sign_node`, and root's profile. Raises `CommandError` and
+        `OSError`.
+        """
         if not self.is_in_use(cas := self.read()):
             texts = texts_of(cas.active)
             write_ca(self.run, texts)
@@ -113,17 +129,17 @@ class MountedCa:
         return cas
 
     def root(self, endpoint: str) -> Profile:
-        """Return a profile of root. Raises `CommandError`."""
+        """Return a client profile that connects to `endpoint` as the user root. Raises `CommandError`."""
         return root_profile(self.run, endpoint)
 
 
 def texts_of(ca: KeyPair) -> dict[str, str]:
-    """Return a CA as a Secret has it."""
+    """Return a CA's certificate and key as the data of a TLS Secret."""
     return {CA_CERTIFICATE: ca.certificate_pem().decode(), CA_KEY: ca.key_pem().decode()}
 
 
 def write_ca(directory: Path, texts: Mapping[str, str]) -> Path:
-    """Write the CA of a Secret into a directory, and return that. Raises `OSError`."""
+    """Write the CA certificate and key from a Secret's data into `directory`, and return it. Raises `OSError`."""
     directory.mkdir(0o700, exist_ok=True)
     for name in (CA_KEY, CA_CERTIFICATE):
         write_atomically(directory / name, texts.get(name, ""), 0o600)
@@ -131,13 +147,17 @@ def write_ca(directory: Path, texts: Mapping[str, str]) -> Path:
 
 
 def root_profile(ca: Path, *endpoints: str) -> Profile:
-    """Return a profile of root, with a new certificate from the CA in a directory. Raises `CommandError`."""
+    """Return a client profile for root, with a new certificate from the CA in the directory `ca`.
+
+    Raises `CommandError`.
+    """
     certificate, key = sign_root(ca / CA_CERTIFICATE, ca / CA_KEY)
     return Profile(endpoints, cacert=pem_of(str(ca / CA_CERTIFICATE)), cert=certificate, key=key)
 
 
 def _read_pair(directory: Path) -> KeyPair:
-    # The kubelet changes all files of a volume by one link. A key and a certificate of two versions would not match.
+    # The kubelet updates all files of a volume at once by switching the `..data` symlink. Resolve it only once, so that
+    # the key and the certificate come from the same version.
     current = (directory / "..data").resolve()
     place = current if current.is_dir() else directory
     return read_ca_files(place / CA_CERTIFICATE, place / CA_KEY, datetime.now(UTC))

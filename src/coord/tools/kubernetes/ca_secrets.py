@@ -1,4 +1,4 @@
-"""How a Job creates the CA of a release, and keeps its copy. `ca.py` says why there is one."""
+"""Creates the Secret with a Helm release's CA, and maintains a copy of it. `ca.py` explains the need for the copy."""
 
 from __future__ import annotations
 
@@ -16,15 +16,21 @@ from coord.tools.kubernetes.ca import CA_CERTIFICATE, CA_KEY, Cas, texts_of, wri
 from coord.tools.kubernetes.release import Release
 
 _CA_DAYS_MIN: Final = 180
-"""A CA of cert-manager lasts 90 days by default."""
+"""A new installation refuses a CA that expires within this many days. cert-manager's default of 90 days is too
+short."""
 _TLS: Final = "kubernetes.io/tls"
 _PUBLISHED: Final = "ca.crt"
-"""A key of the release's ConfigMap. It shows that the cluster has a CA, also when all Secrets are lost."""
+"""The key under which the CA certificate is published in the release's ConfigMap. Its presence shows that the cluster
+already has a CA, even if all Secrets are lost."""
 
 
 @frozen
 class CaSecrets:
-    """`own` is the value caSecret, and `work` a directory in memory. 0.6's chart permits no copy."""
+    """Manages the CA Secret of a Helm release, and its copy.
+
+    `own` is the name of the operator's own CA Secret (the chart value `caSecret`), or empty. `work` is an in-memory
+    directory. `keeps_copy` is False under the chart of 0.6, whose Jobs lack the permissions for the copy.
+    """
 
     release: Release
     api: Api
@@ -38,16 +44,18 @@ class CaSecrets:
         return self.own or self.release.secret("ca")
 
     def settle(self, do_teams_trust_one: Callable[[], bool]) -> Cas:
-        """Return the CAs, after making the Secrets that are missing. Raises `CommandError`."""
+        """Create the CA's Secret and its copy if they are missing, and return the CAs. Raises `CommandError`."""
         namespace = self.release.namespace
         config = None
         copied = None
         if self.keeps_copy:
             config = self.api.get("configmaps", namespace, self.release.name)
             copied = self.api.secret(namespace, self.release.ca_copy)
-        # A copy without a release is left from an installation that has failed, or Kubernetes is about to delete it.
+        # Ignore the copy if the release's ConfigMap does not exist. The copy is then left over from a failed
+        # installation, or is about to be garbage-collected.
         copy = (config and copied) or {}
-        # This comes before the read of the CA's Secret, which another Job may create and copy in between.
+        # Decide whether this is a new installation before reading the CA's Secret. In the other order, another Job
+        # could create and copy the CA between the two steps, and the Secret would seem to have been lost.
         is_new = not (copy or self._has_served(config) or do_teams_trust_one())
         cas = self._read(self.api.secret(namespace, self._name) or self._create(is_new=is_new), copy)
         if is_new:
@@ -63,7 +71,11 @@ class CaSecrets:
         return evolve(cas, copy=cas.active)
 
     def _has_served(self, config: Object | None) -> bool:
-        """With plain manifests, the StatefulSet is there before the first CA. Under 0.6's chart, it never was."""
+        """Return True if this release's cluster has run before, and so must already have a CA.
+
+        With plain manifests, the StatefulSet can exist before the first CA, so its existence is not enough. With the
+        chart of 0.6, the CA always came first, so it is.
+        """
         data = (config or {}).get("data", {})
         stateful_set = self.release.stateful_set(self.api)
         if "values" not in data and (config or not self.keeps_copy):
@@ -95,7 +107,11 @@ class CaSecrets:
             raise CommandError(f"the {secret} cannot be used: {why}", hint=hint) from None
 
     def _attach(self, config: Object, cas: Cas) -> None:
-        """The copy goes with the release. Otherwise it would bring back a CA that the operator has deleted."""
+        """Make the release's ConfigMap the owner of the CA's copy, and publish the CA certificates in that ConfigMap.
+
+        Kubernetes then deletes the copy with the release. Otherwise a new installation would bring back a CA that the
+        operator has deleted.
+        """
         name = self.release.name
         owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": config["metadata"]["uid"]}
         namespace = self.release.namespace
@@ -104,7 +120,7 @@ class CaSecrets:
 
 
 def _check_ca_lasts(cas: Cas) -> None:
-    """Each renewal needs an upgrade, and a restart of the teams' programs."""
+    """Refuse a CA that expires soon, because each renewal needs a Helm upgrade and a restart of the teams' programs."""
     end = cas.active.certificate.not_valid_after_utc
     if end < datetime.now(UTC) + timedelta(days=_CA_DAYS_MIN):
         hint = "give it ten years; with cert-manager, set duration: 87600h"

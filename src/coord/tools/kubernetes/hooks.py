@@ -1,4 +1,4 @@
-"""What a Job can tell of the tool that has started it, from the objects that came with the Job."""
+"""Lets a chart Job find out, from the objects around it, which tool started it and whether it is in a rollback."""
 
 from __future__ import annotations
 
@@ -11,38 +11,60 @@ from coord.tools.kubernetes.release import Release
 
 _VALUES_LABEL: Final = "coord/values"
 _RUNNERS: Final = ("helm", "argocd")
-"""How the field managers of the tools that run hooks begin. Flux's is helm-controller."""
+"""Prefixes of the Kubernetes field manager names of the tools that run Helm hooks. They also match Flux, whose name is
+helm-controller."""
 
 
 @frozen
 class Hooks:
-    """`digest` is that of the Job's values. 0.6's chart has none, and no such objects."""
+    """Inspects and cleans up the Helm hook objects of a release, on behalf of one Job.
+
+    `digest` is the hash of the chart values that the Job was created with. It is empty under the chart of 0.6, which
+    has neither the hash nor these objects.
+    """
 
     release: Release
     api: Api
     digest: str
 
     def is_current(self, *, is_hook: bool) -> bool:
-        """A Job may outlive its values: Helm gives it up at a timeout, and kubectl never waits for it."""
+        """Return True if the release still has the chart values that this Job was created with.
+
+        A Job can keep running after newer values are applied, because Helm abandons it at a timeout, and kubectl never
+        waits for it.
+        """
         return _digest(self._account() if is_hook else self._metadata("configmaps", self.release.name)) == self.digest
 
     def is_rollback(self) -> bool:
-        """Helm repeats the hooks of the old revision as they are. It only leaves out one ConfigMap."""
+        """Return True if this Job is running as part of `helm rollback`.
+
+        A rollback runs the hooks of the old revision unchanged, except that one marker ConfigMap is not created. Its
+        absence reveals the rollback.
+        """
         account = self._account()
         marker = self._metadata("configmaps", self.release.account)
         if _digest(marker) != self.digest:
             return _digest(account) == self.digest
-        # An upgrade that was interrupted leaves its ConfigMap behind. Each run makes the account anew, and first.
+        # The marker ConfigMap may be left over from an interrupted upgrade. Every run of the hooks recreates the
+        # service account first, so a marker older than the account is stale, and this is a rollback.
         return _runs_hooks(account) and marker["creationTimestamp"] < account["creationTimestamp"]
 
     def delete_outdated_jobs(self) -> None:
-        """If a finished Job stayed, kubectl would not run it again when the release returns to its values."""
+        """Delete the Jobs that were created for other chart values.
+
+        If such a finished Job remained, `kubectl apply` would not run it again when the release returns to those
+        values.
+        """
         if digest := _digest(self._account()):
             self._delete_jobs(f"{_VALUES_LABEL},{_VALUES_LABEL}!={digest}")
 
     def reset_unblock(self) -> None:
-        """Have the Job that is no hook run again. Helm 3 would even refuse a rollback that finds this Job."""
-        # Any other tool has applied it together with the caller.
+        """Delete the `unblock` Job, which is an ordinary resource rather than a hook, so that it runs again.
+
+        Helm 3 would even refuse a rollback if that Job still existed.
+        """
+        # A tool that does not run hooks has applied the `unblock` Job together with the current Job, so it is new and
+        # must stay.
         if _runs_hooks(self._account()):
             self._delete_jobs("coord/step=unblock")
 

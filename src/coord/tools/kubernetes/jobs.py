@@ -1,7 +1,7 @@
-"""The chart's Jobs. `prepare` runs before the StatefulSet changes, `unblock` meanwhile, and `finish` afterwards.
+"""The Helm chart's three Jobs: `prepare` runs before the StatefulSet changes, `unblock` during, and `finish` after.
 
-`kubectl apply` starts all at once, in any order with the other objects. So each step looks at what is there, and does
-only what is missing. A step that has to wait is simply repeated.
+`kubectl apply` starts all three at once, in any order relative to the other objects. So each step checks the current
+state and does only what is missing. A step that has to wait is simply retried.
 """
 
 from __future__ import annotations
@@ -33,33 +33,35 @@ Result = TypeVar("Result")
 
 _PAUSE_S: Final = 1.0
 _SECRET_WAIT_S: Final = 3.0
-"""In a rollback, a team's Secret is waited for only this long, because its namespace may be gone for good."""
+"""How long a rollback waits for a team's Secret to become usable. It is short because the Secret's namespace may be
+gone for good."""
 
 
 @frozen
 class Values:
-    """What the Jobs need of the values that are being applied."""
+    """The Helm chart values being applied, as far as the Jobs need them."""
 
     size: int
     teams: Mapping[str, Mapping[str, Any]]
     ca_secret: str
-    """Empty if the chart makes the CA."""
+    """The name of the operator's own CA Secret, or empty if the chart creates the CA."""
     template: str
     storage: str
-    """See `StatefulSet` for these two."""
+    """A hash of the chart value `storage`. Like the pod template's hash in `template`, it is compared with the
+    StatefulSet's."""
     digest: str = ""
-    """A hash of all values. Empty under 0.6's chart, whose Jobs have fewer permissions."""
+    """A hash of all chart values. Empty under the chart of 0.6, whose Jobs have fewer permissions."""
     former_name: str = ""
     """The name that 0.6's chart gave to the objects of this release."""
 
 
 class _QuorumAtRiskError(NotYetError):
-    """The cluster serves, and would stop if Helm went on."""
+    """The cluster is serving, but would lose its quorum if Helm continued."""
 
 
 @frozen
 class Job:
-    """One run of a Job. `work` is a directory in memory. At `deadline`, by `time.monotonic`, it waits no longer."""
+    """One run of a chart Job. `work` is an in-memory directory, and retries stop at `deadline` (`time.monotonic`)."""
 
     release: Release
     values: Values
@@ -69,7 +71,10 @@ class Job:
     say: Callable[[str], None]
 
     def prepare(self) -> None:
-        """Refuse bad values, create the CA, and change the members while their pods run. Raises `CommandError`."""
+        """Validate the values, create the CA, and add or remove members before the StatefulSet changes.
+
+        Raises `CommandError`.
+        """
         with self._as_hook():
             self._repeat(self._hooks.reset_unblock)
             if not self._repeat(self._hooks.is_rollback):
@@ -83,9 +88,10 @@ class Job:
                 self._repeat(partial(self._resize_ahead, members))
 
     def unblock(self) -> None:
-        """Do what pods need to get ready, and what must not wait for that. `finish` reports what has failed.
+        """Do the work that pods need in order to become ready, and the work that cannot wait until they are.
 
-        `helm --wait`, Flux and Argo CD run `finish` only once all pods of the release are ready, also a parent chart's.
+        `helm --wait`, Flux and Argo CD only run `finish` once all pods of the release are ready, including those of a
+        parent chart. Failures here are only warnings, because `finish` reports them.
         """
         repeat = partial(self._repeat, is_hook=False)
         try:
@@ -96,11 +102,15 @@ class Job:
                 repeat(partial(evolve(self._teams, is_early=True).apply, members.client, cas.for_clients))
                 repeat(partial(self._resize, members))
         except CommandError as error:
-            # This Job is no hook. If it failed, Argo CD would fail each further sync of these values.
+            # Only warn. This Job is an ordinary resource rather than a hook, so if it failed, Argo CD would fail every
+            # later sync of the same values.
             self.say(f"Warning: {error.text}")
 
     def finish(self) -> None:
-        """Make the members and the teams match, and wait until each pod is a voter. Raises `CommandError`."""
+        """Bring members and teams in line with the chart values, and wait until every pod is a voter.
+
+        Raises `CommandError`.
+        """
         with self._as_hook():
             self._repeat(self._stateful_set)
             cas = self._repeat(self._settle_ca)
@@ -108,7 +118,8 @@ class Job:
                 self.say(f"Warning: {warning}")
             with self._connect(cas) as members:
                 self._repeat(partial(self._restore_quorum, members))
-                # The teams come first, because one must lose its access even if the size cannot change.
+                # Update the teams before resizing, because a removed team must lose its access even if the resize
+                # fails.
                 problems = self._repeat(partial(self._apply_teams, members, cas, Wait(_SECRET_WAIT_S)))
                 self._repeat(partial(self._resize, members))
                 self._repeat(members.check_all_vote)
@@ -126,7 +137,8 @@ class Job:
             with suppress(CommandError):
                 self._hooks.delete_outdated_jobs()
                 is_rollback = self._hooks.is_rollback()
-            # If a hook of a rollback fails, Helm leaves the release pending, and refuses each upgrade.
+            # In a rollback, fail only if the quorum is at risk. A failed rollback hook leaves the release pending, and
+            # Helm then refuses every upgrade.
             if not is_rollback or isinstance(error.__cause__, _QuorumAtRiskError):
                 raise
             self.say(f"Warning: the rollback goes on, although {'; '.join(filter(None, (error.text, error.hint)))}")
@@ -163,7 +175,7 @@ class Job:
         return Teams(self.release, self.api, self.values.teams, self.say, may_update=bool(self.values.digest))
 
     def _apply_teams(self, members: Members, cas: Cas, wait: Wait) -> str:
-        """Return the problems of single teams."""
+        """Create or update the teams' users and Secrets, and return a message about the teams that failed, or ""."""
         problems = self._teams.apply(members.client, cas.for_clients)
         text = ". ".join(problem.text for problem in problems)
         may_pass = any(isinstance(problem, NotYetError) for problem in problems)
@@ -181,7 +193,11 @@ class Job:
         self._restore_quorum(members)
 
     def _may_ca_come_with_release(self) -> bool:
-        """A parent chart's Secret is applied only after this hook. The pods and the later Jobs wait for it."""
+        """Return True if this is a first installation and the operator's CA Secret does not exist yet.
+
+        A parent chart may provide that Secret, but it is only applied after this hook. The pods and the later Jobs wait
+        for it.
+        """
         own = self.values.ca_secret
         if not own or self.release.stateful_set(self.api):
             return False
@@ -226,7 +242,10 @@ class Job:
             raise CommandError("Kubernetes lets no StatefulSet change its claims, so storage must stay", hint=hint)
 
     def _resize_ahead(self, members: Members) -> None:
-        """Do what can be done before the StatefulSet changes. That change may be what mends the cluster."""
+        """Resize the cluster as far as is possible before Helm updates the StatefulSet.
+
+        A missing quorum does not always block the update, because the update may be what repairs the cluster.
+        """
         if (found := self.release.stateful_set(self.api)) is None:
             return
         size = self.values.size
@@ -248,7 +267,7 @@ class Job:
         except CoordError as error:
             raise _QuorumAtRiskError(str(error)) from error
         self._scale(size)
-        # No member is added while a voter is down. The later Jobs try again.
+        # The cluster refuses to add a member while a voter is down. Ignore that here, since the later Jobs try again.
         with suppress(CoordError):
             members.add(self.release.pods(size))
 
@@ -259,7 +278,10 @@ class Job:
         members.add(self.release.pods(self.values.size))
 
     def _restore_quorum(self, members: Members) -> list[int]:
-        """Return the voters. If there is no quorum, bring back the pods that voters lack, and raise `CoordError`."""
+        """Return the pod ordinals of the voting members.
+
+        If there is no quorum, scale the StatefulSet up so that every voter has a pod again, and raise `CoordError`.
+        """
         try:
             return members.voters()
         except CoordError:
@@ -273,19 +295,27 @@ class Job:
         return 0
 
     def _scale(self, replicas: int) -> None:
-        """Whoever has scaled once owns the field `replicas`. Helm 4 then accepts only the value that it wants."""
+        """Scale the StatefulSet to `replicas`, unless it already has that number.
+
+        Scaling makes this Job an owner of the `replicas` field, after which Helm 4 reports a conflict unless the field
+        has the value that Helm wants to set.
+        """
         if self._stateful_set().replicas != replicas:
             self.api.scale(self.release.namespace, self.release.name, replicas)
             self.say(f"StatefulSet {self.release.name}: scale to {replicas}")
 
     def _check_restart_is_safe(self, found: StatefulSet, voters: int) -> None:
-        """An update ignores the disruption budget, and a pod delays its stop only for its grace period."""
-        # An update that is stuck can only be ended by another one.
+        """Raise `NotYetError` if so many pods are down that restarting one more could cost the quorum.
+
+        A rolling update ignores the PodDisruptionBudget, and a pod can only delay its own stop for its grace period.
+        """
+        # Always allow the upgrade if a rolling update is in progress, because only another update can fix one that is
+        # stuck.
         if found.ready >= voters or found.is_updating:
             return
         if found.replicas < min(voters, self.values.size):
             self._scale(self.values.size)
-        # The pods that are down may be among those that stay.
+        # Assume the worst case, in which all the pods that are down are among those that remain after the resize.
         staying = min(voters, self.values.size)
         if staying - (voters - found.ready) - 1 <= staying // 2:
             raise NotYetError(
@@ -294,5 +324,9 @@ class Job:
 
 
 def _may_pass(error: Exception) -> bool:
-    """A learner may catch up, another Job may have made the same change, and the pods may get another CA."""
+    """Return True if an error may be temporary, so that the Job should retry the step.
+
+    For example, a learner may catch up, another Job may have just made the same change, or the pods may switch to
+    another CA.
+    """
     return is_outage(error) or isinstance(error, NotYetError | FailedPrecondition | NotFound | ConnectionFailed)

@@ -1,4 +1,4 @@
-"""The members of a release's cluster, by the ordinals of their pods."""
+"""Lists, adds and removes the members of a Helm release's cluster, identifying them by their pods."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from coord.tools.kubernetes.release import SIZE_MAX, Release
 
 _CALL_TIMEOUT_S: Final = 10.0
 _LIST_TIMEOUT_S: Final = 5.0
-"""Longer than an election. Without a quorum, an upgrade and the stop of a pod are this much later."""
+"""The timeout for listing members. It is longer than an election, but kept short, because without a quorum it delays
+each upgrade and each pod shutdown by this much."""
 
 
 def connect(root: Profile) -> BlockingClient:
@@ -26,7 +27,10 @@ def connect(root: Profile) -> BlockingClient:
 
 @frozen
 class Members:
-    """Each method asks the cluster anew, so it may be repeated. All raise `CoordError`."""
+    """Membership operations on a release's cluster. Each reads the current members first, so it is safe to retry.
+
+    All methods raise `CoordError`.
+    """
 
     release: Release
     client: BlockingClient
@@ -38,7 +42,7 @@ class Members:
         return [ordinal for ordinal, pod in enumerate(self.release.pods(SIZE_MAX)) if self._host_of(pod) in hosts]
 
     def remove_beyond(self, size: int) -> None:
-        """Remove in one step all members that a cluster of this size does not have."""
+        """Remove, in a single change, all members that are not among the StatefulSet's first `size` pods."""
         staying = set(map(self._host_of, self.release.pods(size)))
         if leaving := [one for one in self._list() if _host(one.peer_urls[0]) not in staying]:
             self.client.member_remove(*(member.id for member in leaving))
@@ -46,7 +50,7 @@ class Members:
                 self.say(f"member {_name(member)}: remove")
 
     def add(self, pods: Iterable[str]) -> None:
-        """Add those of the pods that are no members."""
+        """Add each of `pods` to the cluster, unless it is already a member."""
         hosts = {_host(member.peer_urls[0]) for member in self._list()}
         for pod in pods:
             if self._host_of(pod) not in hosts:
@@ -66,7 +70,10 @@ class Members:
 
 
 def _host(url: str) -> str:
-    """A cluster that began without TLS lists its members with another scheme."""
+    """Return the host of a peer URL.
+
+    Members are compared by host, since a cluster that began without TLS has http URLs.
+    """
     return urlsplit(url).hostname or ""
 
 

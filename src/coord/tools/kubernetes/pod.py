@@ -1,4 +1,4 @@
-"""A member in a pod. It does by itself what an operator would do to the files on a host."""
+"""Runs a member in a Kubernetes pod, automating the file operations that an operator would perform on a host."""
 
 from __future__ import annotations
 
@@ -32,19 +32,22 @@ Restore = Callable[[ServeConfig, Path, Path], Contents]
 """Makes a data directory from a backup. Raises `NodeError` or `CommandError`."""
 
 _POLL_S: Final = 5.0
-"""The kubelet takes up to a minute to change a mounted file."""
+"""How often to check the mounted ConfigMap and Secrets for changes. The kubelet itself takes up to a minute to update
+them."""
 _CA_WARNING: Final = "renewed CA"
 _END_BYTES: Final = 4_096
 _REMOVED: Final = "removed"
 _RESTORED: Final = "restored"
-"""Directories beside the data directory."""
+"""A restore is unpacked into the sibling of the data directory with this name. `_REMOVED` names the sibling that keeps
+a removed member's data."""
 
 
 @frozen
 class LiveValues:
-    """The chart's values in a mounted ConfigMap. They change without a restart.
+    """The chart values that a pod reads from a mounted ConfigMap, so that they can change without a restart.
 
-    A new size must not restart the members. And a restore could not, because Kubernetes updates only ready pods.
+    A new size must not restart the members. A restore cannot rely on a restart either, because Kubernetes only rolls
+    out updates to ready pods.
     """
 
     directory: Path
@@ -56,7 +59,7 @@ class LiveValues:
 
     @property
     def has_long_revisions(self) -> bool:
-        """True if a restore shall choose the scale of release 0.6."""
+        """True if a restore should pick its new revision on the larger scale that release 0.6 used."""
         return (self.directory / "long-revisions").exists()
 
     def restore(self, pod: str) -> str:
@@ -68,9 +71,10 @@ class LiveValues:
 
 
 def settings_of_pod(release: Release, pod: str, size: int, ca: Path) -> dict[str, str]:
-    """Return the settings that make a node one of the release's members, and never let a stranger in."""
+    """Return the node settings that make `pod` a member of the release's cluster, and keep unknown clients out."""
     pods = release.pods(size)
-    # A pod of `kubectl scale` is no member. It must neither found a cluster nor fail, but say what it lacks.
+    # A pod added with `kubectl scale` is not a member. With "existing", it neither bootstraps a new cluster nor
+    # crashes, but waits and logs what is missing.
     state = "new" if pod in pods else "existing"
     return {
         "name": pod,
@@ -92,18 +96,22 @@ def settings_of_pod(release: Release, pod: str, size: int, ca: Path) -> dict[str
 
 @define(eq=False)
 class Pod(Platform):
-    """Call `change_data` when the node has ended. The kubelet then starts the container again."""
+    """The Kubernetes-specific behavior of a node that runs in a pod.
+
+    Call `change_data` after the node has stopped. The kubelet then restarts the container.
+    """
 
     release: Release
     values: LiveValues
     restore: Restore
     ca: MountedCa
     founders: int
-    """The size that the node's settings have."""
+    """The cluster size that this node's `initial-cluster` setting was built for."""
     _is_removed: bool = field(default=False, init=False)
     _is_restored: bool = field(default=False, init=False)
     _failed: tuple[Path, int, int] | None = field(default=None, init=False)
-    """The file of the last restore that has failed, with its size and its time."""
+    """The path, size and modification time of the backup whose restore failed last, so that it is not retried
+    unchanged."""
     _size: int = field(default=0, init=False)
 
     @property
@@ -115,7 +123,7 @@ class Pod(Platform):
         return Path(self.config.backup_dir)
 
     def advise(self, event: str, fields: dict[str, Any]) -> dict[str, Any]:
-        """See `Platform`."""
+        """Return the fields of a log event, with any advice for hosts rewritten for Kubernetes."""
         return Advice(self.release, self.config.name, self._current_size).in_fields(event, fields)
 
     def _current_size(self) -> int:
@@ -124,8 +132,12 @@ class Pod(Platform):
         return self._size
 
     async def while_waiting(self) -> str:
-        """See `Platform`. All initial members must answer before one founds, so the list must follow the size."""
-        while not (why := await off_loop(self._why_outdated)):  # noqa: ASYNC110  # nothing reports such a change
+        """Return a reason to restart once the chart's size or CA changes while the node is waiting for its cluster.
+
+        A new cluster only forms when all initial members answer, so the node needs a restart to get the new member
+        list.
+        """
+        while not (why := await off_loop(self._why_outdated)):  # noqa: ASYNC110  # mounted files must be polled
             await trio.sleep(_POLL_S)
         return why
 
@@ -140,7 +152,7 @@ class Pod(Platform):
     async def while_serving(
         self, certificate: SelfSignedCertificate, metrics: Metrics, warnings: dict[str, str], log: Log
     ) -> None:
-        """See `Platform`."""
+        """Poll the CA Secrets forever: switch the node to a new active CA, and keep the CA warning up to date."""
         while True:
             try:
                 warning = (await off_loop(partial(self.ca.follow, certificate.sign))).warning(self.release)
@@ -155,7 +167,10 @@ class Pod(Platform):
             await trio.sleep(_POLL_S)
 
     def why_not_found(self, member: int) -> str:
-        """See `Platform`. The volume is this pod's own, so each backup there counts."""
+        """Return why this pod must not bootstrap a new, empty cluster, or "" if it may.
+
+        The backup volume belongs to this pod alone, so any backup on it is such a reason, whichever member wrote it.
+        """
         try:
             newest = self._newest_backup()
             why = self._state_of_restore(has_backups=newest is not None)
@@ -164,20 +179,23 @@ class Pod(Platform):
         return why or ("" if newest is None else self._how_to_restore(newest))
 
     def _newest_backup(self) -> Path | None:
-        """Raises `OSError`. `glob` would take an unreadable directory for an empty one."""
+        """Return the most recently modified backup, or None. Raises `OSError`.
+
+        This avoids `glob`, which would treat an unreadable directory as empty.
+        """
         files = self._backups.iterdir() if self._backups.exists() else ()
         backups = (file for file in files if file.suffix == ".snapshot")
         return max(backups, key=lambda file: file.stat().st_mtime_ns, default=None)
 
     def _state_of_restore(self, *, has_backups: bool) -> str:
-        """Return what has become of the value restore, or nothing if this pod has nothing left to restore."""
+        """Describe the restore that the chart value `restore` asks of this pod, or return "" if none is pending."""
         pod = self.config.name
         if not (name := self.values.restore(pod)):
             return ""
         file = self._backups / name
         if not file.is_file():
             if has_backups and _mark(file).exists():
-                return ""  # it was restored, and newer backups have displaced it
+                return ""  # already restored, and since deleted in favor of newer backups
             copy = f"{self.release.kubectl} cp FILE {pod}:{file}"
             return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
         if _was_restored(file):
@@ -202,14 +220,18 @@ class Pod(Platform):
         )
 
     async def try_restore(self, log: Log) -> bool:
-        """See `Platform`. The value may stay set, so each backup is restored only once."""
+        """Restore the backup named by the chart value `restore`, and return True if that was done.
+
+        The value may stay set afterwards, so each backup is restored only once.
+        """
         file = self._backups / self.values.restore(self.config.name)
         version = _version(file)
         if not file.is_file() or _was_restored(file) or self._failed == version:
             return False
         log("node.restore.started", file=str(file))
         try:
-            # The loop must go on answering the kubelet's probes, and keeping the other members from founding.
+            # Restore in a thread. The event loop must keep answering the kubelet's probes, and keep the other members
+            # from bootstrapping an empty cluster.
             contents = await trio.to_thread.run_sync(self._restore, file, abandon_on_cancel=True)
         except (NodeError, CommandError, OSError) as error:
             self._failed = version
@@ -217,8 +239,9 @@ class Pod(Platform):
             return False
         revision = contents.restored_revision
         log("node.restore.finished", file=str(file), revision=revision, keys=contents.keys, notes=list(contents.notes))
-        # The mark comes first. After a crash, the members then wait and say why. Without it, they might restore this
-        # backup again at their next loss, months later.
+        # Mark the backup as restored before the restored data is moved into place. After a crash in between, the
+        # members wait and log why. In the other order, a crash could leave the backup unmarked, and the members might
+        # restore it again months later, at their next data loss.
         write_atomically(_mark(file), _fingerprint(file), 0o644)
         self._is_restored = True
         return True
@@ -229,7 +252,11 @@ class Pod(Platform):
         return self.restore(self.config, file, restored)
 
     def on_removed(self, log: Log) -> None:
-        """See `Platform`. The claim outlasts the pod, and a larger size needs an empty data directory there."""
+        """Record that this member was removed from the cluster, so that `change_data` moves its data aside.
+
+        The volume claim outlives the pod, and if the cluster grows again, the new member needs an empty data directory
+        on it.
+        """
         log("node.directory.retired", path=str(self._data.with_name(_REMOVED)))
         self._is_removed = True
 
@@ -248,26 +275,35 @@ class Pod(Platform):
 
 
 def _mark(backup: Path) -> Path:
-    """This file says that a backup was restored. It lies beside that, so that it outlasts the data."""
+    """Return the path of the marker file that says that `backup` was restored.
+
+    It is next to the backup, so that it survives the loss of the data directory.
+    """
     return backup.with_name(f".{backup.name}.restored")
 
 
 def _was_restored(backup: Path) -> bool:
-    """The name is not enough, because people save each last backup under the same one."""
+    """Return True if this very backup was restored before. Contents are compared, since people reuse file names."""
     with suppress(OSError):
         return _mark(backup).read_text() == _fingerprint(backup)
     return False
 
 
 def _fingerprint(backup: Path) -> str:
-    """A backup ends with a checksum of its content, so its end stands for all of it."""
+    """Return a hash that identifies a backup.
+
+    Only the file's end is read, as it has a checksum of the whole content.
+    """
     with backup.open("rb") as file:
         file.seek(max(0, backup.stat().st_size - _END_BYTES))
         return sha256(file.read()).hexdigest()
 
 
 def _version(file: Path) -> tuple[Path, int, int]:
-    """A file that is still being copied fails, and must be tried again."""
+    """Return a file's path, size and modification time, to tell whether it has changed since a failed restore.
+
+    The restore of a file that is still being copied fails, and must be retried once the file has changed.
+    """
     with suppress(OSError):
         found = file.stat()
         return file, found.st_size, found.st_mtime_ns

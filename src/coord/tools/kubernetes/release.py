@@ -1,4 +1,4 @@
-"""The names and places that the chart's templates and its programs agree on."""
+"""The object names and URLs of a Helm release, on which the chart's templates and this code must agree."""
 
 from __future__ import annotations
 
@@ -13,41 +13,45 @@ SIZE_MAX: Final = 7
 
 @frozen
 class StatefulSet:
-    """What a release's StatefulSet declares, and how far its pods are. Only the cluster knows its members."""
+    """The configuration and rollout status of a release's StatefulSet.
+
+    It does not say which pods are cluster members.
+    """
 
     size: int
-    """The value size. `kubectl scale` and the Jobs change only `replicas`."""
+    """The chart value `size`. It can differ from `replicas`, which is all that `kubectl scale` and the Jobs change."""
     template: str
-    """A hash of the pod template."""
+    """A hash of the StatefulSet's pod template. If it changes, the pods are restarted."""
     storage: str
-    """A hash of the value storage."""
+    """A hash of the chart value `storage`."""
     replicas: int
     ready: int
     revision: str
-    """The revision that all pods shall have. Empty until Kubernetes has seen the last change."""
+    """The StatefulSet revision that the pods are being updated to. Empty until Kubernetes has observed the latest
+    change."""
     is_updating: bool
 
 
 @frozen
 class Release:
-    """One installation of the chart. Its StatefulSet and its Service for clients have its name."""
+    """One installation of the Helm chart. Its StatefulSet and its client Service are both called `name`."""
 
     name: str
     namespace: str
 
     @property
     def service(self) -> str:
-        """The host name that leads to the ready pods."""
+        """The DNS name of the Service that routes clients to the ready pods."""
         return f"{self.name}.{self.namespace}.svc"
 
     @property
     def service_url(self) -> str:
-        """Where programs connect."""
+        """The URL of the release's client Service."""
         return f"https://{self.service}:7379"
 
     @property
     def kubectl(self) -> str:
-        """The beginning of a command in a message."""
+        """The `kubectl -n NAMESPACE` prefix for commands suggested in messages."""
         return f"kubectl -n {self.namespace}"
 
     @property
@@ -57,7 +61,10 @@ class Release:
 
     @property
     def ca_copy(self) -> str:
-        """The Secret with the CA in use. No name of a team or of a release has a dot."""
+        """The name of the Secret that holds a copy of the CA in use.
+
+        The dot prevents a clash, as no team or release has one.
+        """
         return f"{self.name}-ca.active"
 
     def stateful_set(self, api: Api) -> StatefulSet | None:
@@ -78,19 +85,19 @@ class Release:
         )
 
     def pod(self, ordinal: int) -> str:
-        """Return the name of a pod, which is that of its member too."""
+        """Return the name of the pod with this ordinal, which is also its member's name."""
         return f"{self.name}-{ordinal}"
 
     def pods(self, size: int) -> list[str]:
-        """Return the names of the pods."""
+        """Return the names of the pods of a cluster with `size` members."""
         return [self.pod(ordinal) for ordinal in range(size)]
 
     def client_url(self, pod: str) -> str:
-        """Return where one pod takes clients."""
+        """Return the client URL of one pod."""
         return f"https://{self._host(pod)}:7379"
 
     def peer_url(self, pod: str) -> str:
-        """Return where one pod takes other members."""
+        """Return the peer URL of one pod."""
         return f"https://{self._host(pod)}:7380"
 
     def secret(self, team: str) -> str:

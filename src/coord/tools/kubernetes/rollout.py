@@ -1,4 +1,7 @@
-"""Makes up for two habits of a StatefulSet: it stops pods that a quorum needs, and waits for pods that lack one."""
+"""Works around two problems of StatefulSet updates.
+
+Kubernetes stops pods that the quorum needs, and it waits forever for pods that cannot become ready without a quorum.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,15 @@ from coord.tools.kubernetes.release import SIZE_MAX, Release, StatefulSet
 from coord.tools.wait import Wait
 
 TAKEOVER_S: Final = 45.0
-"""How long the work is left to a Job, or to an election."""
+"""How long to wait for a chart Job or an election to resolve the situation before this code intervenes itself."""
 
 
 @define
 class Rollout:
-    """All methods raise `CommandError`, and may be repeated."""
+    """Keeps StatefulSet updates from breaking the quorum or getting stuck.
+
+    Methods raise `CommandError`, and can be retried.
+    """
 
     release: Release
     api: Api
@@ -29,14 +35,15 @@ class Rollout:
     _was_beyond_size: bool = field(default=False, init=False)
 
     def unblock(self, stateful_set: StatefulSet, waited_s: float) -> None:
-        """Replace the outdated pods that count in no quorum.
+        """Delete outdated pods that are not contributing to a quorum, so that Kubernetes recreates them.
 
-        Kubernetes replaces the next pod only when the last one is ready, which needs a quorum. So an update that mends
-        a cluster without a quorum would never get beyond its first pod.
+        Kubernetes only replaces the next pod when the previous one is ready, which needs a quorum. So an update meant
+        to repair a cluster without a quorum would never get past its first pod.
         """
         pods = self._pods(stateful_set)
         outdated = [name for name, pod in pods.items() if _is_outdated(pod, stateful_set)]
-        # A pod that runs may yet get its quorum back. It goes only for a template that has shown that it starts.
+        # A running pod may still regain its quorum. Only replace it if no pod is ready after a long wait, and an
+        # updated pod is running, which shows that the new template works.
         is_stuck = (
             waited_s >= TAKEOVER_S
             and not any(map(_is_ready, pods.values()))
@@ -48,9 +55,13 @@ class Rollout:
                 self.say(f"pod {name}: replace")
 
     def delay_stop(self, pod: str, members: Members) -> None:
-        """Return once a pod may stop. `kubectl apply` stops pods before any Job has run."""
+        """Block until `pod` may stop safely.
+
+        This is needed because `kubectl apply` stops pods before any Job has run.
+        """
         wait = Wait(pause_s_max=1.0)
-        # The pod's own node is asked. If it has no quorum, or has ended at its removal, there is nothing to wait for.
+        # `members` queries this pod's own node. If that node has no quorum, or has exited because it was removed, there
+        # is nothing to wait for.
         with suppress(CoordError):
             has_answered = False
             while True:
@@ -59,13 +70,17 @@ class Rollout:
                         return
                     has_answered = True
                 except NotYetError as error:
-                    # An uninstallation has deleted the account. A busy or silent API server says nothing of that.
+                    # A denial from the start means that an uninstallation has deleted the service account, so stop
+                    # waiting. Other errors, such as a busy or unreachable API server, are retried.
                     if isinstance(error, DeniedError) and not has_answered:
                         raise
                 wait.pause()
 
     def may_stop(self, pod: str, members: Members, waited_s: float) -> bool:
-        """Return False while the quorum needs a pod that a smaller size or an update stops. Raises `CoordError`."""
+        """Return False while the quorum still needs `pod`, which a scale-down or an update is stopping.
+
+        Raises `CoordError`.
+        """
         stateful_set = self.release.stateful_set(self.api)
         own = self.api.get("pods", self.release.namespace, pod)
         if stateful_set is None or own is None:
@@ -75,20 +90,23 @@ class Rollout:
         stays = pod in self.release.pods(stateful_set.size)
         self._was_beyond_size |= not stays
         if not self._was_beyond_size and not _is_outdated(own, stateful_set):
-            return True  # an eviction has asked the disruption budget, and a deletion is the operator's choice
+            return True  # an eviction obeys the disruption budget; a deletion is deliberate
         voters = {self.release.pod(ordinal) for ordinal in members.voters()}
         if pod not in voters:
             return True
         if stays:
             ready = {name for name, one in self._pods(stateful_set).items() if _is_ready(one)}
             if self._was_beyond_size:
-                # The size is back, but no deletion can be undone. The pods that wait here go one by one, from the last.
+                # The size was lowered and then raised again, but a pod's deletion cannot be cancelled. Count the
+                # terminating pods with lower ordinals as ready, so that the waiting pods stop one at a time, highest
+                # first.
                 ending = self._pods(stateful_set, are_ending=True)
                 ready |= {name for name, one in ending.items() if name < pod and _is_running(one)}
             others = voters - {pod}
             return others <= ready or len(others & ready) > len(voters) // 2
         if waited_s >= TAKEOVER_S:
-            # No Job has come, and the kubelet will end this pod after its grace period.
+            # No Job has removed the surplus members, and the kubelet will kill this pod after its grace period, so
+            # remove them from here.
             with suppress(CoordError):
                 members.remove_beyond(stateful_set.size)
         return False
@@ -110,7 +128,11 @@ def _is_ready(pod: Object) -> bool:
 
 
 def _is_running(pod: Object) -> bool:
-    """A pod may have sidecars. And a container that keeps crashing also runs now and then."""
+    """Return True if the pod's `coord` container is running, ignoring any sidecars.
+
+    A container in a crash loop also runs now and then, so after a restart it only counts once Kubernetes reports it as
+    started.
+    """
     return any(
         one["name"] == "coord" and "running" in one["state"] and (one.get("started", True) or not one["restartCount"])
         for one in pod["status"].get("containerStatuses", ())

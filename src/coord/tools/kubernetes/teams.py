@@ -1,4 +1,7 @@
-"""Makes a user and a Secret for each team in the chart's values. The problem of one team holds up no other."""
+"""Creates a coord user and a Secret for each team in the chart's values.
+
+One team's failure does not block the others.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ from coord.tools.users.state import State, read_state
 
 PROFILE: Final = "profile.toml"
 CHART_ROLE: Final = "helm-chart"
-"""This role allows nothing. It marks the users of teams, so that only those go when their team is taken out."""
+"""A role without permissions that marks the users created by the chart. Only such users are deleted when they are no
+longer among the teams."""
 _SECRET_NAMESPACE: Final = "secretNamespace"
 _SERVICE: Final = re.compile(r"https://([-a-z0-9]+\.[-a-z0-9]+\.svc)\b")
 
@@ -42,7 +46,10 @@ class _Saved:
 
 @frozen
 class Teams:
-    """`values` is the value teams. Under 0.6's chart, a Job may not update a Secret."""
+    """Manages the users and Secrets of the teams listed in `values`, which is the chart value `teams`.
+
+    `may_update` is False under the chart of 0.6, whose Jobs may not update Secrets.
+    """
 
     release: Release
     api: Api
@@ -50,17 +57,18 @@ class Teams:
     say: Callable[[str], None]
     may_update: bool = True
     is_early: bool = False
-    """True for the Job that is no hook. Its account lasts, so it has no permissions in other namespaces."""
+    """True for the `unblock` Job, which is not a Helm hook. Its service account is permanent, so it is given no
+    permissions in other namespaces."""
 
     def check(self) -> None:
-        """Raises `CommandError` if the values are wrong."""
+        """Raise `CommandError` if the teams in the chart values are invalid."""
         try:
             _declaration(self.values, {})
         except ValueError as error:
             raise CommandError(_in_values(error), status=EXIT_INPUT, hint="no team was changed") from None
 
     def have_secrets(self) -> bool:
-        """Return True if the Secret of a team names a CA of this release."""
+        """Return True if any team already has a Secret for this release with a CA certificate in it."""
         for name in self.values:
             with suppress(CommandError):
                 if (saved := self._read(name)) and saved.ca:
@@ -68,7 +76,10 @@ class Teams:
         return False
 
     def apply(self, client: BlockingClient, ca: str) -> list[CommandError]:
-        """Make users and Secrets match, and enable authentication. Return the problems of single teams."""
+        """Bring the teams' users and Secrets in line with the chart values, and enable authentication.
+
+        Returns the errors of the teams that failed.
+        """
         if CHART_ROLE not in client.role_list().names:
             client.role_add(CHART_ROLE)
         problems: Problems = {}
@@ -80,7 +91,8 @@ class Teams:
         created = {}
         for name in sorted(saved.keys() - problems.keys()):
             with _noting(problems, name):
-                # A user gets only a password that is saved. So Jobs that are repeated, or run together, agree on it.
+                # Save a new password in the Secret before giving it to the user. That way, Jobs that are retried or run
+                # concurrently agree on the password.
                 password = users[name].password or secrets.token_hex(24)
                 self._save(evolve(users[name], password=password), ca, saved[name])
                 if saved[name] is None:
@@ -92,7 +104,8 @@ class Teams:
     def _with_secrets(self, client: BlockingClient) -> list[str]:
         if not self.is_early:
             return list(self.values)
-        # If two Jobs set the same new password, the second one would end the old password that shall be kept.
+        # The `unblock` Job skips teams in other namespaces, and teams with `keepOldPassword`. If two Jobs both set the
+        # same new password, the second would displace the old password that should be kept.
         users = read_state(client).users
         return [
             name
@@ -114,7 +127,10 @@ class Teams:
         return declared.users
 
     def _plan(self, state: State, passwords: dict[str, str], problems: Problems) -> tuple[Declaration, list[Change]]:
-        """The user of a team with wrong values stays as it is."""
+        """Return the declared users and the changes needed to reach them.
+
+        A team with invalid values is added to `problems`, and its user is left unchanged.
+        """
         spared = [name for name, user in state.users.items() if CHART_ROLE not in user.roles or name in self.values]
         right = dict(self.values)
         while True:
@@ -157,7 +173,7 @@ class Teams:
     def _save(self, user: User, ca: str, saved: _Saved | None) -> None:
         secret = self._secret(user.name)
         profile = Profile((self.release.service_url,), ca, user=user.name, password=user.password)
-        # Clients of etcd read no profile.
+        # etcd clients cannot read a coord profile, so also provide the CA and the credentials as separate keys.
         texts = {"ca.crt": ca, "username": user.name, "password": user.password}
         texts[PROFILE] = render_profile(evolve(profile, namespace=user.namespace))
         if saved is None:
@@ -187,7 +203,10 @@ def _noting(problems: Problems, team: str) -> Iterator[None]:
 
 
 def _declaration(values: Mapping[str, Mapping[str, Any]], passwords: Mapping[str, str]) -> Declaration:
-    """The values are the settings of `coord apply`, written as Helm's are. A password that is not given stays."""
+    """Convert the chart's teams into a `coord apply` declaration, turning camelCase keys into kebab-case.
+
+    A user without an entry in `passwords` keeps its current password.
+    """
     tables: dict[str, Any] = {ROOT: {}}
     for name, team in values.items():
         table = {re.sub("[A-Z]", r"-\g<0>", key).lower(): team[key] for key in team.keys() - {_SECRET_NAMESPACE}}
