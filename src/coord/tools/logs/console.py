@@ -11,7 +11,7 @@ from coord.observe.events import CATALOGUE
 from coord.observe.explain.fields import COMMON
 
 HEAD: Final = re.compile(r"(\d{4}-\d\d-\d\dT[\d:.]{8,15}Z) \[(debug|info|warn|error) *\] ([a-z0-9_.]+)")
-"""The time, the level and the event."""
+"""Matches the start of a console log line, and captures its time, level and event name."""
 
 _QUOTED: Final = r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+\""""
 _FIELD: Final = re.compile(rf" (\w++)=({_QUOTED}|\[(?:(?:{_QUOTED})(?:, )?)*+\](?!\S)|\S*)")
@@ -20,7 +20,8 @@ _ESCAPE: Final = re.compile(r"\\(.)")
 
 
 def _text(shown: str) -> str:
-    # The log has escaped all that is not printable. So only quotes and backslashes are escaped again.
+    # The logger had already escaped unprintable characters before it quoted the value, so the quoting only added
+    # escapes for quotes and backslashes.
     return _ESCAPE.sub(r"\1", shown[1:-1]) if shown.startswith(("'", '"')) else shown
 
 
@@ -38,9 +39,10 @@ _READERS: Final[Mapping[Kind, Callable[[str], object]]] = {
 
 
 def parse_console(head: re.Match[str]) -> dict[str, Any] | None:
-    """Return the line as its JSON form has it, or None if it is cut. `head` is a match of `HEAD`.
+    """Parse a console log line into the dict that the JSON format would give, or None if the line is truncated.
 
-    The catalogue gives the types, because a member's id can look like a number.
+    `head` is a match of `HEAD`. Field types come from the event catalogue, because a hex member id can look like a
+    number.
     """
     time, level, name = head.groups()
     kinds = spec.fields if (spec := CATALOGUE.get(name)) else {}
@@ -49,7 +51,8 @@ def parse_console(head: re.Match[str]) -> dict[str, Any] | None:
         for field, shown in _FIELD.findall(head.string, head.end()):
             event[field] = _READERS.get(kinds.get(field) or COMMON.get(field, Kind.TEXT), _text)(shown)
             if field == "condition" and (start := CATALOGUE.get(shown)):
-                # The end of a condition repeats the fields of its start.
+                # An event that ends a condition repeats the fields of the event that started it, so use that event's
+                # field types too.
                 kinds = start.fields | kinds
     except ValueError:
         return None

@@ -40,7 +40,7 @@ _UNREADABLE: Final = {
 
 
 def read_logs(names: Iterable[str], reader: LineReader) -> list[str]:
-    """Give all lines to `reader`. Return a sentence for each file that it could not read to its end.
+    """Feed the named files and directories to `reader`. Return notes on files that were unreadable or had no events.
 
     Raises `CommandError` if a name does not exist.
     """
@@ -59,7 +59,7 @@ def read_logs(names: Iterable[str], reader: LineReader) -> list[str]:
 
 
 def _files(names: Iterable[str], notes: list[str]) -> list[tuple[str, bool]]:
-    """Return each file once, and whether the user has named it."""
+    """Expand directories, and return each file once, with whether the user named it directly."""
     found: dict[str, tuple[str, bool]] = {}
     for name in names:
         if name == STANDARD_INPUT:
@@ -76,7 +76,7 @@ def _files(names: Iterable[str], notes: list[str]) -> list[tuple[str, bool]]:
             continue
         walk = os.walk(name, onerror=lambda error: notes.append(f"Cannot read {error.filename}: {_reason(error)}."))
         for path in sorted(f"{Path(folder, file)}" for folder, _, files in walk for file in files):
-            # A pipe or a device would never end.
+            # Read only regular files, because reading a pipe or a device might never end.
             if os.path.isfile(path):  # noqa: PTH113  # `Path` raises for a folder that may not be entered
                 found.setdefault(os.path.realpath(path), (path, False))
     return list(found.values())
@@ -97,7 +97,7 @@ def _read_file(name: str, reader: LineReader, is_named: bool) -> str:
 
 
 def _texts(file: io.BufferedIOBase, is_named: bool, problems: list[str]) -> Iterator[str]:
-    """Yield the text of a file, as far as it can be read. `problems` gets the reason for an early end."""
+    """Yield a file's decompressed and decoded text in chunks. If reading stops early, add the reason to `problems`."""
     head = file.read(_HEAD_BYTES)
     chunks: Iterator[bytes] = chain([head], _chunks(file, problems))
     for magic, decompress in _DECOMPRESSORS.items():
@@ -110,13 +110,14 @@ def _texts(file: io.BufferedIOBase, is_named: bool, problems: list[str]) -> Iter
         problems.append(reason)
         return
     encoding = _encoding(head)
-    # A directory may hold a node's data too. Those files are large, and have whatever clients wrote.
+    # Skip binary files that were only found in a directory. They may be a node's data files, which are large and
+    # contain whatever clients wrote.
     if is_named or encoding != "utf-8-sig" or b"\0" not in head.lstrip(b"\0") or _begins_as_log(head):
         yield from codecs.iterdecode(chunks, encoding, "replace")
 
 
 def _begins_as_log(head: bytes) -> bool:
-    """Return True for a log with a gap, and for a tar archive."""
+    """Return True if a file with zero bytes is still worth reading: a log with a zero-filled gap, or a tar archive."""
     return START.encode() in head.lstrip(b"\0").partition(b"\0")[0] or head[257:262] == b"ustar"
 
 
@@ -125,14 +126,14 @@ def _encoding(head: bytes) -> str:
         return "utf-32"
     if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "utf-16"
-    # Without its mark, UTF-16 has a zero byte beside each letter.
+    # Without a byte order mark, UTF-16 is recognized by the zero byte next to each ASCII character.
     zeros = [not byte for byte in head[:16]]
     return "utf-16-le" if zeros == [False, True] * 8 else "utf-16-be" if zeros == [True, False] * 8 else "utf-8-sig"
 
 
 def _chunks(file: io.BufferedIOBase, problems: list[str]) -> Iterator[bytes]:
     try:
-        # `read` would lose what it has decompressed before it meets the damage.
+        # Use `read1`, because `read` would discard the data it has already decompressed when it hits a damaged part.
         while chunk := file.read1(_CHUNK_BYTES):
             yield chunk
     except (OSError, EOFError, zlib.error, lzma.LZMAError) as error:
@@ -146,7 +147,10 @@ def _reason(error: Exception) -> str:
 
 
 class _Joined(io.RawIOBase):
-    """Chunks as a file. A pipe cannot go back to the bytes that showed its format."""
+    """Presents an iterator of byte chunks as a readable file.
+
+    This lets a decompressor see the bytes that were already read to detect the format, since a pipe cannot seek back.
+    """
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks

@@ -1,6 +1,7 @@
-"""Reads what systemd and the kernel say about the end of a node's process. Pure.
+"""Parses the journal lines in which systemd and the kernel report that a node's process has ended. Pure.
 
-Their lines name no member, and often no year or time zone. The node's last line in the same file gives these.
+Those lines do not name a member, and often lack the year or time zone. These are taken from the node's own last log
+line in the same file.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _MESSAGE_MAX: Final = 2_000
 
 @frozen
 class Entry:
-    """A line of a journal. What its format leaves out is empty."""
+    """One parsed line of journald or syslog output. Fields that the line's format lacks are empty."""
 
     message: str
     stamp: str = ""
@@ -61,7 +62,10 @@ def entry_of(line: str | Mapping[str, Any]) -> Entry:
 
 @define
 class _Source:
-    """A node, with its last line. `at_s` is the time of the last word about it."""
+    """A node seen in the file, with its last log `event` and the raw `line` that contained it.
+
+    `at_s` is the time of the last event that was derived for it from systemd's or the kernel's lines.
+    """
 
     event: Mapping[str, Any]
     line: str | Mapping[str, Any]
@@ -70,14 +74,18 @@ class _Source:
     at_s: float = 0.0
     has_ended: bool = False
     is_restarting: bool = False
-    """True if a later process was started, and has logged nothing."""
+    """True if a new process was started for this node, but has not logged anything yet."""
     is_later: bool = False
-    """True if `event` is the node's next line instead."""
+    """True if `event` comes after the journal lines being interpreted, because the node had logged nothing before
+    them."""
 
 
 @define
 class Journal:
-    """Follows the lines of one file. `now_s` gives the year if no line of a node does."""
+    """Tracks the nodes in one log file, and turns systemd's and the kernel's lines about them into events.
+
+    `now_s` supplies the year for timestamps if no node's line does.
+    """
 
     now_s: float
     _sources: dict[str, _Source] = field(factory=dict)
@@ -85,10 +93,10 @@ class Journal:
     _is_awaited: bool = False
     _error: str = ""
     _held: deque[Entry] = field(factory=lambda: deque(maxlen=_HELD_MAX))
-    """Lines that came before any of a node."""
+    """Journal lines that came before the first line of any node. They are held until the node's name is known."""
 
     def note(self, event: Mapping[str, Any], line: str | Mapping[str, Any]) -> list[dict[str, Any]]:
-        """Note an event of a node, with the line that held it. Return the events for lines that waited for its name."""
+        """Record a node's log event and its raw line. Return the events for held lines that needed the node's name."""
         earlier = self._release(_Source(event, line, is_later=True)) if self._held else []
         known = self._sources.pop(node := str(event.get("node")), None)
         unit, pid = (known.unit, known.pid) if known else ("", "")
@@ -103,7 +111,10 @@ class Journal:
         return earlier
 
     def end(self) -> list[dict[str, Any]]:
-        """Return the events for a file in which no node has logged. The host's name stands for the member's."""
+        """Return the events for the lines still held at the end of a file in which no node has logged.
+
+        The host name is used in place of the unknown node name.
+        """
         host = self._held[0].host if self._held else ""
         event = {"node": host or "coord", "ts": show_time(self.now_s)}
         return self._release(_Source(event, {"_HOSTNAME": host}, is_later=True))
@@ -121,7 +132,7 @@ class Journal:
         return events
 
     def read(self, entry: Entry) -> list[dict[str, Any]] | None:
-        """Return the events for a line that no node has logged, or None if it is about none."""
+        """Return the events for a line from systemd, the kernel or a failed start, or None if it concerns no node."""
         if entry.is_failure:
             if (source := self._source(entry, entry.unit.removesuffix(".service") or "coord", "")) is None:
                 return self._hold(entry)
@@ -140,7 +151,8 @@ class Journal:
         if source is None:
             return self._hold(entry) if about and about[2] == "coord" else None
         if about and about[1] == "Started" and self._is_awaited and source.event.get("level") != "info":
-            # systemd has waited for the node to serve. At the level warn, no line of the node says so.
+            # systemd reports "Started" once the node is serving. At the log level warn, the node does not log that
+            # itself, so generate the event here.
             source.has_ended = source.is_restarting = self._is_awaited = False
             return [self._event(source, entry, "") | {"event": "node.service.ready"}]
         self._is_awaited = bool(about and about[1] == "Starting")
@@ -152,7 +164,11 @@ class Journal:
         return [self._event(source, entry, cause)] if cause else []
 
     def _refused_start(self, entry: Entry) -> list[dict[str, Any]] | None:
-        """A node with a wrong setting prints plain text. Without systemd, no line about its exit follows."""
+        """Handle the plain-text "Error: ..." line that a node prints when its settings are invalid.
+
+        Under systemd, the error is attached to the exit line that follows. Without systemd there is no such line, so
+        the event is generated here.
+        """
         self._error = entry.message.removeprefix("Error: ")
         sources = list(self._sources.values())
         if entry.program or len(sources) != 1 or not sources[0].has_ended:
@@ -161,7 +177,10 @@ class Journal:
         return [self._event(sources[0], entry, "refused")]
 
     def _source(self, entry: Entry, unit: str, pid: str) -> _Source | None:
-        """Return the node with this unit or process. It is never guessed among several."""
+        """Return the node with this systemd unit or pid, or None.
+
+        If several nodes could be meant, it does not guess.
+        """
         here = {
             node: (one, own) for node, one in self._sources.items() if (own := entry_of(one.line)).host == entry.host
         }
@@ -177,7 +196,8 @@ class Journal:
         own_s = _time_of(entry_of(source.line).stamp, near_s)
         if at_s is not None and own_s is not None:
             at_s -= round((own_s - near_s) / _ZONE_STEP_S) * _ZONE_STEP_S
-        # A stamp of whole seconds can be earlier than the line before. Only `journalctl -r` goes further back.
+        # A timestamp in whole seconds can seem up to a second earlier than the previous line, so move it just after
+        # that line. A larger step back is kept, since it comes from reversed output (`journalctl -r`).
         after_s = max(source.at_s, (at_s or near_s - 1) if source.is_later else near_s) + 1e-5
         source.at_s = after_s if at_s is None or after_s - 1 < at_s < after_s else at_s
         error, self._error = self._error, ""
@@ -189,7 +209,10 @@ class Journal:
 
 
 def _time_of(stamp: str, near_s: float) -> float | None:
-    """Return the time of a stamp, as UTC if it has no zone, and in the year that is nearest to `near_s`."""
+    """Parse a journal timestamp.
+
+    Without a zone it is taken as UTC, and without a year it is placed nearest `near_s`.
+    """
     if (found := _STAMP.search(stamp)) is None:
         return None
     date, month, day, time = found.groups()

@@ -14,9 +14,10 @@ from coord.tools.logs.console import HEAD, parse_console
 from coord.tools.logs.journal import Journal, entry_of
 
 LINE_CHARACTERS_MAX: Final = MIB
-"""Far more than a node writes. A longer line counts as foreign."""
+"""The longest line to parse. It is far more than a node ever writes, so a longer line is counted as not from coord."""
 START: Final = '{"ts":'
-"""How a node begins each line. Within a JSON string the quotes would be escaped, so no client can forge it."""
+"""The start of every JSON log line of a node. A client cannot forge it in a logged value, because quotes inside a JSON
+string are escaped."""
 
 _DEPTH_MAX: Final = 6
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*+[A-Za-z]")
@@ -28,23 +29,23 @@ Feed = Callable[[Mapping[str, Any]], bool]
 
 @define
 class LineReader:
-    """Gives the events in lines to `feed`, and counts the lines that it cannot use."""
+    """Extracts coord's log events from text and passes them to `feed`, counting the lines that it cannot use."""
 
     feed: Feed
     now_s: float = 0.0
-    """Gives the year to a journal in which no node has logged."""
+    """The current Unix time. It supplies the year for journal timestamps if the file has no line from a node."""
     events: int = 0
     cut: int = 0
-    """Lines of coord that lack their beginning or their end."""
+    """The number of coord log lines that were truncated at the start or the end."""
     foreign: int = 0
     _part: str = ""
-    """The beginning of a line that a container's runtime has split."""
+    """The fragments so far of a long line that the container runtime has split."""
     _block: list[str] = field(factory=list)
-    """The lines of an indented JSON object, as `jq` and `journalctl -o json-pretty` print it."""
+    """The lines so far of a pretty-printed JSON object, as `jq` and `journalctl -o json-pretty` print it."""
     _block_characters: int = 0
     _journal: Journal = field(factory=lambda: Journal(0.0))
     _line: str | Mapping[str, Any] = ""
-    """The line that is being searched, decoded if it is journald's JSON."""
+    """The line currently being parsed: raw text, or the decoded object if it is in journald's JSON format."""
 
     def read(self, chunks: Iterable[str]) -> None:
         """Read one file, which comes in chunks of any size."""
@@ -52,7 +53,8 @@ class LineReader:
         is_too_long = False
         self._journal = Journal(self.now_s)
         for chunk in chunks:
-            # Zeros stand where a file was truncated under its writer, or where the power failed.
+            # Remove NUL bytes, which appear when a file is truncated while it is being written, or after a power
+            # failure.
             *lines, rest = (rest + chunk.replace("\0", "").replace("\r", "\n")).split("\n")
             if lines and is_too_long:
                 lines[0] = ""
@@ -118,20 +120,22 @@ class LineReader:
         if "\x1b" in text:
             text = _COLOR.sub("", text)
         brace = text.find("{")
-        # The form that comes first decides. The other one can only be a client's text within a field.
+        # The line is in console format if a console header comes before the first brace, and otherwise may be JSON.
+        # Whatever looks like the other format later in the line can only be a client's text inside a field.
         if brace and (head := HEAD.search(text, 0, len(text) if brace < 0 else brace)):
             self._count(parse_console(head))
         elif (value := _decoded(text[brace:])) is not None:
             self._search(value, depth)
         elif START in text:
-            # A writer that died leaves half a line, and its successor goes on behind that.
+            # A process that died may have left half a line, to which the next process appended its own. So split at
+            # each start of an event.
             for piece in text.split(START)[1:]:
                 self._count(_decoded(START + piece))
         elif '"seq":' in text or '{\\"ts\\":' in text or (brace >= 0 and START.startswith(text[brace:].rstrip())):
             self.cut += 1
 
     def _search(self, value: object, depth: int) -> None:
-        """Look through a JSON value. Each collector has its own name for the field with the line."""
+        """Search a JSON value recursively for log lines, since each log collector uses a different field for them."""
         if depth > _DEPTH_MAX:
             return
         if isinstance(value, str):
@@ -148,7 +152,7 @@ class LineReader:
                 self._search(list(value.values()), depth)
         elif isinstance(value, list):
             if value and all(type(item) is int and 0 <= item < 256 for item in value):
-                # journald writes a message that has a control character as its bytes.
+                # journald encodes a message that contains a control character as a list of byte values.
                 value = [bytes(value).decode("utf-8", "replace")]
             for item in value:
                 self._search(item, depth + 1)
@@ -180,7 +184,7 @@ class LineReader:
 
 
 def _decoded(text: str) -> dict[str, Any] | None:
-    """Return the JSON object with which `text` begins, if no other one follows."""
+    """Parse `text` up to its last closing brace as one JSON object. Return None if it is anything else."""
     try:
         value = orjson.loads(text[: text.rfind("}") + 1])
     except orjson.JSONDecodeError:

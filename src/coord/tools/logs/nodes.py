@@ -1,6 +1,7 @@
-"""Fetches the recent events from the endpoints, and from all members that those know. It needs no quorum.
+"""Fetches recent log events from the given endpoints, and from all members that they list. This needs no quorum.
 
-Only the role root may read events. Another user gets its own incidents, which a node finds.
+Only users with the root role may read events. For any other user, a node analyzes the events itself and returns that
+user's own incidents.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from coord.tools.errors import CommandError, describe_error
 from coord.tools.mixed_clusters import why_mixed
 
 _PAGES_MAX: Final = 64
-"""More than a node keeps. One that logs faster than this command reads would never come to an end."""
+"""The most pages of events to fetch from one node, which is more than a node keeps. Without a limit, fetching would
+never end if the node logged faster than this command reads."""
 _READ_LOGS: Final = "read the logs instead: journalctl -u coord | coord explain -"
 
 Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[Client]]
@@ -35,16 +37,20 @@ Connect = Callable[[Sequence[str]], AbstractAsyncContextManager[Client]]
 
 @define
 class Asked:
-    """`unseen` has a sentence for each node that lacks events. `now` says in words what `present` holds."""
+    """What the nodes have reported to `coord explain`.
+
+    `unseen` has a sentence for each node whose events are missing or incomplete. `present` is the current state of each
+    cluster, and `now` describes that state in sentences.
+    """
 
     unseen: list[str]
     present: dict[str, Present] = field(factory=dict)
     now: list[str] = field(factory=list)
     own: list[Incident] | None = None
-    """For a user that may read no events."""
+    """The incidents that a node found for this user. Only set for non-root users, who may not read the raw events."""
     lines: list[str] = field(factory=list)
     serving: list[str] = field(factory=list)
-    """The URLs of the nodes that have answered, and have a quorum."""
+    """The URLs of the nodes that answered and have a quorum."""
 
 
 @define
@@ -57,14 +63,14 @@ class _Asking:
     asked: dict[str, Any]
     own: list[tuple[IncidentsResponse, OverviewResponse]] = field(factory=list)
     heard: set[tuple[int, int]] = field(factory=set)
-    """The nodes that have given their events, as cluster and member. So are the keys of `members`."""
+    """The nodes whose events have been fetched, as (cluster id, member id). `members` uses the same keys."""
     members: dict[tuple[int, int], tuple[str, list[str]]] = field(factory=dict)
     overviews: list[OverviewResponse] = field(factory=list)
     clusters: dict[str, int] = field(factory=dict)
-    """Of the given endpoints."""
+    """The cluster id of each endpoint that the user gave, by URL."""
     lines: list[str] = field(factory=list)
     serving: dict[str, int] = field(factory=dict)
-    """The URLs of the nodes that have a quorum, each with its cluster."""
+    """Maps the URL of each node that has a quorum to its cluster id."""
     now_s: float = 0.0
     forgotten: list[str] = field(factory=list)
     failures: dict[tuple[str, ...], ApiError | ClientError] = field(factory=dict)
@@ -72,7 +78,8 @@ class _Asking:
     async def ask(self, urls: Sequence[str], cluster: int = 0) -> None:
         try:
             async with self.connect(urls) as client:
-                # A node that waits for its cluster has no members to list, but it has events.
+                # A node that is still waiting for its cluster (cluster id 0) has no members to list, but its events can
+                # be fetched.
                 if not cluster and (await client.status(timeout=self.timeout_s)).header.cluster_id:
                     if await self._fetch_own(client, urls[0]):
                         return
@@ -82,7 +89,11 @@ class _Asking:
             self.failures[tuple(urls)] = error
 
     async def _fetch_own(self, client: Client, url: str) -> bool:
-        """Return False for root. The overview tells that: a refused request for events would be logged as a warning."""
+        """If the user is not root, fetch that user's own incidents and return True. Otherwise return False.
+
+        Root is recognized from the fields of the overview, because a denied request for events would be logged as a
+        warning.
+        """
         view = None
         with suppress(ApiError):
             view = await client.overview(timeout=self.timeout_s)
@@ -115,7 +126,8 @@ class _Asking:
         page = await client.events(boot=1, timeout=self.timeout_s)
         node = (page.header.cluster_id, page.header.member_id)
         if cluster and node[0] not in (0, cluster):
-            # A client URL such as localhost means another node here than on the member's host.
+            # A member's client URL, such as localhost, may lead to a different node from here than it does on the
+            # member's own host.
             raise FailedPrecondition("a node of another cluster answers there")
         if node in self.heard and node[1]:
             return
@@ -142,12 +154,18 @@ class _Asking:
             self.serving[url] = view.header.cluster_id
 
     def serving_urls(self) -> list[str]:
-        """Return the nodes that can read the store, the given ones first. Of several clusters, none is chosen."""
+        """Return the URLs of the nodes with a quorum, the user's endpoints first.
+
+        Empty if they span several clusters.
+        """
         is_one_cluster = len(set(self.serving.values())) == 1
         return sorted(self.serving, key=lambda url: (url not in self.given, url)) if is_one_cluster else []
 
     def result(self) -> Asked:
-        """Return what was learned. Of the views of a cluster, the best counts: a member that is cut off sees least."""
+        """Combine the nodes' responses into the result.
+
+        For each cluster, the healthiest overview is used, because a member that is cut off sees the least.
+        """
         asked = Asked(self.notes(), lines=self.lines)
         if mixed := why_mixed(self.clusters):
             asked.now.append(f"Now: {mixed}.")
@@ -172,7 +190,7 @@ class _Asking:
         return asked
 
     def notes(self) -> list[str]:
-        """Return a sentence for each member and each other endpoint that has not given all its events."""
+        """Return a sentence for each member or endpoint whose events are missing or incomplete."""
         notes = sorted(self.forgotten)
         failures = dict(self.failures)
         for node, (name, urls) in sorted(self.members.items(), key=lambda item: item[1]):
@@ -194,7 +212,7 @@ def _own(answer: IncidentsResponse, view: OverviewResponse) -> Asked:
 
 
 def incidents_of(answer: IncidentsResponse) -> list[Incident]:
-    """Return the incidents that a node has found, in the form that the rules give them."""
+    """Convert the incidents in a node's response into the `Incident` objects that local log analysis produces."""
     incidents = []
     for one in answer.incidents:
         times = one.began_ms / 1000, one.ended_ms and one.ended_ms / 1000
@@ -221,27 +239,28 @@ async def ask_nodes(
     timeout_s: float,
     asked: dict[str, str] | None = None,
 ) -> Asked:
-    """Fetch the events of all nodes, and ask how they are now.
+    """Fetch the log events and the current state of all nodes.
 
-    `asked` has the argument of `Client.incidents` that narrows a user's own incidents.
-
-    Raises `CommandError` if no node gave any, and `ValueError` for an endpoint that is malformed.
+    `asked` has keyword arguments for `Client.incidents`, which filter the incidents of a non-root user. Raises
+    `CommandError` if no node returned anything, and `ValueError` for a malformed endpoint.
     """
     parsed = parse_endpoints(endpoints)
     given = [_url(endpoint.description, endpoint.is_tls) for endpoint in parsed]
-    # Whoever chose TLS must not have the password sent in the clear to a member that advertises http.
+    # If any given endpoint uses TLS, use TLS for all members. The password must not be sent in the clear just because a
+    # member advertises an http URL.
     is_tls = any(endpoint.is_tls for endpoint in parsed)
     async with trio.open_nursery() as nursery:
         asking = _Asking(connect, timeout_s, nursery, is_tls, set(given), asked or {})
         for url in given:
             nursery.start_soon(asking.ask, [url])
     if asking.own or asking.heard:
-        # A member that is cut off hears least.
+        # For a non-root user, use the response of the node that reached the most members, since a node that is cut off
+        # has the fewest events.
         result = _own(*min(asking.own, key=lambda pair: len(pair[0].silent))) if asking.own else asking.result()
         result.serving = asking.serving_urls()
         return result
     errors = [asking.failures[urls] for urls in sorted(asking.failures)]
-    # What a node has said helps more than the silence of another one.
+    # Prefer an error that a node returned, because it is more informative than another node's failure to respond.
     error = next((error for error in errors if isinstance(error, ApiError)), errors[0])
     text, hint = describe_error(error)
     if isinstance(error, ClientError) and len(errors) > 1:

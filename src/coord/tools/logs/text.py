@@ -1,4 +1,4 @@
-"""Incidents as text for people: a paragraph for each, and its evidence with a lane for each node."""
+"""Formats incidents for the terminal: a paragraph for each, and a table of its log events with a column per node."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ WIDTH_DEFAULT: Final = 120
 
 
 def paragraph(incident: Incident, width: int | None = None, zone: tzinfo | None = None) -> list[str]:
-    """Return the time, the summary and the advice. Without a `width` they are one line, which suits `grep`."""
+    """Format an incident's time, summary and advice. Without a `width`, they are on one line, which suits `grep`."""
     return _wrapped(f"{_moment(incident.began_s, zone):%H:%M:%S} {incident.summary} {incident.advice}", width)
 
 
 def folded(warnings: Sequence[Incident], width: int | None) -> list[str]:
-    """Return one sentence that names the events of all warnings."""
+    """Collapse the warnings into one wrapped sentence that lists their event names."""
     names = {str(line.get("condition", line["event"])) for one in warnings for line in one.evidence}
     return _wrapped(f"Warnings: {', '.join(sorted(names))}. --verbose shows them.", width)
 
 
 def folded_changes(changes: Sequence[Incident], width: int | None) -> list[str]:
-    """Return one sentence that counts the changes of each kind, and then the changes that the reader must not miss."""
+    """Collapse routine changes into one sentence with counts by kind, followed by the important changes in full."""
     shown = [one for one in changes if _stays_visible(one)]
     counts = Counter(_kind_of_change(one) for one in changes if not _stays_visible(one))
     if counts:
@@ -45,7 +45,10 @@ def folded_changes(changes: Sequence[Incident], width: int | None) -> list[str]:
 
 
 def _stays_visible(change: Incident) -> bool:
-    """A delete of a range may have been a mistake, and a new member that has not joined yet still needs somebody."""
+    """Return True if a change must be shown in full rather than only counted.
+
+    A range delete may have been a mistake, and a new member that has not joined yet still needs attention.
+    """
     return change.kind == "keys_deleted" or (change.kind == "member_added" and change.ended_s is None)
 
 
@@ -55,7 +58,7 @@ def _kind_of_change(change: Incident) -> str:
     event = str(change.evidence[0]["event"])
     if event == "client.order.ended":
         return "operator's request"
-    # The name of an action is "client", its subject and a verb, as in "client.history.compacted".
+    # These events are named "client.<subject>.<verb>", so "client.history.compacted" becomes "history compacted".
     return " ".join(event.split(".")[1:])
 
 
@@ -79,13 +82,14 @@ def report(incidents: Sequence[Incident], width: int | None, *, has_evidence: bo
 
 
 def lanes(incident: Incident, width: int) -> Iterator[str]:
-    """Yield the evidence from top to bottom, each event in the column of its node."""
+    """Yield a table of an incident's log events, with one row per event and one column per node."""
     nodes = sorted({str(event["node"]) for event in incident.evidence})
     lane = (width - _TIME_COLUMNS) // len(nodes) - len(_BAR)
     lane = max(_LANE_COLUMNS_MIN, min(_LANE_COLUMNS_MAX, lane))
 
     def rows(time: str, texts: Sequence[str]) -> Iterator[str]:
-        # textwrap counts characters, and a Chinese one takes two columns.
+        # textwrap counts characters, but wide characters such as Chinese take two columns. Wrap such text at half the
+        # width.
         parts = (textwrap.wrap(one, lane if width_of(one) == len(one) else lane // 2) for one in map(printable, texts))
         for cells in zip_longest([time], *parts, fillvalue=""):
             yield _BAR.join([cells[0].ljust(_TIME_COLUMNS), *(pad(cell, lane) for cell in cells[1:])]).rstrip()
