@@ -1,4 +1,5 @@
-"""The engine of `coord mirror`, which `coord import` also uses to follow a running etcd.
+"""Implements `coord mirror`, which copies keys from one cluster to another and keeps following their changes.
 
-`preflight` checks both sides, `engine` copies, and `cutover` ends a mirror. `key_filter` says which keys are copied.
+`coord import` also uses it to follow a running etcd. Read `engine.py` first, which does the copying. `preflight.py`
+checks both clusters beforehand, `cutover.py` ends a mirror, and `key_filter.py` decides which keys are copied.
 """

@@ -1,4 +1,4 @@
-"""Groups the changes of the source into transactions of the target. Pure."""
+"""Groups the changes from a mirror's source cluster into transactions for its target cluster. Pure."""
 
 from __future__ import annotations
 
@@ -13,17 +13,18 @@ from coord.protocol.locks import is_named_after, lease_in_name
 Pair = tuple[bytes, bytes, int]
 """A key, its value and its lease."""
 CHANGE_BYTES: Final = 32
-"""What a change takes in a request besides key and value."""
+"""The estimated overhead of one change in a request, in addition to its key and value."""
 
 
 @frozen
 class Change:
-    """What happens to a key of the target. Without a value, it is deleted."""
+    """A put or a delete to apply to the target cluster. A `value` of None means a delete."""
 
     key: bytes
     value: bytes | None
     spared_lease: int = field(init=False, repr=False)
-    """If the key has this lease in the target, it is a contender there, and is left alone (S56). 0 is none."""
+    """The lease id in the key's name, as in a lock's key, or 0. If the key has this lease in the target, it holds or
+    waits for a lock there, and the change is skipped (S56)."""
 
     @spared_lease.default
     def _lease_in_name(self) -> int:
@@ -31,20 +32,20 @@ class Change:
 
     @property
     def size_bytes(self) -> int:
-        """The size in a request, with the compare of its lease."""
+        """The estimated size of this change in a request, including the compare on its lease if it needs one."""
         return (CHANGE_BYTES + len(self.key)) * (2 if self.spared_lease else 1) + len(self.value or b"")
 
 
 @frozen
 class RevisionChanges:
-    """The changes of one revision, or the rest of them after the first `done`."""
+    """The changes of one source revision, without the first `done` of them, which were already written."""
 
     revision: int
     changes: Sequence[Change]
     done: int = 0
 
     def after(self, count: int) -> RevisionChanges:
-        """Return the revision without its first changes."""
+        """Return a copy without the first `count` changes."""
         return RevisionChanges(self.revision, self.changes[count:], self.done + count)
 
 
@@ -55,7 +56,10 @@ class Reassembler:
     _open: RevisionChanges | None = None
 
     def feed(self, events: Iterable[tuple[int, Change]], *, is_fragment: bool) -> Iterator[RevisionChanges]:
-        """Yield the revisions that are complete. If `is_fragment`, the last one goes on in the next message."""
+        """Consume a watch message's events, and yield the revisions that are now complete.
+
+        If `is_fragment`, the last revision continues in the next message, and is held back.
+        """
         changes: list[Change] = []
         revision = 0
         if self._open is not None:
@@ -76,15 +80,15 @@ class Reassembler:
 
 @frozen
 class TxnLimits:
-    """How much fits into one transaction besides the checkpoint."""
+    """How many operations and bytes fit into one transaction on the target, leaving room for the checkpoint."""
 
     ops: int
     size_bytes: int
 
     def fill(self, changes: Iterable[Change]) -> Iterator[list[Change]]:
-        """Yield the changes in groups that fit. One that is too large is alone in its group.
+        """Split the changes into groups that each fit into a transaction. An oversized change gets its own group.
 
-        No transaction can delete a key and put it again, so a group ends between the two.
+        A transaction cannot delete a key and put it again, so a new group starts between two changes of the same key.
         """
         group: list[Change] = []
         size = 0
@@ -103,13 +107,13 @@ class TxnLimits:
             yield group
 
     def fitting(self, changes: Iterable[Change]) -> int:
-        """Return how many of the first changes fit."""
+        """Return how many changes from the start of `changes` fit into one transaction."""
         return len(next(self.fill(changes)))
 
 
 @frozen
 class Batch:
-    """What one transaction writes, and how far the mirror is then."""
+    """The changes for one transaction on the target, and the checkpoint position (`revision`, `part`) after it."""
 
     changes: Sequence[Change]
     revision: int
@@ -118,7 +122,7 @@ class Batch:
 
 @define
 class Backlog:
-    """Revisions that the target does not have yet."""
+    """The queue of source revisions that have not been written to the target yet."""
 
     txn_limits: TxnLimits
     _steps: deque[RevisionChanges] = field(factory=deque)
@@ -128,7 +132,10 @@ class Backlog:
         self._steps.append(step)
 
     def batches(self) -> Iterator[Batch]:
-        """Yield everything. A revision that fits is never split, and no batch has a key twice."""
+        """Drain the queue into one batch per transaction.
+
+        A revision is only split if it is too large for one transaction, and no batch has the same key twice.
+        """
         while self._steps:
             step = self._steps.popleft()
             count = self.txn_limits.fitting(step.changes)
@@ -140,7 +147,7 @@ class Backlog:
                 yield self._joined(step)
 
     def _joined(self, step: RevisionChanges) -> Batch:
-        """Add the revisions after `step`, while they fit whole."""
+        """Return a batch of `step` and as many of the following queued revisions as fit completely."""
         changes = list(step.changes)
         keys = {change.key for change in changes}
         while self._steps:
@@ -157,10 +164,11 @@ class Backlog:
 def differences(
     wanted: Iterable[Pair], found: Iterable[Pair], is_owners: Callable[[Pair], bool], left_alone: list[bytes]
 ) -> Iterator[Change]:
-    """Yield what makes the pairs `found` equal to those `wanted`, without leases. Both are in the order of keys.
+    """Yield the changes that make the target's keys (`found`) equal to the source's (`wanted`), without leases.
 
-    S56: contenders among `found` are not changed, and a missing pair is not created if it `is_owners`. Their keys go to
-    `left_alone` if the two sides differ in them.
+    Both must be sorted by key. S56: a key that holds or waits for a lock in the target is not changed, and a missing
+    key is not created if `is_owners` says that its lease is alive in the target. Such keys are added to `left_alone` if
+    the two sides differ.
     """
     for one, pair in _by_key(wanted, found):
         if pair is not None and is_named_after(pair[0], pair[2]):
@@ -192,10 +200,12 @@ def _by_key(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[tuple[Pai
 
 def _changes_of(found: Pair, wanted: Pair | None) -> Iterator[Change]:
     key, value, lease = found
-    # S51: the owner of a claim or a partition has a fence on its key, which a put alone would keep. The source's own
-    # lease is from a cutover that was interrupted.
+    # S51: if the key has another lease in the target, delete it before the put. The owner of a claim or a partition has
+    # a fence on that key, and a put alone would leave the fence valid. If the lease is the same as in the source, it
+    # comes from an interrupted cutover, and needs no delete.
     if wanted is None or lease not in (0, wanted[2]):
         yield Change(key, None)
-    # An old lease would take the copy away when it ends.
+    # Put the key even if the value is equal when it still has a lease, because the copy would be deleted when that
+    # lease ends.
     if wanted is not None and (lease or value != wanted[1]):
         yield Change(key, wanted[1])

@@ -1,4 +1,4 @@
-"""How far a mirror is: the checkpoint that it keeps in the target, and its lag. Pure."""
+"""Tracks a mirror's progress: the checkpoint that it stores in the target cluster, and its lag. Pure."""
 
 from __future__ import annotations
 
@@ -13,38 +13,40 @@ CHECKPOINTS: Final = b"coord/mirror/"
 
 @frozen
 class Checkpoint:
-    """How far a mirror is. It is written in the same transaction as the changes.
+    """A mirror's position, which is written to the target in the same transaction as the copied changes.
 
-    The target has all changes up to `revision`. If `part` is not 0, it has only so many of that last revision. Revision
-    0 means that the ranges have to be compared.
+    The target has all changes up to the source's `revision`. If `part` is not 0, it has only the first `part` changes
+    of that revision. Revision 0 means that all keys of both sides must be compared.
     """
 
     cluster: int
-    """The id of the source."""
+    """The cluster id of the source."""
     prefix: bytes
-    """The prefix of the keys there."""
+    """The prefix of the mirrored keys in the source cluster."""
     owner: str
-    """A random name of the process that writes. Only the latest one may write."""
+    """A random id of the mirror process that owns the checkpoint. Only the process that took over last may write."""
     revision: int = 0
     part: int = 0
     synced_at_s: int = 0
-    """The last Unix time at which the target is known to have had everything."""
+    """The last Unix time at which the target is known to have been fully up to date with the source."""
     batch: int = 0
-    """The lease of changes that an import stores in the target. The last of them is a new checkpoint."""
+    """The lease id of a batch that `coord import` is uploading to the target, or 0. That batch's last write is a new
+    checkpoint."""
     began_at: int = 0
-    """The target's revision when an import began, if it had queues or jobs then. Later ones are the import's copies."""
+    """The target's revision when the import began, or 0 if the target had no queues or jobs then. Queues and jobs
+    created after this revision are the import's own copies."""
 
     @property
     def since(self) -> int:
-        """The first revision that is missing, or missing in part."""
+        """The first source revision that the target lacks, wholly or in part. The watch resumes from it."""
         return self.revision + (not self.part)
 
     def at(self, revision: int, part: int = 0) -> Checkpoint:
-        """Return the checkpoint after more changes."""
+        """Return a copy of the checkpoint at a new position, with no pending batch."""
         return evolve(self, revision=revision, part=part, batch=0)
 
     def to_value(self) -> bytes:
-        """Return the value of the key, which people can read."""
+        """Serialize the checkpoint as human-readable JSON, to be stored as the value of its key."""
         fields = {
             "source": f"{self.cluster:x}",
             "prefix": self.prefix.decode("utf-8", "surrogateescape"),
@@ -59,7 +61,7 @@ class Checkpoint:
 
     @classmethod
     def from_value(cls, value: bytes) -> Checkpoint:
-        """Read what `to_value` has made. Raises `ValueError` for anything else."""
+        """Parse a value written by `to_value`. Raises `ValueError` for anything else."""
         try:
             fields = json.loads(value)
             prefix = str(fields["prefix"]).encode("utf-8", "surrogateescape")
@@ -72,16 +74,17 @@ class Checkpoint:
 
 @define
 class Lag:
-    """How far the target is behind, from the revisions that the source had at known times."""
+    """Estimates how far the target is behind, from samples of the source's revision at known times."""
 
     synced_at_s: float
-    """The last time at which the source had nothing that the target lacks now."""
+    """The latest time such that the target now has everything that the source had then."""
     revision: int = 0
-    """The target has all changes up to here."""
+    """The target has all changes up to this source revision."""
     newest: int = 0
     """The source's last known revision."""
     _seen: list[tuple[int, float]] = field(factory=list)
-    """The first and the last revision that was seen while the target did not have it, each with its time."""
+    """The oldest and the newest sample of the source's revision that the target has not reached yet, as (revision,
+    time)."""
 
     def observe(self, revision: int, now_s: float) -> None:
         """Record the source's current revision."""
@@ -97,9 +100,9 @@ class Lag:
 
     @property
     def revisions(self) -> int:
-        """How many revisions are missing. Some of them may be of other keys."""
+        """How many source revisions the target is behind. Some of them may only affect keys that are not mirrored."""
         return max(self.newest - self.revision, 0)
 
     def seconds(self, now_s: float) -> float:
-        """For how long the target may have been behind."""
+        """Return an upper bound on how many seconds the target is behind the source."""
         return now_s - self.synced_at_s

@@ -1,4 +1,4 @@
-"""The cutover (`--finish`): the last changes, the leases, and the check that both sides are equal."""
+"""Ends a mirror (`--finish`): copies the last changes and the leases, and checks that both clusters are equal."""
 
 from __future__ import annotations
 
@@ -20,18 +20,19 @@ _ROUNDS = 5
 
 @frozen
 class Finished:
-    """What both sides have."""
+    """The result of a cutover: the numbers of keys and leases that were mirrored."""
 
     keys: int
     leases: int
     revision: int
-    """The revision of the source."""
+    """The source's revision at which both clusters were equal."""
 
 
 def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
-    """Make both sides equal, and call `end`. It copies the leases, deletes the checkpoint, and returns their number.
+    """Make the target equal to the source, and then call `end`.
 
-    Raises `CommandError` if the source is written.
+    `end` must copy the leases, delete the checkpoint, and return the number of leases. Raises `CommandError` if clients
+    are still writing to the source.
     """
 
     def attempt() -> Finished:
@@ -43,7 +44,7 @@ def finish(mirror: Mirror, end: Callable[[], int]) -> Finished:
 
 
 def locks_left_alone(mirror: Mirror) -> list[str]:
-    """Return what to tell the operator of the keys in which the two sides still differ."""
+    """Return a warning about the lock keys that the mirror left different in source and target, if there are any."""
     if not (keys := mirror.left_alone):
         return []
     named = ", ".join(map(quote, keys[:_NAMED_MAX])) + ", …" * (len(keys) > _NAMED_MAX)
@@ -63,12 +64,14 @@ def _make_equal(mirror: Mirror) -> None:
 
 
 def leased(mirror: Mirror) -> Iterator[Pair]:
-    """Yield the copies that have a lease in the source. Until the end, the source alone decides when they go.
+    """Yield the mirrored keys that have a lease in the source, under their names in the target.
 
-    S56: a contender gets its place in the target with its lease. So the contenders come last, the oldest first.
+    Until the cutover, these keys have no lease in the target, so that only the source decides when they are deleted.
+    S56: a lock's key takes its place in the target's queue when its lease is attached. So lock keys are yielded last,
+    oldest first.
     """
     contenders: list[tuple[int, Pair]] = []
-    # With their values, because etcd 3.7 leaves out the leases too if only keys are asked for.
+    # Fetch the values too, because etcd 3.7 omits the leases from a keys-only response.
     for (key, value, lease), created in mirror.source.dated_pairs(mirror.mapping.source, mirror.checkpoint.revision):
         if not lease or mirror.skips(key):
             continue
@@ -81,17 +84,20 @@ def leased(mirror: Mirror) -> Iterator[Pair]:
 
 
 def _has_copy(target: Cluster, key: bytes) -> bool:
-    """Return whether a key is there without a lease, as after a cutover that was interrupted."""
+    """Return whether `key` exists in the target without a lease, as it may after an interrupted cutover."""
     return any(not int(one.get("lease", 0)) for one in target.call("kv/range", {"key": text(key)}).get("kvs", ()))
 
 
 def ttl_s_of(source: Cluster, lease: int) -> int:
-    """Return the TTL for the copy of a lease. If the lease has just ended, its copy ends a second later."""
+    """Return the TTL with which to recreate a source lease in the target. A lease that has just ended gets 1 second."""
     return max(int(source.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)), 1)
 
 
 def end_mirror(mirror: Mirror) -> int:
-    """Attach the keys to leases with the ids and TTLs of the source. Their owners can renew them in the target."""
+    """Recreate the source's leases in the target, attach their keys, and delete the checkpoint.
+
+    The leases keep their ids and TTLs, so their owners can renew them in the target. Returns the number of leases.
+    """
     leases: dict[int, list[Change]] = {}
     contenders: list[tuple[int, list[Change]]] = []
     for key, _, lease in leased(mirror):

@@ -1,4 +1,4 @@
-"""Copies keys from one cluster to another, and then each change."""
+"""Copies keys from a source cluster to a target cluster, and then keeps applying the source's changes."""
 
 from __future__ import annotations
 
@@ -21,44 +21,52 @@ from coord.tools.mirror.key_filter import KeyMapping, is_skipped
 from coord.tools.mirror.retries import FAILURES_MAX, Result, Retries
 
 TICK_S: Final = 1.0
-"""How often the source's revision is polled. If its watch is silent for so long, nothing has changed."""
+"""How often the source's revision is polled. If the watch delivers nothing for this long, the target is taken to be up
+to date."""
 RETRY_PAUSE_S: Final = 1.0
-"""After a failure. The clusters' own clients cover short ones."""
+"""The pause before the mirror retries after a failure."""
 
 
 class CheckpointConflict(Exception):
-    """The checkpoint has changed: by a write whose answer was lost, or by another mirror."""
+    """The checkpoint in the target was changed, by another mirror or by our own write whose response was lost."""
 
 
 @define(eq=False)
 class Mirror:
-    """One mirror. `on_progress` is called about once a second, and after each failure with its text."""
+    """A running mirror.
+
+    `on_progress` is called with "" about once a second, and with the error text after a failure.
+    """
 
     source: Cluster
     target: Cluster
     mapping: KeyMapping
     txn_limits: TxnLimits
     resolve_batch: Callable[[int], None]
-    """Resolves the batch that an import has left in the target: see `importer.batch.resolve_batch`."""
+    """Given the lease of an unfinished import batch in the target, waits for that batch or cancels it. See
+    `importer.batch.resolve_batch`."""
     owner: str
     on_progress: Callable[[str], None]
     lag: Lag = field(init=False, factory=lambda: Lag(time.monotonic(), 0))
     written: int = 0
     """How many changes this process has written."""
     keys: int = 0
-    """How many keys the source had when whole ranges were compared last."""
+    """How many keys the source had at the last full comparison of both clusters."""
     left_alone: list[bytes] = field(factory=list)
-    """The keys of locks in which the two sides differed then."""
+    """The lock keys that differed between source and target at the last full comparison, and were left unchanged."""
     checkpoint: Checkpoint = field(init=False)
     _checkpoint_revision: int = 0
-    """The revision of the target that has written the checkpoint."""
+    """The mod revision of the checkpoint key in the target. Each write checks that it has not changed."""
     retries: Retries = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.retries = Retries(self.on_progress, RETRY_PAUSE_S)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
-        """Take over from whoever has written the current checkpoint at `revision`, which is 0 if there is none."""
+        """Claim the checkpoint for this process, taking over from any earlier mirror.
+
+        `revision` is the mod revision of the checkpoint key in the target, or 0 if there is no checkpoint yet.
+        """
         self.checkpoint = evolve(checkpoint, owner=self.owner)
         self._checkpoint_revision = revision
         behind_s = max(time.time() - checkpoint.synced_at_s, 0) if checkpoint.synced_at_s else 0
@@ -75,9 +83,10 @@ class Mirror:
         return is_skipped(key)
 
     def is_owners(self, pair: Pair) -> bool:
-        """Return True for a contender of the source whose lease lives in the target.
+        """Return True if `pair` is a lock key from the source whose lease is already alive in the target.
 
-        S51: its owner may have moved there, and released the lock. Only the owner may create that key again.
+        S51: the lease's owner may have switched to the target and released the lock there. Only the owner may create
+        that key again.
         """
         key, _, lease = pair
         if not is_named_after(key, lease):
@@ -85,11 +94,11 @@ class Mirror:
         return int(self.target.call("lease/timetolive", {"ID": str(lease)}).get("grantedTTL", 0)) > 0
 
     def run(self) -> None:
-        """Mirror until another one takes over. Raises `CommandError` then, and if a cluster refuses something."""
+        """Mirror forever. Raises `CommandError` if another mirror takes over, or a cluster refuses a request."""
         self.persist(self._sync, math.inf)
 
     def persist(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
-        """Return the result of `work`. After a failure, it starts again from the checkpoint in the target."""
+        """Call `work` and return its result. After a failure, reload the checkpoint from the target and retry."""
         is_checkpoint_known = True
 
         def attempt() -> Result:
@@ -128,11 +137,15 @@ class Mirror:
                 with suppress(WatchIdle), self.source.watch(self.mapping.source, self.checkpoint.since) as stream:
                     self._follow(stream)
             except Compacted:
-                # The deletes are compacted away, so only a comparison of all keys finds them.
+                # The source has compacted revisions that the target lacks. Only a full comparison can find the keys
+                # deleted in them, so reset the checkpoint.
                 self.checkpoint = self.checkpoint.at(0)
 
     def _source_revision(self) -> int:
-        """Return the current revision of the source. Raises `CommandError` if it has come back with other data."""
+        """Return the source's current revision.
+
+        Raises `CommandError` if its cluster id changed or its revision fell.
+        """
         revision = self.source.revision(self.mapping.source)
         if self.source.id != self.checkpoint.cluster:
             why = f"is another cluster now, {self.source.id:x}"
@@ -146,10 +159,10 @@ class Mirror:
         )
         raise CommandError(f"the source {why}", hint=hint)
 
-    # ---- whole ranges
+    # ---- full comparison
 
     def compare(self) -> int:
-        """Make the target as the source is now. Return the number of changes."""
+        """Compare all keys, and make the target equal to the source's current state. Return the number of changes."""
         while True:
             revision = self._source_revision()
             self.lag.observe(revision, time.monotonic())
@@ -167,7 +180,7 @@ class Mirror:
             return self.written - before
 
     def _write_all(self, changes: Iterable[Change], revision: int) -> None:
-        """Write any number of changes, after which the target is as the source was at `revision`."""
+        """Write the changes in as many transactions as needed. The last one moves the checkpoint to `revision`."""
         last: Sequence[Change] = ()
         for group in self.txn_limits.fill(changes):
             if last:
@@ -184,13 +197,14 @@ class Mirror:
                 yield self.mapping.target_key(key), value, lease
 
     def _target_pairs(self) -> Iterator[Pair]:
-        # Not at one revision, which could be compacted: nobody else writes here.
+        # Do not pin the read to one revision, which could be compacted meanwhile. That is safe because nobody else
+        # writes these keys in the target.
         return (pair for pair in self.target.pairs(self.mapping.target) if not self.skips(pair[0]))
 
-    # ---- one change after the other
+    # ---- following the watch
 
     def _follow(self, stream: Stream) -> None:
-        """Write the events of the watch. Return if its node no longer answers, but another one does."""
+        """Apply the watch's events to the target. Return if the source client has failed over to another endpoint."""
         reassembler = Reassembler()
         backlog = Backlog(self.txn_limits)
         polled_at_s = 0.0
@@ -199,8 +213,9 @@ class Mirror:
         while stream.endpoint == self.source.endpoint:
             message = stream.next(TICK_S)
             if may_omit_deletes and not (message and message.get("created")):
-                # Such an etcd omits the deletes of a revision that it compacts before the watch has it, and does not
-                # say so. Nothing is omitted while the last revision that the target has whole can still be read.
+                # An etcd before 3.6 silently omits the deletes of a revision that it compacts before the watch delivers
+                # it. Nothing was omitted as long as the last fully copied revision can still be read, so check that.
+                # This raises `Compacted` otherwise.
                 self.source.revision(self.mapping.source, kept=whole)
             if message is None:
                 self.lag.reached(max(self.lag.newest, self.checkpoint.revision))
@@ -226,7 +241,8 @@ class Mirror:
         self._drain(backlog)
         revision = int(message["header"]["revision"])
         if not events and not message.get("created") and revision > self.checkpoint.revision:
-            # Without this, a compaction could overtake the checkpoint of keys that seldom change.
+            # Advance the checkpoint on a progress notification too. Otherwise, if the mirrored keys rarely change, a
+            # compaction of the source could overtake the checkpoint.
             self.write((), self.checkpoint.at(revision))
 
     def _add(self, step: RevisionChanges, backlog: Backlog) -> None:
@@ -261,18 +277,22 @@ class Mirror:
         return evolve(checkpoint, synced_at_s=int(time.time() - self.lag.seconds(time.monotonic())))
 
     def forget(self) -> None:
-        """Delete the checkpoint: from now on, this is no mirror."""
-        # Retried here: after a lost answer, there is no checkpoint to start again from.
+        """Delete the checkpoint from the target, which ends the mirror."""
+        # Retry here rather than in `persist`: if the delete succeeds but its response is lost, there is no checkpoint
+        # left to resume from.
         delete = {"request_delete_range": {"key": text(self.mapping.checkpoint_key)}}
         try:
             self.retries.run(lambda: self._guarded([delete]))
         except CheckpointConflict:
-            # If it is gone, only the answer was lost.
+            # If the checkpoint is gone, an earlier attempt deleted it and only the response was lost.
             if self.retries.run(lambda: self.target.get(self.mapping.checkpoint_key)) is not None:
                 raise
 
     def _guarded(self, operations: Sequence[Json]) -> int:
-        """Run operations if nobody else has written the checkpoint. Return their revision."""
+        """Run operations on the target, and return the new revision.
+
+        Raises `CheckpointConflict` if the checkpoint has changed since this process last read or wrote it.
+        """
         key = text(self.mapping.checkpoint_key)
         guard = {"target": "MOD", "result": "EQUAL", "key": key, "mod_revision": str(self._checkpoint_revision)}
         try:

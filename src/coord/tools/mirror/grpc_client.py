@@ -1,4 +1,4 @@
-"""Makes the calls of etcd's JSON gateway by gRPC, where the gateway is off or refuses a client's certificate."""
+"""Sends JSON gateway requests over gRPC instead, for when etcd's gateway is off or rejects a client certificate."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from coord.limits import MIB
 
 _WINDOW_BYTES: Final = 4 * MIB
 _PREFIX_BYTES: Final = 5
-"""Before each message: whether it is compressed, and its length."""
+"""The size of the header before each gRPC message: a compression flag and a four-byte length."""
 
 
 class GrpcConnection:
-    """A connection for one call at a time. `url` is the scheme and the authority."""
+    """A gRPC connection that makes one call at a time. `url` is `scheme://host:port`."""
 
     def __init__(self, sock: socket.socket, url: str) -> None:
         self._sock = sock
@@ -37,9 +37,9 @@ class GrpcConnection:
         self._http.increment_flow_control_window(_WINDOW_BYTES)
 
     def call(self, path: str, body: dict[str, Any], token: str, bytes_max: int) -> Iterator[dict[str, Any]]:
-        """Yield each answer as the gateway does in a stream: `{"result": …}`, and `{"error": …}` after a failure.
+        """Make a call, and yield its responses in the gateway's stream format: `{"result": …}` or `{"error": …}`.
 
-        Raises `OSError`, `HTTPException`, and `ResourceExhausted` if an answer is too long.
+        Raises `OSError`, `HTTPException`, and `ResourceExhausted` if a response is larger than `bytes_max`.
         """
         method = PATHS[path]
         name = _message_name(method)
@@ -98,13 +98,13 @@ class GrpcConnection:
 
 
 def _message_name(method: str) -> str:
-    """Return what the names of a method's request and response begin with."""
+    """Return the name of a gRPC method's protobuf messages, without the `Request` or `Response` suffix."""
     service, _, name = method.rpartition("/")
     return f"Auth{name}" if service.endswith(".Auth") and not name.startswith("Auth") else name
 
 
 def _messages(data: bytearray, bytes_max: int) -> Iterator[bytes]:
-    """Take the whole messages from the front of `data`."""
+    """Yield each complete gRPC message at the start of the buffer `data`, and remove it from the buffer."""
     while len(data) >= _PREFIX_BYTES:
         size = int.from_bytes(data[1:_PREFIX_BYTES], "big")
         if size > bytes_max:

@@ -1,7 +1,7 @@
-"""A client for one side of a mirror, etcd or coord. Its calls are those of the JSON gateway that both have.
+"""A client for the source or the target of a mirror. It uses the JSON gateway API, which both etcd and coord serve.
 
-They go by gRPC if the gateway is off. They also do so with a client certificate: etcd's gateway refuses one that has a
-common name, and fails if the server's own certificate is not for clients too.
+The same requests are sent over gRPC if the gateway is off, or if a client certificate is used. etcd's gateway rejects a
+client certificate that has a common name, and fails unless the server's own certificate is valid for client use too.
 """
 
 from __future__ import annotations
@@ -36,23 +36,26 @@ Answer = TypeVar("Answer")
 Json = dict[str, Any]
 
 _CODES: Final[Mapping[int, Code]] = dict(zip([1, 2, 3, 4, 5, *range(7, 17)], Code, strict=True))
-"""gRPC's numbers."""
+"""Maps gRPC's numeric status codes to `Code`."""
 _NODE_FAILED: Final = {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.UNKNOWN, Code.INTERNAL}
-"""A node that starts or stops answers with any of these. Another node may serve, or this one later."""
+"""Status codes that a node may return while it starts or stops. Another node may be able to serve the request, or the
+same node later."""
 _NODE_NOT_READY: Final = (Kind.NOT_CAPABLE, Kind.NOT_FOR_LEARNER, Kind.LOGIN_ENDED)
-"""A token ends with its node or its time. A JWT also ends with each change of any user or role."""
+"""Error kinds after which another endpoint is tried. `LOGIN_ENDED` is among them because a token becomes invalid when
+it expires or its node stops, and a JWT also whenever any user or role changes."""
 _DENIED: Final = (Kind.PERMISSION_DENIED, Kind.ROLE_NEEDED, Kind.WRONG_PASSWORD, Kind.USER_NOT_FOUND)
 _CLOSED: Final = "the connection was closed"
 _QUOTED_BYTES: Final = 100
 _PAGE_BYTES_MAX: Final = 8 * MIB
-"""No more is read of a page with several keys."""
+"""The size limit for a range response with more than one key. A larger page is requested again with fewer keys."""
 _ANSWER_BYTES_MAX: Final = 128 * MIB
 _KEEPS_DELETES: Final = (3, 6)
-"""From this release of etcd on, a watch gets the deletes of the revision to which history was compacted."""
+"""From this etcd version on, a watch still delivers the deletes of the revision at which the history was compacted."""
 _IDLE_TIMEOUT_S: Final = 1500.0
-"""etcd sends a progress notification every 10 to 11 minutes, and skips the first after an event."""
+"""A stream that is silent for this long is considered dead. etcd sends a progress notification every 10 to 11 minutes,
+but skips the first one after an event."""
 _MESSAGES_WAITING: Final = 4
-"""Each has up to 2 MB."""
+"""How many messages of a stream are buffered. The number is small because each can be up to 2 MB."""
 
 
 PAGE_BYTES: Final = MIB
@@ -61,21 +64,21 @@ PAGE_KEYS_MAX: Final = 500
 
 @define
 class PageSize:
-    """How many keys the next page of a range asks for, to get about `PAGE_BYTES`.
+    """The number of keys to request in the next page of a range, adjusted so that a page has about `PAGE_BYTES`.
 
-    etcd limits a page only by its keys, and tells no sizes beforehand. Small values say little of the next ones, so a
-    page grows slowly, and shrinks at once.
+    etcd only limits a page by its number of keys, and does not reveal sizes in advance. Small values say little about
+    the following ones, so the number grows slowly and shrinks immediately.
     """
 
     keys: int = 8
 
     def adapt(self, size_bytes: int) -> None:
-        """Adapt to the size of a full page."""
+        """Adjust the number of keys, given the size in bytes of the page that was just read."""
         fitting = PAGE_BYTES * self.keys // max(size_bytes, 1)
         self.keys = max(min(fitting, self.keys + max(self.keys // 8, 1), PAGE_KEYS_MAX), 1)
 
     def shrink(self) -> None:
-        """Shrink after a page has failed."""
+        """Request fewer keys per page, after a page has failed."""
         self.keys = max(self.keys // 8, 1)
 
 
@@ -93,20 +96,21 @@ class MirrorError(CommandError):
 
 
 class WatchIdle(Exception):
-    """A watch is silent for so long that something on the way may have dropped it."""
+    """A watch has been silent for so long that a proxy or a firewall may have dropped its connection."""
 
 
 class _NoGateway(HTTPException):
-    """An answer is not JSON."""
+    """The response is not JSON, so the endpoint may have no JSON gateway."""
 
 
 class Connection(Protocol):
-    """Makes one call at a time."""
+    """A connection to a cluster, over the JSON gateway or gRPC, that makes one call at a time."""
 
     def call(self, path: str, body: Json, token: str, bytes_max: int) -> Iterator[Json]:
-        """Yield each answer as `{"result": …}`, and `{"error": …}` after a failure.
+        """Make a call, and yield each response as `{"result": …}`, or `{"error": …}` if the call fails.
 
-        Raises `OSError`, `HTTPException`, `ValueError`, and `ResourceExhausted` if an answer is too long.
+        Raises `OSError`, `HTTPException`, `ValueError`, and `ResourceExhausted` if a response is larger than
+        `bytes_max`.
         """
 
 
@@ -133,13 +137,17 @@ class _Gateway:
         if response.status == 200:
             yield {"result": answer}
         else:
-            # The error of a stream is nested, also if it comes before any message.
+            # A streaming call already wraps its error in an "error" object, even if it fails before the first message.
+            # Other calls do not.
             yield answer if isinstance(answer.get("error"), dict) else {"error": answer}
 
 
 @define(eq=False)
 class Cluster:
-    """One side of a mirror. `role` names it in errors. Calls go to the first endpoint that answers."""
+    """A client for a mirror's source or target.
+
+    `role` says which, for error messages. Calls fail over between endpoints.
+    """
 
     role: str
     endpoints: Sequence[Endpoint]
@@ -149,11 +157,12 @@ class Cluster:
     user: str = ""
     password: str = field(default="", repr=False)
     flag_prefix: str = ""
-    """What the flags for this side begin with, if they are not the global ones."""
+    """The prefix of the command-line flags that configure this cluster, for hints. Empty if it uses the global
+    flags."""
     id: int = 0
     """The cluster's id, known after the first answer."""
     profile: ProfileFile | None = None
-    """Its CA and its credentials are read again for each connection and login."""
+    """The profile file, if any. Its CA and credentials are reloaded for each new connection and each login."""
     _next: int = 0
     _connection: tuple[socket.socket, Connection] | None = None
     _lacks_gateway: bool = False
@@ -161,11 +170,14 @@ class Cluster:
 
     @property
     def endpoint(self) -> Endpoint:
-        """The one that is called."""
+        """The endpoint that requests currently go to."""
         return self.endpoints[self._next]
 
     def call(self, path: str, body: Json, bytes_max: int = _ANSWER_BYTES_MAX) -> Json:
-        """Make a call. Raises `Compacted`, `ResourceExhausted` for what is too large, and else `MirrorError`."""
+        """Make a call.
+
+        Raises `Compacted`, `ResourceExhausted` if a message is too large, and otherwise `MirrorError`.
+        """
         return self._with_failover(lambda: self._request(path, body, bytes_max))
 
     def revision(self, prefix: bytes, kept: int = 0) -> int:
@@ -197,7 +209,7 @@ class Cluster:
         return (pair for pair, _ in self.dated_pairs(prefix, revision, keys_only=keys_only))
 
     def dated_pairs(self, prefix: bytes, revision: int = 0, *, keys_only: bool = False) -> Iterator[tuple[Pair, int]]:
-        """Yield what `pairs` does, each with its create revision."""
+        """Yield each (key, value, lease) under `prefix` in key order, together with its create revision."""
         asked: Json = {**interval(prefix), "revision": str(revision), "keys_only": keys_only}
         size = PageSize()
         while True:
@@ -211,14 +223,15 @@ class Cluster:
             size.adapt(sum(len(key) + len(value) for key, value, _ in pairs))
 
     def _page(self, prefix: bytes, asked: Json, size: PageSize) -> Json:
-        """Read a page, and make it smaller until it comes."""
+        """Read one page of a range, retrying with fewer keys if it is too large or fails."""
         while size.keys > 1:
             try:
                 return self.call("kv/range", {**asked, "limit": str(size.keys)}, _PAGE_BYTES_MAX)
             except ResourceExhausted:
                 pass
             except MirrorError:
-                # If a small call is answered, the page took too long, or something on the way refused its size.
+                # Check that the cluster answers a small request, which raises otherwise. If it does, the page took too
+                # long or a proxy rejected its size, so a smaller page may work.
                 self.revision(prefix)
             size.shrink()
         try:
@@ -229,7 +242,7 @@ class Cluster:
     @contextmanager
     def watch(self, prefix: bytes, since: int) -> Iterator[Stream]:
         """Watch all keys with a prefix from a revision on."""
-        # This finds a node that serves, and a login that is still valid.
+        # Make an ordinary request first, which fails over to a working node and renews an expired login.
         self.revision(prefix)
         create = {**interval(prefix), "start_revision": str(since), "fragment": True, "progress_notify": True}
         stream = self._with_failover(lambda: self._open("watch", {"create_request": create}))
@@ -240,7 +253,7 @@ class Cluster:
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the chunks of a snapshot file of etcd. The caller has to check that it is whole."""
-        # After this read, the node that is called has all acknowledged changes.
+        # A linearizable read first ensures that the node that sends the snapshot has applied all acknowledged changes.
         self.revision(b"")
         with closing(self._with_failover(lambda: self._open("maintenance/snapshot", {}))) as stream:
             yield from stream.blobs()
@@ -254,7 +267,7 @@ class Cluster:
     # ---- how calls are made
 
     def _with_failover(self, call: Callable[[], Answer]) -> Answer:
-        """Make a call, through each endpoint if need be."""
+        """Run `call`, trying each endpoint in turn if a node is unreachable or not ready."""
         failures = []
         hint = ""
         for _ in self.endpoints:
@@ -283,7 +296,8 @@ class Cluster:
         try:
             return call()
         except ApiError as error:
-            # Without a token, authentication was enabled after the login.
+            # Log in again if the token has expired, or if there is none because authentication was only enabled after
+            # the first login attempt.
             if not self.user or error.kind not in (Kind.LOGIN_ENDED, Kind.NO_LOGIN):
                 raise
         self._login()
@@ -320,13 +334,15 @@ class Cluster:
             self._lacks_gateway = True
             try:
                 answers = self._exchange(path, body, bytes_max)
-                # A port of coord that serves no gRPC to this caller takes no message at all.
+                # A coord port that does not serve gRPC to this client rejects every message as too large. On first
+                # contact, treat that as "no gRPC".
                 if not self.id and isinstance(_error(answers[-1].get("error", {})), ResourceExhausted):
                     raise error
             except (OSError, HTTPException, ValueError):
                 self.close()
                 self._lacks_gateway = False
-                # A proxy answers so while the cluster behind it restarts.
+                # If the cluster has answered before, this is probably a proxy's error page while the cluster restarts,
+                # so treat it as transient.
                 if self.id:
                     raise error from None
                 raise MirrorError(
@@ -351,7 +367,8 @@ class Cluster:
             self.close()
             if not is_reused or not isinstance(error, OSError | HTTPException):
                 raise
-        # The node may have closed it long ago. What the mirror writes is guarded, so it may be sent twice.
+        # The reused connection may have been closed by the node long ago, so retry on a new one. Resending is safe,
+        # because the mirror's writes are guarded by a compare.
         return self._exchange(path, body, bytes_max)
 
     def _connect(self) -> tuple[socket.socket, Connection]:
@@ -373,25 +390,26 @@ class Cluster:
             sock.close()
             raise
         if is_grpc:
-            from coord.tools.mirror.grpc_client import GrpcConnection  # it loads parts of a node
+            from coord.tools.mirror.grpc_client import GrpcConnection  # imported late, as it loads node code
 
             host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
             return sock, GrpcConnection(sock, f"{'https' if context else 'http'}://{host}:{endpoint.port}")
         http = HTTPConnection(endpoint.host, endpoint.port)
-        # It would open the next connection by itself, and without TLS.
+        # Give `HTTPConnection` the existing socket, and disable its automatic reconnect, which would not use TLS.
         http.sock = sock
         http.auto_open = 0
         return sock, _Gateway(http)
 
     def _open(self, path: str, body: Json) -> Stream:
         sock, connection = self._connect()
-        # A snapshot needs that long too, because a node of coord first makes the whole file.
+        # A snapshot needs this long timeout just like a watch, because a coord node builds the whole file before it
+        # sends anything.
         sock.settimeout(_IDLE_TIMEOUT_S)
         return Stream(self.role, self.endpoint, sock, connection.call(path, body, self._token, _ANSWER_BYTES_MAX))
 
 
 def _tcp_options() -> list[tuple[tuple[int, int], int]]:
-    """Return the options of a socket. By them, the system notices within half a minute that the other host is gone."""
+    """Return the socket options to set. TCP keepalive detects within half a minute that the remote host is gone."""
     options = [((socket.IPPROTO_TCP, socket.TCP_NODELAY), 1), ((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1)]
     for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 4)):
         if hasattr(socket, name):
@@ -403,7 +421,10 @@ _TCP_OPTIONS: Final = _tcp_options()
 
 
 class Stream:
-    """The messages of a watch or a snapshot. A thread reads them, because a read cannot be interrupted and go on."""
+    """The messages of a watch or a snapshot.
+
+    A background thread reads them into a queue, because a read that has timed out cannot be resumed.
+    """
 
     def __init__(self, role: str, endpoint: Endpoint, sock: socket.socket, answers: Iterator[Json]) -> None:
         self.endpoint = endpoint
@@ -447,7 +468,8 @@ class Stream:
         """End the call."""
         self._is_closed = True
         with suppress(OSError):
-            # The method of a TLS socket would also drop the encryption, while the thread may still send.
+            # Call the plain socket's method directly. `SSLSocket.shutdown` would also drop the encryption, while the
+            # reader thread may still be sending.
             socket.socket.shutdown(self._sock, socket.SHUT_RDWR)
         with suppress(queue.Empty):
             while True:
@@ -470,7 +492,7 @@ class Stream:
                     break
         except (ApiError, OSError, HTTPException, ValueError, RecursionError) as error:
             end = error
-        # This ends the call's generator, which closes what it holds.
+        # Drop the last reference to the response generator, so that it is closed and releases its resources.
         self._answers = iter(())
         if not self._is_closed:
             self._messages.put(end)
@@ -482,7 +504,7 @@ def text(data: bytes) -> str:
 
 
 def interval(prefix: bytes) -> Json:
-    """Return the fields of a request that mean all keys with a prefix."""
+    """Return the `key` and `range_end` fields of a request for all keys with this prefix."""
     return {"key": text(prefix or b"\0"), "range_end": text(prefix_end(prefix))}
 
 

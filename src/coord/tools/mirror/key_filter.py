@@ -37,10 +37,10 @@ class KeyMapping:
 
 
 def shown(key: bytes) -> str:
-    """Return a key or a prefix for people."""
+    """Return a key or a prefix as quoted text, for messages."""
     return f"'{key.decode('utf-8', 'backslashreplace')}'"
 
 
 def overlap(one: bytes, other: bytes) -> bool:
-    """Return True if a key can have both prefixes."""
+    """Return True if the two prefixes overlap, which means that one starts with the other."""
     return one.startswith(other) or other.startswith(one)

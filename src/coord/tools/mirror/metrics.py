@@ -1,4 +1,4 @@
-"""The state of a mirror for Prometheus."""
+"""Serves a mirror's lag and progress as Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from coord.tools.errors import CommandError
 from coord.tools.mirror.engine import Mirror
 
 _READ_TIMEOUT_S = 5.0
-"""Requests are served one after the other, so a slow reader must not hold up the next."""
+"""The socket timeout for a metrics request. Requests are served one at a time, so a slow client must not block the
+next."""
 
 
 def page(mirror: Mirror) -> str:
@@ -54,11 +55,11 @@ def served(address: str, mirror: Mirror) -> Iterator[None]:
             self.wfile.write(body)
 
         def log_message(self, format: str, *args: object) -> None:  # noqa: A002
-            """Log nothing: readers come every few seconds."""
+            """Disable the access log, because Prometheus scrapes every few seconds."""
 
     class Server(HTTPServer):
         def handle_error(self, request: object, client_address: object) -> None:
-            """Say nothing of a reader that has gone."""
+            """Ignore errors such as a client that has disconnected, instead of printing a traceback."""
 
     try:
         where = parse_endpoint(address)

@@ -13,15 +13,16 @@ from coord.tools.mirror.key_filter import KeyMapping, is_skipped, overlap, shown
 
 _PROBES = CHECKPOINTS + b"\0"
 _PROBE_TTL_S = 60
-"""Far longer than the probe's few calls. It matters only if the command is killed."""
+"""The TTL of the probe key that tests whether source and target are the same cluster. It is far longer than the test
+takes, and only matters if the command is killed."""
 
 
 def starting_checkpoint(
     source: Cluster, target: Cluster, mapping: KeyMapping, owner: str, *, is_replacing: bool
 ) -> tuple[Checkpoint, int]:
-    """Return the checkpoint to resume from, and its revision in the target. That is 0 for a new mirror.
+    """Return the checkpoint to start from, and the mod revision of its key in the target (0 for a new mirror).
 
-    Raises `CommandError` if the keys of the target belong to somebody else, or if mirrors would form a loop.
+    Raises `CommandError` if the target's keys were written by somebody else, or if mirrors would form a loop.
     """
     revision = source.revision(mapping.source)
     found = target.get(mapping.checkpoint_key)
@@ -89,9 +90,9 @@ def _check_loops(source: Cluster, target: Cluster, mapping: KeyMapping, owner: s
 
 
 def _is_same(source: Cluster, target: Cluster, owner: str) -> bool:
-    """Return True if the source sees what is written to the target.
+    """Return True if source and target are the same cluster, by writing a probe key to one and reading the other.
 
-    Ids are not enough: all clusters of one etcd with default settings have the same.
+    Comparing cluster ids is not enough, because all single-node etcd clusters with default settings have the same id.
     """
     probe = _PROBES + owner.encode()
     lease = target.call("lease/grant", {"TTL": str(_PROBE_TTL_S)})["ID"]
@@ -109,6 +110,6 @@ def _checkpoints(cluster: Cluster) -> Iterator[tuple[bytes, Checkpoint]]:
             if not key.startswith(_PROBES):
                 yield key.removeprefix(CHECKPOINTS), Checkpoint.from_value(value)
     except MirrorError as error:
-        # The user may read only the keys to mirror.
+        # Ignore a refusal. The user may only have permission to read the mirrored keys, and not the checkpoints.
         if error.is_transient:
             raise

@@ -1,4 +1,4 @@
-"""Decides which failures a mirror outlasts, and how many."""
+"""Decides which failures a mirror retries, and how many times."""
 
 from __future__ import annotations
 
@@ -13,25 +13,26 @@ from coord.tools.wait import Wait
 Result = TypeVar("Result")
 
 FAILURES_MAX: Final = 120
-"""For work that ends by itself. That is enough for a restart of a cluster."""
+"""The most retries for a finite task, such as a cutover. That is enough to outlast a restart of a cluster."""
 DENIALS_MAX: Final = 30
-"""For a user who was served before. Tools change a user by deleting it and adding it again."""
+"""How often to retry after a denied login or permission, if the user had access before. Some tools update a user by
+deleting it and adding it again."""
 
 
 @define(eq=False)
 class Retries:
-    """Repeats work after failures. `on_failure` gets the text of each."""
+    """Retries a mirror's work after failures. `on_failure` is called with the text of each error that is retried."""
 
     on_failure: Callable[[str], None]
     pause_s: float
     _denials_left: int = 0
 
     def served(self) -> None:
-        """Note that the users of both clusters were allowed to copy keys."""
+        """Record that both clusters have accepted the mirror's credentials, so that later denials are retried."""
         self._denials_left = DENIALS_MAX
 
     def run(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
-        """Return the result of `work`. Raises its `MirrorError` if that will not pass, or has come too often."""
+        """Call `work` until it succeeds. Raises its `MirrorError` if that is permanent, or after too many failures."""
         failures = 0
         wait = Wait(pause_s=self.pause_s, pause_s_max=self.pause_s)
         while True:
