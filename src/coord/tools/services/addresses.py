@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 
 def ip_of(host: str | bytes) -> IPv4Address | IPv6Address | None:
-    """Return the IP address in a text or in packed bytes, without its zone; None if there is none."""
+    """Parse an IP address from text or packed bytes, dropping any IPv6 zone. Return None if it is not an address."""
     try:
         return ip_address(ip_address(host).packed)
     except ValueError:

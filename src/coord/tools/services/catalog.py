@@ -1,6 +1,7 @@
-"""The services that `coord dns` was asked for. Each is read at its first query, and watched from then on.
+"""The cache of the services that `coord dns` was asked for. Each is read on its first query, and watched afterwards.
 
-Services have no common prefix. One watch for all would need the permission to read every key, and would get each write.
+Each service has its own watch, because services have no common key prefix. A single watch would need permission to read
+every key, and would receive every write.
 """
 
 from __future__ import annotations
@@ -28,14 +29,15 @@ from coord.types import KeyValue
 SERVICES_MAX: Final = 1000
 WAITERS_MAX: Final = 256
 FIRST_READ_S: Final = 1.5
-"""A query waits so long for a service that is new. Resolvers give up after 2 to 5 s."""
+"""How long a query waits for the first read of a service that is not cached yet. Resolvers give up after 2 to 5 s."""
 SLOW_S: Final = 0.4
-"""After this time, a query does without the quorum, the addresses of hosts, or a new list of services."""
+"""How long a query waits for a linearizable read, for host names to resolve, or for a fresh list of services, before it
+makes do without them."""
 _ABSENT: Final = (Rcode.NXDOMAIN, Rcode.REFUSED)
 
 
 class _Entry:
-    """What is known of one service."""
+    """The cached instances and DNS records of one service."""
 
     def __init__(
         self,
@@ -47,7 +49,7 @@ class _Entry:
     ) -> None:
         self.view = view
         self.failure: Rcode | None = Rcode.SERVFAIL
-        """Why it has no records."""
+        """The DNS response code to return instead of records, or None if the service has instances."""
         self.settled = trio.Event()
         self.scope = trio.CancelScope()
         self.hosts = Hosts(nursery, self._on_change, report, retries)
@@ -65,7 +67,7 @@ class _Entry:
         return self._records
 
     def update(self, kvs: Mapping[bytes, KeyValue]) -> None:
-        """Adopt the instances in `kvs`, which are all keys of the service."""
+        """Update the service's instances from `kvs`, which has all of its keys."""
         if self.view._update(kvs):
             self._places = [place for one in self.view if (place := place_of(one.address))]
             self.hosts.follow({place.host_name for place in self._places if place.host_name and not place.is_alias})
@@ -85,7 +87,7 @@ class _Entry:
 
 
 class Catalog:
-    """The last known records of at most `SERVICES_MAX` services below `prefix`."""
+    """A cache of the DNS records of at most `SERVICES_MAX` services under `prefix`, kept up to date by watches."""
 
     def __init__(
         self, client: Client, nursery: trio.Nursery, prefix: bytes, ttl_s: int, report: Callable[[str], None]
@@ -97,13 +99,16 @@ class Catalog:
         self._report = report
         self._status = Status(report, REACHABLE)
         self._entries: dict[bytes, _Entry] = {}
-        """The least recently used comes first."""
+        """The cached services by name, least recently used first."""
         self._waiters = 0
         self._retries = trio.CapacityLimiter(LOOKUPS_MAX)
         self._names = Names(client, nursery, prefix, report)
 
     async def lookup(self, name: bytes, is_leaf: bool) -> Records | Rcode:
-        """Return a service's records, or why there are none. No service can lie below a leaf, such as `_v2._tcp`."""
+        """Return the DNS records of the service `name`, or the response code that says why there are none.
+
+        `is_leaf` means that no other service can be a subdomain of the queried name, as with `_v2._tcp`.
+        """
         found = await self._records(name.lower())
         if isinstance(found, Records):
             return found
@@ -113,13 +118,15 @@ class Catalog:
         spellings = self._spellings(name)
         if found is Rcode.SERVFAIL and name.lower() in spellings:
             return found
-        # Resolvers draw the case of a query at random. So it counts only last, for a service that no list has yet.
+        # Resolvers randomize the letter case of their queries. So the query's own spelling is tried last, in case the
+        # service is too new to be in the list.
         for spelling in dict.fromkeys([*by_preference(spellings), name]):
             if spelling != name.lower() and (other := await self._records(spelling)) not in _ABSENT:
                 return other
         if is_leaf or found is Rcode.SERVFAIL:
             return found
-        # A resolver asks for v2 before api.v2, and may take a denial for all names below (RFC 8020, RFC 9156).
+        # A resolver may ask for `v2` before `api.v2`, and take NXDOMAIN to mean that no subdomain exists either (RFC
+        # 8020, RFC 9156). So give an empty answer if a service may exist under this name.
         may_be_parent = self._is_parent(name) or (found is Rcode.NXDOMAIN and not self._names.is_complete)
         return Records() if may_be_parent else found
 
@@ -132,7 +139,10 @@ class Catalog:
         return self._names.is_parent(name) or any(one.lower().endswith(ending) for one in self._served())
 
     def _served(self) -> list[bytes]:
-        """Return the watched services that have instances. They may be newer than the list."""
+        """Return the names of the cached services that have instances.
+
+        They may be missing from the last service list.
+        """
         return [name for name, entry in self._entries.items() if entry.failure is None]
 
     async def _records(self, name: bytes) -> Records | Rcode:
@@ -156,11 +166,12 @@ class Catalog:
         view = ServiceView(self._prefix + name, Random(), trio.current_time)
         entry = _Entry(view, self._nursery, self._ttl_s, self._report, self._retries)
         if len(self._entries) >= SERVICES_MAX:
-            # Queries for made-up names must not evict the answers that an outage needs.
+            # Prefer to evict an entry without instances. Queries for made-up names must not evict the real services,
+            # whose cached records are needed during an outage.
             empty = (key for key, one in self._entries.items() if one.failure is not None)
             self._entries.pop(next(empty, next(iter(self._entries)))).scope.cancel()
         self._nursery.start_soon(self._keep, name, entry)
-        self._names.refresh()  # it reports a service that this one hides
+        self._names.refresh()  # warns if this service hides one that differs only in case
         return entry
 
     async def _keep(self, name: bytes, entry: _Entry) -> None:
@@ -177,18 +188,19 @@ class Catalog:
                     entry.settled.set()
                     await trio.sleep(RELIST_PAUSE_S)
                     if entry.failure in (Rcode.SERVFAIL, Rcode.REFUSED):
-                        break  # there is nothing to keep, and the next query tries again
+                        break  # nothing to cache, so drop the entry; the next query retries
                 nursery.cancel_scope.cancel()
         entry.hosts.follow(set())
         if self._entries.get(name) is entry:
             del self._entries[name]
 
     async def _follow(self, entry: _Entry) -> None:
-        # Not by `client.discover`, which would go on showing a service after the permission is revoked.
+        # This does not use `client.discover`, which would keep serving a service after the permission to read it is
+        # revoked.
         state = CacheState()
         prefix = entry.view._prefix
         state.replace(await self._client.range_response(prefix, prefix=True))
-        entry.update(state.kvs)  # a limit may refuse the watch
+        entry.update(state.kvs)  # serve these now, in case a user limit rejects the watch
         async with self._client.watch(prefix, prefix=True, since=state.revision + 1) as watch:
             while True:
                 entry.update(state.kvs)
@@ -196,7 +208,11 @@ class Catalog:
                 state.apply(await watch.news())
 
     async def _read_without_quorum(self, entry: _Entry) -> None:
-        """If the first read is slow, begin with what one member has. That may be old, so it proves no service empty."""
+        """If the first linearizable read is slow, serve the result of a serializable read in the meantime.
+
+        That result may be stale, so it is only used if it has instances, and never to conclude that the service is
+        empty.
+        """
         await trio.sleep(SLOW_S)
         if entry.failure is Rcode.SERVFAIL:
             with suppress(CoordError):

@@ -1,6 +1,7 @@
-"""Follows an instance whose host name is in the zone of `coord dns`. The host's resolver may not know that zone.
+"""Resolves aliases, which are instances whose address is itself a name in the zone of `coord dns`.
 
-A service can have several aliases, and addresses beside them. So it gets their addresses as its own, and no CNAME.
+They are resolved here because the host's resolver may not know that zone. A service can have several aliases as well as
+plain addresses, so a CNAME would not work. Instead, the aliases' addresses are returned as the service's own.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dns.rcode import Rcode
 from coord.tools.services.dns_records import Records, service_records
 
 ALIASES_MAX: Final = 256
-"""How many names one query follows. Each is a service to watch."""
+"""The most alias names that one query follows. It is limited because each one becomes a watched service."""
 _Find = Callable[[str], Awaitable[Records | Rcode]]
 _UNKNOWN: Final = Records(is_unresolved=True)
 
@@ -36,7 +37,10 @@ async def with_aliases(own: Records, find: _Find, ttl_s: int) -> Records:
 
 
 async def _all_behind(aliases: Set[str], find: _Find) -> dict[str, Records]:
-    """Look up each name once, and those at one depth together: the first read of each may take a second."""
+    """Look up the aliases, and the aliases that those lead to, each only once.
+
+    Names at the same depth are looked up concurrently, because the first read of each can take a second.
+    """
     found: dict[str, Records] = {}
 
     async def add(alias: str) -> None:
@@ -52,7 +56,7 @@ async def _all_behind(aliases: Set[str], find: _Find) -> dict[str, Records]:
 
 
 def _chain(alias: str, found: Mapping[str, Records]) -> list[Records]:
-    """Return the records of each name that an alias leads to, once."""
+    """Return the records of `alias` and of every name reachable from it, visiting each name once."""
     chain = [found.get(alias, _UNKNOWN)]
     seen = {alias}
     for records in chain:

@@ -16,45 +16,48 @@ from dns.rdatatype import RdataType
 from coord.tools.services.addresses import ip_of, split_address
 
 _ASKED_NAME: Final = b"\xc0\x0c"
-"""A pointer to the name in the question, which follows the header."""
+"""A DNS compression pointer to the name in the question, which starts at offset 12, right after the header."""
 _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)[\w-]{1,63}(\.[\w-]{1,63})*", re.ASCII)
 _ADDRESSES_CACHED: Final = 1 << 15
 
 
 @frozen
 class Place:
-    """Where an instance is. It has a packed `ip` or a `host_name`, and `target` is its DNS name in wire format."""
+    """A service instance's address: a packed `ip` or a `host_name`. `target` is its SRV target name in wire format."""
 
     ip: bytes
     host_name: str
     port: int
     target: bytes
     is_alias: bool = False
-    """The host name is one of the zone's own. Others with its ending, such as `db.coord`, may be in a search domain."""
+    """True if the host name ends in `.service.coord` or `.addr.coord`, so that `coord dns` resolves it itself. Other
+    `.coord` names, such as `db.coord`, may belong to a search domain."""
 
 
 @frozen
 class Records:
-    """The records of one name by type, and for each SRV record the addresses of its target.
+    """The DNS records of one name by type, and for each SRV record the address records of its target.
 
-    Their order depends only on their content. So all answers that are cut have the same set, also those of other
-    servers, and a new instance displaces about one other.
+    The order of the records depends only on their content. So truncated answers always contain the same subset, even
+    from different servers, and a new instance only displaces about one other.
     """
 
     by_type: Mapping[int, Sequence[bytes]] = field(factory=dict)
     additional: Mapping[bytes, Sequence[bytes]] = field(factory=dict)
     is_unresolved: bool = False
-    """True if it has no address, but may get one when the resolver answers. Aliases do not count."""
+    """True if there is no address yet, but a host name that is still unresolved may provide one. Aliases do not
+    count."""
     ips: Collection[bytes] = ()
     aliases: Set[str] = frozenset()
     places: Collection[Place] = ()
     hosts: Mapping[str, Sequence[bytes]] = field(factory=dict)
-    """What the records were made of, to make them again with the addresses of the aliases."""
+    """The resolved addresses by host name. They are kept with `places` so that the records can be rebuilt once the
+    aliases are resolved."""
 
 
-@lru_cache(_ADDRESSES_CACHED)  # parsing would cost more than all the rest of a change
+@lru_cache(_ADDRESSES_CACHED)  # parsing would dominate the cost of rebuilding the records
 def place_of(address: str) -> Place | None:
-    """Return the place in an instance's address; None if DNS cannot name it."""
+    """Parse an instance's address into a `Place`. Return None if it has neither an IP address nor a valid host name."""
     host, port = split_address(address)
     if (ip := ip_of(host)) is not None:
         return Place(ip.packed, "", port, name.from_text(f"{ip.packed.hex()}.addr.coord.").to_digestable())
@@ -65,7 +68,7 @@ def place_of(address: str) -> Place | None:
 
 
 def record(kind: int, data: bytes, ttl_s: int, owner: bytes = _ASKED_NAME) -> bytes:
-    """Return one record."""
+    """Return one DNS resource record in wire format."""
     return owner + struct.pack("!HHIH", kind, rdataclass.IN, ttl_s, len(data)) + data
 
 
@@ -94,7 +97,10 @@ def service_records(places: Collection[Place], hosts: Mapping[str, Sequence[byte
 
 
 def _rank(data: bytes) -> tuple[int, bytes]:
-    """In the order of addresses, a cut answer would have only the instances of one host or subnet."""
+    """Return a sort key that orders records pseudo-randomly, but deterministically.
+
+    If they were sorted by address, a truncated answer would only contain the instances of one host or subnet.
+    """
     return crc32(data), data
 
 

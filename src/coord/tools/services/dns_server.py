@@ -22,7 +22,7 @@ from coord.tools.services.dns_zone import Zone
 CONNECTIONS_MAX: Final = 128
 IDLE_S: Final = 10.0
 QUERY_BYTES_MAX: Final = 4096
-# Python 3.11 has these names only on some systems, or on none.
+# Python 3.11's `socket` module lacks these constants on some or all platforms.
 _IP_PKTINFO: Final = 26 if sys.platform == "darwin" else 8
 _IPV6_RECVPKTINFO: Final = 61 if sys.platform == "darwin" else 49
 _ANCILLARY_BYTES: Final = 64
@@ -40,7 +40,7 @@ async def serve(
 ) -> None:
     """Answer queries until cancelled. Raises `CommandError` if it cannot listen."""
     catalog: Catalog | None = None
-    # The first queries should not fail only because they came before the connection.
+    # Queries that arrive just after startup wait briefly for the connection to the cluster, instead of failing.
     is_connected = trio.Event()
     ready_by = trio.current_time() + FIRST_READ_S
 
@@ -79,13 +79,15 @@ def _receive_destinations(udp: trio.socket.SocketType) -> None:
 
 
 async def _serve_udp(udp: trio.socket.SocketType, zone: Zone) -> None:
-    # Queries that wait for the cluster take at most half, so known services are always answered.
+    # Limit the number of queries in progress. At most half of them can be waiting for the cluster, so there is always
+    # room to answer for cached services.
     room = trio.Semaphore(2 * WAITERS_MAX)
     sending = trio.Lock()
 
     async def answer(query: bytes, ancillary: list[tuple[int, int, bytes]], _: int, sender: Any) -> None:
-        # A client drops a response from another address than it has asked. On 0.0.0.0, the route would choose one.
-        # The interface is left to the route, unless the address needs it.
+        # Reply from the address that the query was sent to, because clients drop responses from any other. On 0.0.0.0,
+        # the routing table would otherwise pick the source address. The interface is still left to the routing table,
+        # except for link-local addresses.
         ((level, kind, info),) = ancillary
         if level == socket.IPPROTO_IP:
             own_ip = info[8:12]
@@ -107,7 +109,7 @@ async def _serve_udp(udp: trio.socket.SocketType, zone: Zone) -> None:
 
 async def _serve_tcp(connections: list[trio.CancelScope], zone: Zone, stream: trio.SocketStream) -> None:
     if len(connections) >= CONNECTIONS_MAX:
-        connections.pop(0).cancel()  # idle connections must not shut out new ones
+        connections.pop(0).cancel()  # evict the oldest, so idle clients cannot block new ones
     own_ip = ip_address(stream.socket.getsockname()[0]).packed
     with trio.CancelScope() as scope, suppress(trio.BrokenResourceError, EOFError):
         connections.append(scope)

@@ -1,4 +1,4 @@
-"""The zone `coord.`: makes the response to a DNS query."""
+"""Builds the responses to DNS queries for the zone `coord.`."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ from coord.tools.services.dns_aliases import with_aliases
 from coord.tools.services.dns_records import Records, address_records, record
 
 Lookup = Callable[[bytes, bool], Awaitable[Records | Rcode]]
-"""Returns the records of a service, or why there are none. The flag says that no other can lie below the name."""
+"""A callback that returns a service's records, or the response code if it has none. Its arguments are the service's
+name, and whether the queried name is a leaf that cannot have subdomains."""
 
 _ZONE: Final = name.from_text("coord.")
 _NS: Final = name.from_text("ns.coord.").to_digestable()
 _SOA: Final = rdata.from_text("IN", "SOA", "ns.coord. hostmaster.coord. 1 3600 600 86400 0").to_digestable()[:-4]
-"""Without its last field, which says how long a negative answer may be cached."""
+"""The SOA record's data without its last field, the negative caching TTL, which is appended later."""
 _HEADER_BYTES: Final = 12
 _UDP_BYTES_MIN: Final = 512
 _TCP_BYTES: Final = 65535
@@ -33,15 +34,15 @@ _ADDRESS_TYPES: Final = (RdataType.A, RdataType.AAAA, RdataType.ANY)
 
 @frozen
 class Zone:
-    """Answers with what `lookup` finds. An answer by UDP has at most `udp_bytes_max`."""
+    """Answers DNS queries for the zone `coord.` using `lookup`. UDP responses have at most `udp_bytes_max` bytes."""
 
     _lookup: Lookup
     _ttl_s: int
     _udp_bytes_max: int
 
     async def respond(self, wire: bytes, own_ip: bytes, *, is_tcp: bool) -> bytes:
-        """Return the response to a query that was sent to `own_ip`; empty if there must be none."""
-        # Two servers that answer responses would never stop.
+        """Return the response to a query that was sent to `own_ip`, or b"" if no response should be sent."""
+        # Never reply to a response, or two servers could keep replying to each other forever.
         if len(wire) < _HEADER_BYTES or int.from_bytes(wire[2:4]) & flags.QR:
             return b""
         try:
@@ -99,7 +100,7 @@ def _refusal(query: message.Message) -> Rcode | None:
 
 
 def _service_of(labels: Sequence[bytes]) -> bytes:
-    """Return the service in `api`, or in RFC 2782's forms `_api._tcp` and `_http._tcp.api`."""
+    """Return the service name from the labels of a query: `api`, or RFC 2782's `_api._tcp` or `_http._tcp.api`."""
     for place, label in enumerate(labels[:2]):
         if label.lower() in _PROTOCOLS:
             return b".".join(labels[place + 1 :]) or labels[0].removeprefix(b"_")
@@ -112,13 +113,14 @@ def _answer(response: message.Message, size: int, found: Records, records: Seque
     additional, _ = _fitting(dict.fromkeys(tuple(found.additional.get(one, ())) for one in answer), room)
     if len(answer) < len(records):
         wire[2] |= flags.TC >> 8
-    # Most programs take the first record. The cut comes before, because HAProxy drops a server that an answer lacks.
+    # Shuffle to spread the load, because most clients use the first record. Shuffle only after truncating, so that the
+    # subset is stable: HAProxy drops any server that is missing from an answer.
     random.shuffle(answer)
     return _with_records(bytes(wire), answer, [], additional)
 
 
 def _fitting(groups: Iterable[Sequence[bytes]], room: int) -> tuple[list[bytes], int]:
-    """Return the records of the first groups that fit whole, and the bytes that are left."""
+    """Return the records of as many leading groups as fit completely into `room` bytes, and the room left over."""
     fitting: list[bytes] = []
     for group in groups:
         if (size := sum(map(len, group))) > room:
@@ -129,7 +131,7 @@ def _fitting(groups: Iterable[Sequence[bytes]], room: int) -> tuple[list[bytes],
 
 
 def _with_records(wire: bytes, answer: list[bytes], authority: list[bytes], additional: list[bytes]) -> bytes:
-    """Insert records into a response that has one question, and perhaps EDNS's record at its end."""
+    """Insert records into a wire-format response that has one question, possibly followed by an EDNS OPT record."""
     end = _HEADER_BYTES + name.from_wire(wire, _HEADER_BYTES)[1] + 4
     counts = struct.pack("!HHH", len(answer), len(authority), len(additional) + (end < len(wire)))
     return b"".join([wire[:6], counts, wire[_HEADER_BYTES:end], *answer, *authority, *additional, wire[end:]])

@@ -13,10 +13,11 @@ from coord.tools.services.addresses import ip_of
 from coord.tools.services.status import Status
 
 REFRESH_S: Final = 30.0
-"""The system's resolver does not tell the TTL."""
+"""How often a host name is resolved again. The interval is fixed because the system resolver does not report TTLs."""
 RETRY_S: Final = 5.0
 LOOKUPS_MAX: Final = 16
-"""Each takes one of trio's 40 threads. The limit is for each service, and for all names whose last lookup failed."""
+"""The most concurrent host name lookups, each of which takes one of trio's 40 threads. The limit applies per service,
+and separately to all retries of failed lookups together."""
 _NO_SUCH_HOST: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
@@ -28,9 +29,10 @@ class Hosts:
     _on_change: Callable[[], None]
     _report: Callable[[str], None]
     _retries: trio.CapacityLimiter
-    """All services share it. A silent name server holds a thread for many seconds, and would soon have all."""
+    """The limiter for retries of failed lookups, shared by all services. An unresponsive name server blocks a thread
+    for many seconds, so unlimited retries would soon use up all threads."""
     addresses: dict[str, list[bytes]] = field(factory=dict, init=False)
-    """Packed. A name is missing until the resolver has answered."""
+    """The packed IP addresses of each host name. A name is absent until the resolver has answered for it."""
     _scopes: dict[str, trio.CancelScope] = field(factory=dict, init=False)
     _limiter: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(LOOKUPS_MAX), init=False)
 
@@ -59,7 +61,8 @@ class Hosts:
                     ips = sorted({ip.packed for *_, place in found if (ip := ip_of(str(place[0])))})
                     status.set("")
                 except OSError as error:
-                    # An outage of the name server must not empty the service.
+                    # Only clear the addresses if the host definitely does not exist. On other errors keep them, so that
+                    # a name server outage does not empty the service.
                     ips = [] if error.errno in _NO_SUCH_HOST else None
                     status.set(f"the host {name} cannot be resolved: {error.strerror}")
                 if ips is not None and ips != self.addresses.get(name) and not scope.cancel_called:

@@ -1,4 +1,4 @@
-"""The names of all services as DNS sees them: without letter case, and with parents, such as `v2` for `api.v2`."""
+"""An index of all service names for DNS: case-insensitive, and aware of parent domains, such as `v2` for `api.v2`."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ from coord.errors import CoordError
 from coord.tools.quoting import quote
 
 LIST_AGE_S: Final = 5.0
-"""A list is used for so long, because the leader reads all instances to make one."""
+"""How long the list of services is cached. Listing is expensive, because the leader has to read all instances."""
 _CUT: Final = "the list of services is too long, so a name with capitals may be found only as it is spelled"
 
 
 @define(eq=False)
 class Names:
-    """The services below `prefix`. No range of keys has all spellings of a name, or an ending, so it lists them all."""
+    """A cached list of all services under `prefix`.
+
+    The full list is needed because no key range can select a name regardless of case, or by its suffix.
+    """
 
     _client: Client
     _nursery: trio.Nursery
@@ -30,7 +33,7 @@ class Names:
     is_complete: bool = field(default=False, init=False)
     asked_at: float = field(default=-math.inf, init=False)
     listed: trio.Event = field(factory=trio.Event, init=False)
-    """Is set when the request of `asked_at` has ended."""
+    """Set when the list request that was started at `asked_at` has finished, whether or not it succeeded."""
     _spellings: dict[bytes, set[bytes]] = field(factory=dict, init=False)
     _parents: set[bytes] = field(factory=set, init=False)
     _warnings: set[str] = field(factory=set, init=False)
@@ -39,22 +42,22 @@ class Names:
         self.listed.set()
 
     def spellings(self, name: bytes) -> Set[bytes]:
-        """Return the services whose names are this one in any case."""
+        """Return the names of the services that equal `name` when case is ignored."""
         return self._spellings.get(name.lower(), frozenset())
 
     def is_parent(self, name: bytes) -> bool:
-        """Return True if a service lies below the name."""
+        """Return True if some service is a subdomain of `name`, as `api.v2` is of `v2`."""
         return name.lower() in self._parents
 
     def refresh(self) -> None:
-        """Ask for a new list if the last one is old."""
+        """Start fetching the list of services in the background, unless the last fetch is recent or still running."""
         if self.listed.is_set() and trio.current_time() >= self.asked_at + LIST_AGE_S:
             self.asked_at = trio.current_time()
             self.listed = trio.Event()
             self._nursery.start_soon(self._list)
 
     async def _list(self) -> None:
-        with suppress(CoordError):  # the last list stays, and the catalog reports the outage
+        with suppress(CoordError):  # keep the old list; `Catalog` reports the outage
             response = await self._client.services(self._prefix)
             self.is_complete = not response.more
             self._spellings = {}
@@ -68,7 +71,7 @@ class Names:
         self.listed.set()
 
     def _warn(self) -> None:
-        """Report each problem of the list when it begins."""
+        """Warn once about each new problem: a truncated service list, or names that differ only in case."""
         warnings = set() if self.is_complete else {_CUT}
         for spellings in self._spellings.values():
             served, *hidden = by_preference(spellings)
@@ -79,5 +82,8 @@ class Names:
 
 
 def by_preference(spellings: Set[bytes]) -> list[bytes]:
-    """Return the one in lower case first. They are different services, so an answer never mixes their instances."""
+    """Sort service names that differ only in case by preference, lower case first.
+
+    They are distinct services, so an answer uses only one of them and never mixes their instances.
+    """
     return sorted(spellings, reverse=True)

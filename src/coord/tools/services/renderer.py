@@ -1,4 +1,4 @@
-"""The loop of `coord render`: render at one revision, then watch what the template has read from there on."""
+"""The loop of `coord render`: render the template at one revision, watch the keys that it read, and repeat."""
 
 from __future__ import annotations
 
@@ -21,15 +21,19 @@ from coord.tools.services.template import Template
 from coord.types import KeyValue
 
 READS_MAX: Final = 1000
-"""Each read becomes a watch."""
+"""The most distinct reads that one template may make. It is limited because each read becomes a watch."""
 SETTLE_S: Final = 0.2
-"""Changes within this time cause one reload."""
+"""How long to wait after a change before rendering again, so that a burst of changes causes only one reload."""
 RETRY_S: Final = 5.0
-"""A write, a check or a command may succeed later without any change in the cluster."""
+"""How soon to retry after writing the file, the check or the command has failed. They may succeed later even if no key
+changes."""
 
 
 class Reads:
-    """The reads of one rendering. The first one fixes the revision."""
+    """The keys read during one rendering of a template.
+
+    All reads use the revision of the first, so they are consistent.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -93,10 +97,10 @@ async def keep_rendering(
     interval_s: float,
     report: Callable[[str], None],
 ) -> None:
-    """Keep the file up to date until cancelled. Raises only at the start, for what no change of a key can mend.
+    """Keep the file up to date until cancelled. Raises only at startup, for errors that no change of a key can fix.
 
-    After the file has changed or the command has run, neither happens again for `interval_s`.
-    A command that is due waits neither for the cluster nor for the next file.
+    After the file has changed or the reload command has run, neither happens again for `interval_s`. A pending reload
+    command is retried even while the cluster is unreachable or the next rendering fails.
     """
     retry = partial(target.retry, max(RETRY_S, interval_s))
     cluster = Status(report, REACHABLE)
@@ -134,7 +138,7 @@ async def keep_rendering(
 async def _connected(
     connection: AbstractAsyncContextManager[Client], meanwhile: Callable[[], Awaitable[None]]
 ) -> AsyncIterator[Client]:
-    """Enter the connection, and call `meanwhile` again and again while that takes."""
+    """Enter `connection`, and call `meanwhile` periodically for as long as connecting takes."""
     is_connected = trio.Event()
     has_ended = trio.Event()
 
@@ -146,7 +150,8 @@ async def _connected(
                 await meanwhile()
         has_ended.set()
 
-    # The client has a nursery too, so this one cannot end before it.
+    # The client opens its own nursery inside this one. Nurseries must nest, so this one has to stay open for as long as
+    # the client does.
     async with trio.open_nursery() as nursery:
         nursery.start_soon(repeat)
         async with connection as client:

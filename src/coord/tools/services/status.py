@@ -13,14 +13,14 @@ REACHABLE: Final = "the cluster can be reached again"
 
 @define
 class Status:
-    """The current problem of one thing. `recovery` is what to say at its end."""
+    """Tracks one ongoing problem, and reports only when it changes. `recovery` is the message for when it clears."""
 
     _report: Callable[[str], None]
     _recovery: str
     _problem: str = field(default="", init=False)
 
     def set(self, problem: str) -> None:
-        """Note the problem; an empty one means that all is well."""
+        """Set the current problem, and report it if it has changed. An empty string means that there is none."""
         if problem != self._problem:
             self._problem = problem
             self._report(f"Warning: {problem}" if problem else self._recovery)

@@ -1,4 +1,4 @@
-"""The file that `coord render` writes, with the check before a change and the command after it."""
+"""Writes the output file of `coord render`, running a check before each change and a reload command after it."""
 
 from __future__ import annotations
 
@@ -27,12 +27,15 @@ from coord.tools.services.status import Status
 FILE_VARIABLE: Final = "COORD_RENDER_FILE"
 _ACL: Final = "system.posix_acl_access"
 _OF_CONTENT: Final = ("security.ima", "security.evm")
-"""These extended attributes are checksums."""
+"""Extended attributes that hold checksums or signatures of the old file, and so must not be copied to the new one."""
 
 
 @define
 class Target:
-    """A file. `check` is a line for the shell. It and `command` may be empty."""
+    """The output file of `coord render`.
+
+    `check` is a shell command that validates new content, and `command` runs after the file changes. Both may be empty.
+    """
 
     _path: Path
     _check: str
@@ -50,11 +53,14 @@ class Target:
 
     @property
     def _due(self) -> Path:
-        """This file exists while the command is due. Without it, a new start would find nothing to do."""
+        """The path of a marker file that exists while the reload command still has to run.
+
+        Without it, a restarted `coord render` would find the file up to date, and never run the command.
+        """
         return self._path.with_name(f".{self._path.name}.due")
 
     async def update(self, content: bytes) -> None:
-        """Replace the file if it differs, and run the command until it has succeeded once. Raises `CommandError`."""
+        """Replace the file if `content` differs, and run the reload command if it is pending. Raises `CommandError`."""
         try:
             if not self._path.exists() or self._path.read_bytes() != content:
                 await self._replace(content)
@@ -66,7 +72,10 @@ class Target:
             await self._run_command()
 
     async def retry(self, pause_s: float) -> None:
-        """Run a command that is due for the file on disk, unless it has run within `pause_s`. A failure is reported."""
+        """Run the reload command again if it is pending, at most once per `pause_s`.
+
+        Failures are reported, not raised.
+        """
         if self._is_due and trio.current_time() >= self.changed_at + pause_s:
             try:
                 await self._run_command()
@@ -75,7 +84,8 @@ class Target:
 
     async def _run_command(self) -> None:
         try:
-            # A restart that is killed halfway would leave the server down.
+            # Shield the command from cancellation. It may be restarting a server, which would stay down if the command
+            # were killed halfway.
             with trio.CancelScope(shield=True):
                 await self._run(self._command, self._path, f"{self._path} is written, but the command")
         finally:
@@ -88,7 +98,8 @@ class Target:
             self._report(f"Warning: cannot remove {self._due}, so a new start runs the command: {error.strerror}")
 
     async def _replace(self, content: bytes) -> None:
-        # A pattern such as conf.d/* matches no hidden file. Some checks go by the extension.
+        # The temporary file is hidden, so that patterns such as conf.d/* do not match it. It keeps the extension,
+        # because some checks depend on that.
         part = self._path.with_name(f".{secrets.token_hex(4)}.{self._path.name}")
         try:
             _write(part, content, self._path if self._path.exists() else None)
@@ -127,7 +138,8 @@ def _write(path: Path, content: bytes, old: Path | None) -> None:
         if old is not None:
             status = old.stat()
             os.fchown(file.fileno(), status.st_uid, status.st_gid)
-            # The ACL comes first. Without it, the mode would give its mask to the file's group.
+            # Copy the ACL before the mode. On a file with an ACL, the mode's group bits are the ACL mask, so setting
+            # them first would briefly grant those permissions to the file's group.
             _copy_attributes(old, file.fileno())
             os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
         file.write(content)
@@ -145,7 +157,7 @@ def _copy_attributes(old: Path, new: int) -> None:
                 return
             raise
         if _ACL in os.listxattr(new):
-            os.removexattr(new, _ACL)  # the directory's default would let more users read
+            os.removexattr(new, _ACL)  # an inherited default ACL could let more users read
         for name in names:
             if name.startswith("system."):
                 os.setxattr(new, name, os.getxattr(old, name))

@@ -28,12 +28,13 @@ from coord.tools.services.status import Status
 from coord.types import KeyValue
 
 Read = Callable[[bytes, bool], Sequence[KeyValue]]
-"""Takes a key, and whether it is a prefix."""
+"""A callback that reads from the cluster. Its arguments are a key, and whether to treat that key as a prefix."""
 
 TEMPLATE_BYTES_MAX: Final = MIB
 OUTPUT_BYTES_MAX: Final = 64 * MIB
 _PLAIN_ADDRESS: Final = re.compile(r"[\w.:/\[\]@%+=?~-]+")
-"""A line break is not the only danger: `;`, `}`, `#` and quotes also end a statement in some formats."""
+"""Matches instance addresses that are safe to put into a configuration file. Besides line breaks, `;`, `}`, `#` and
+quotes can end a statement in some formats, and so allow injection."""
 _REQUIRED: Final = object()
 _DEFINED_TESTS: Final = ("defined", "undefined")
 
@@ -52,26 +53,36 @@ class Upstream:
 
 
 class _MissingKey(StrictUndefined):
-    """Is an error even if it is not printed, because a template may read a key only to require it."""
+    """The result of `key()` for a key that does not exist and has no default.
+
+    It fails the rendering even if it is never printed, because a template may read a key just to require that it
+    exists.
+    """
 
     _is_expected = False
-    """True once `default` or `is defined` has seen it."""
+    """True once the template has handled the missing key with the `default` filter or an `is defined` test."""
 
 
 class _TextOrMethod(str):
-    """The value of a key that is named like a method of its dictionary."""
+    """A dictionary value whose key is also the name of a dict method, such as "items". Calling it calls that method."""
 
     _method: Any
 
 
 class _UndefinedOrMethod(StrictUndefined):
-    """A missing key that is named like a method of its dictionary."""
+    """An undefined value for a missing dictionary key that is also the name of a dict method.
+
+    Calling it calls that method.
+    """
 
     _method: Any
 
 
 class _Sandbox(SandboxedEnvironment):
-    """Takes `a["items"]` as a dictionary's key. It is the method only where it is called, perhaps by another name."""
+    """A Jinja2 sandbox in which dictionary keys take precedence over dict methods with the same name.
+
+    `a["items"]` is the value of the key "items". It only acts as the method when it is called, even through a variable.
+    """
 
     def getitem(self, obj: Any, argument: Any) -> Any:
         if not (isinstance(obj, dict) and isinstance(argument, str) and hasattr(obj, argument)):
@@ -89,7 +100,11 @@ class _Sandbox(SandboxedEnvironment):
 
 
 class _AttributesAsItems(NodeTransformer):
-    """Turns `a.b` into `a["b"]`, except in `a.b()` and `a.b is defined`. Templates find a dictionary by the latter."""
+    """Rewrites `a.b` in a template to `a["b"]`, so that dictionary keys win over dict methods.
+
+    `a.b()` and `a.b is defined` are left alone. Templates use the latter, as in `a.items is defined`, to detect a
+    dictionary.
+    """
 
     def get_visitor(self, node: nodes.Node) -> Any:
         is_method = isinstance(node, nodes.Call) or (isinstance(node, nodes.Test) and node.name in _DEFINED_TESTS)
@@ -118,7 +133,7 @@ class Template:
         self._addresses = Status(report, "no instance is left out any more")
         self._template = _load(path)
         self.reloaded = trio.Event()
-        """Is set, and replaced, when the file has been read again."""
+        """Set when the template file has been reloaded, and then replaced with a fresh event."""
 
     def reload(self) -> None:
         """Read the file again. If that fails, the last template stays."""
@@ -141,7 +156,8 @@ class Template:
         keys = partial(_keys, read)
         service = partial(_service, read, left_out)
         try:
-            # The sandbox would let a template reach the public attributes of a `partial`.
+            # Wrap the functions in lambdas, because the sandbox would let a template reach a `partial`'s public
+            # attributes.
             for text in self._template.generate(
                 key=lambda name, default=_REQUIRED: key(name, default),
                 keys=lambda prefix: keys(prefix),
@@ -168,7 +184,7 @@ def _load(path: Path) -> jinja2.Template:
         source = file.read(TEMPLATE_BYTES_MAX + 1)
     if len(source) > TEMPLATE_BYTES_MAX:
         raise CommandError(f"{path}: a template has at most {TEMPLATE_BYTES_MAX // MIB} MiB")
-    # Jinja2 gives all lines the same ending.
+    # Jinja2 normalizes all line endings to one style, so choose the style that most of the template's lines have.
     is_crlf = 2 * source.count(b"\r\n") > source.count(b"\n")
     sandbox = _Sandbox(
         undefined=StrictUndefined, keep_trailing_newline=True, newline_sequence="\r\n" if is_crlf else "\n"
@@ -187,7 +203,8 @@ def _load(path: Path) -> jinja2.Template:
 
 def _expecting(function: Any) -> Any:
     def expect(*arguments: object, **named: object) -> object:
-        # The default may be a missing key too. It fails if it is used.
+        # Mark all arguments as handled, because the default value may be a missing key too. That one still fails if it
+        # is actually used.
         for value in (*arguments, *named.values()):
             if isinstance(value, _MissingKey):
                 value._is_expected = True
@@ -197,7 +214,7 @@ def _expecting(function: Any) -> Any:
 
 
 def _for_json(value: Any) -> object:
-    """Convert an instance, or what filters such as `map` return. An undefined value raises its own error."""
+    """Convert an `Upstream`, or an iterator from a filter such as `map`, for `tojson`. Undefined values raise."""
     return asdict(value) if isinstance(value, Upstream) else list(value)
 
 
@@ -230,7 +247,7 @@ def _service(read: Read, left_out: list[str], name: str) -> list[Upstream]:
 
 
 def _on_one_line(value: Any) -> Any:
-    """Return metadata with spaces for its control characters. Whoever may register writes it."""
+    """Replace control characters in instance metadata with spaces, since any client that can register may set it."""
     if isinstance(value, dict):
         return {_on_one_line(name): _on_one_line(item) for name, item in value.items()}
     if isinstance(value, list):
