@@ -1,4 +1,4 @@
-"""What is checked before a host is changed. Each check raises `CommandError`, which names the remedy."""
+"""Checks that run before a setup command changes a host. Each raises a `CommandError` that names the remedy."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from coord.store.data_directory import IDENTITY_NAME, LEFT_NAME, LOCK_NAME, LOST
 from coord.tools.errors import CommandError, bad_arguments
 
 ALL_INTERFACES: Final = "0.0.0.0"
-"""A node then takes IPv6 too."""
+"""The wildcard listen address. A node that listens on it accepts IPv6 connections too."""
 _FREE_BYTES_MIN: Final = 3 * WAL_SEGMENT_BYTES + SPACE_RESERVE_BYTES
 _OF_WAITING_NODE: Final = frozenset((IDENTITY_NAME, LEFT_NAME, LOCK_NAME, LOST_AND_FOUND, "certificates", *NO_DATA))
 _CLOCK_SKEW_S_MAX: Final = 60.0
-"""Logins allow for as much."""
+"""The largest accepted difference between this host's clock and the cluster's. Logins tolerate the same skew."""
 _YEAR_MIN: Final = 2025
 _DIAL_S: Final = 5.0
 _SIOCGIFADDR: Final = 0x8915
@@ -34,7 +34,7 @@ _LOCAL_INTERFACES: Final = ("lo", "docker", "br-", "virbr", "cni", "podman", "lx
 
 
 def has_data(config: ServeConfig) -> bool:
-    """Return whether the data directory has more than a node leaves that only waited for its cluster."""
+    """Return whether the data directory has real data, beyond the files of a node that never joined a cluster."""
     path = Path(config.data_dir)
     return path.exists() and any(one.name not in _OF_WAITING_NODE for one in path.iterdir())
 
@@ -46,7 +46,7 @@ def places_of(config: ServeConfig) -> list[Path]:
 
 
 def check_disks(config: ServeConfig) -> None:
-    """Check that the node's directories can be made, and that the log has room."""
+    """Check that the node's directories can be created, and that the data disk has enough free space for the WAL."""
     for place in places_of(config):
         if not place.is_absolute():
             raise bad_arguments(f"{place} is a relative path", "give the whole path")
@@ -75,9 +75,9 @@ def listen_urls(config: ServeConfig) -> tuple[Url, ...]:
 
 @contextmanager
 def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[None]:
-    """Listen where the node will. So the ports are free, and a member can try to reach them.
+    """Listen on the node's ports during the block, which proves that they are free and lets a member test them.
 
-    `held` is where the node listens now.
+    `held` has the URLs on which the running node already listens. Those are skipped.
     """
     with ExitStack() as sockets:
         for url in listen_urls(config):
@@ -87,7 +87,7 @@ def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[Non
             is_dual = url.host == ALL_INTERFACES and socket.has_dualstack_ipv6()
             family = socket.AF_INET6 if ":" in url.host else socket.AF_INET
             try:
-                if is_dual:  # a name may lead to an IPv6 address
+                if is_dual:  # the host's name may resolve to an IPv6 address
                     server = socket.create_server(("::", url.port), family=socket.AF_INET6, dualstack_ipv6=True)
                 else:
                     server = socket.create_server((url.host, url.port), family=family)
@@ -102,7 +102,7 @@ def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[Non
 
 
 def check_reachable(url: Url) -> None:
-    """Check the peer port of a member whose client port has answered."""
+    """Check that a member's peer port accepts TCP connections from this host."""
     try:
         socket.create_connection((url.host, url.port), _DIAL_S).close()
     except OSError as error:
@@ -111,15 +111,16 @@ def check_reachable(url: Url) -> None:
 
 
 def listen_host(host: str, say: Callable[[str], None]) -> str:
-    """Return where a node listens that others reach at `host`.
+    """Return the address that a node should listen on, given that others reach it at `host`.
 
-    The IP address of a name may change, and that of a NAT is not this host's. Then it listens on all interfaces.
+    That is all interfaces if `host` is a name, whose IP address may change, or a NAT address that is not this host's
+    own.
     """
     address = _resolve(host)
     if _is_local(address):
         return address if Url(host, 0).is_bindable else ALL_INTERFACES
     if _is_neighbor(address):
-        return address  # `check_local` refuses it, unless the operator sets other addresses to listen at
+        return address  # probably a typo: `check_local` rejects it unless overridden
     say(
         f"Warning: {host if host == address else f'{host} is {address}, which'} is no address of this host. That is "
         "right only behind NAT, so the node listens on all interfaces. If it is a typo, 'coord renumber' corrects it."
@@ -156,12 +157,12 @@ def _is_local(address: str) -> bool:
 
 
 def _is_neighbor(address: str) -> bool:
-    """Return whether an address is in a subnet of this host. No NAT lies in between, so it is a typo."""
+    """Return whether an address is in one of this host's subnets, where it cannot be a NAT address for this host."""
     return Url(address, 0).is_loopback or any(ip_address(address) in one.network for one in _interfaces())
 
 
 def own_address(members: Sequence[Url]) -> str:
-    """Return the address with the route to these members. Without members, return the host's only address."""
+    """Return the local IP address from which this host reaches `members`, or its only address if there are none."""
     found = sorted(set(_sources_for(members) if members else (str(one.ip) for one in _interfaces())))
     if len(found) != 1:
         text = f"this host has several addresses: {', '.join(found)}" if found else "this host's address is not clear"

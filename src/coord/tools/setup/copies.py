@@ -1,6 +1,7 @@
-"""Tells a member's host from a copy of it, for all commands that act as "this host" (S1).
+"""Detects that this host is a clone of a member's host, for all commands that act on "this host's member" (S1).
 
-A copy has the member's keys, so the cluster would obey it. The member is the node that answers at its address.
+A clone has the member's keys, so the cluster would accept its requests. The real member is taken to be the node that
+answers at the member's address.
 """
 
 from __future__ import annotations
@@ -22,24 +23,27 @@ _DIAL_S: Final = 2.0
 
 
 def runs_elsewhere(config: ServeConfig) -> bool:
-    """Return whether a node has this host's key and address, but not its data directory.
+    """Return whether this host's member is running on another host, which means that this host is a clone.
 
-    True is certain only while no node runs here: one that has just renewed its certificate may still show the last.
+    That is the case if the node at the member's address has this host's key, but does not use this data directory. True
+    is only certain while no node runs here, because a local node that has just renewed its certificate may still
+    present the old one.
     """
     data = Path(config.data_dir)
     own = data / "certificates/node.crt"
-    # Root's certificate is still there if somebody has emptied the data directory.
+    # Also take the key from root's certificate, which survives even if the data directory was emptied.
     files = [own, config.host_files.root] if config.host_files else [own]
     keys = {key_of(_certificate_in(file)) for file in files} - {b""}
     if not keys:
         return False
     shown = _certificate_at(config.advertise_client_urls[0])
-    # A node signs a new certificate at each start. So a copy's node has the original's key, but not its certificate.
+    # A node signs a new certificate each time it starts. So a node running on a clone has the same key as the original,
+    # but a different certificate.
     return key_of(shown) in keys and not (process.is_in_use(data) and shown == _certificate_in(own))
 
 
 def refuse_copy(config: ServeConfig) -> None:
-    """Raise `CommandError` if this host's member runs elsewhere."""
+    """Raise `CommandError` if this host is a clone, and the real member is running on another host."""
     if runs_elsewhere(config):
         text = f"{config.name} still runs at {config.advertise_client_urls[0].host}, and this host is a copy of it"
         hint = "'coord leave' cleans only this copy; to move the member here, first stop that node for good"
@@ -47,7 +51,7 @@ def refuse_copy(config: ServeConfig) -> None:
 
 
 def refuse_copied_directory(layout: Layout, config: ServeConfig) -> None:
-    """Raise `CommandError` if the settings in a copy of a `--dir` still lead to the files of the original."""
+    """Raise `CommandError` if `--dir` is a copied directory whose settings still point to the original's files."""
     other = Layout.within(Path(config.ca_key_file).parent)
     with suppress(OSError, ConfigError):
         if other.home.samefile(layout.home) or not other.progress.exists():
@@ -66,7 +70,11 @@ def _certificate_in(file: Path) -> bytes:
 
 
 def _certificate_at(url: Url) -> bytes:
-    """The handshake proves that the server has the key. The CA is not checked, because it may be newer than a copy."""
+    """Return the certificate that the server at `url` presents, or b"" if the connection fails.
+
+    The handshake proves that the server has the certificate's key. The CA is not verified, because it may have been
+    rotated since this host was cloned.
+    """
     try:
         with (
             socket.create_connection((url.host, url.port), _DIAL_S) as plain,

@@ -1,4 +1,4 @@
-"""The requests over HTTPS by which a new host gets the CA. `server/clients/join.py` answers them."""
+"""The HTTPS requests with which a joining host obtains the cluster's CA. `server/clients/join.py` serves them."""
 
 from __future__ import annotations
 
@@ -28,19 +28,26 @@ _ANSWER_S: Final = 30.0
 
 @frozen
 class Contact:
-    """What a member tells everybody. `ahead_s` is how far this host's clock is ahead of the member's."""
+    """The public information that a member gives to a joining host, without authentication.
+
+    `ahead_s` is how far this host's clock is ahead of the member's.
+    """
 
     url: Url
     peer_url: Url
     ca: str
     ahead_s: float
     timers_ms: Mapping[str, int]
-    """By setting, those that were tuned. Releases before 0.6 tell none."""
+    """The member's Raft timing settings that the operator has set explicitly, by name. Empty for releases before
+    0.6."""
 
     def context(self) -> ssl.SSLContext:
-        """Return a context that proves that the server is a member. Anybody can show the CA's certificate."""
+        """Return a TLS context that verifies the server against the cluster's CA.
+
+        Only that proves that the server is a member, because anybody can hand out the CA's certificate.
+        """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may have an issuer, which is not trusted
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust this CA itself, not its issuer
         context.load_verify_locations(cadata=self.ca)
         return context
 
@@ -67,7 +74,10 @@ def request(url: Url, context: ssl.SSLContext, path: str, headers: Mapping[str, 
 
 
 def contact(url: Url, context: ssl.SSLContext, pin: bytes = b"") -> Contact:
-    """Ask a member for its CA and its time. During a rotation, `pin` may name the old CA. Raises `CommandError`."""
+    """Fetch a member's CA, clock and timing settings. Raises `CommandError`.
+
+    During a CA rotation, the old CA is returned if its fingerprint is `pin`.
+    """
     try:
         page = json.loads(request(url, context, JOIN_PATH))
         earlier = page.get("earlier_ca", "")
@@ -84,7 +94,10 @@ def members_in(token: Token) -> list[Url]:
 
 
 def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
-    """Return the members that answer with the token's CA, at least one. Nothing of the token is sent."""
+    """Return the members that answer and have the CA that the join token names. The token itself is not sent.
+
+    Raises `CommandError` if there are none.
+    """
     found = []
     problems = []
     for url in members_in(token):
@@ -106,9 +119,10 @@ def find_members(token: Token, say: Callable[[str], None]) -> list[Contact]:
 def redeem(
     token: Token, members: Sequence[Contact], claim: str, name: str, peer_url: Url, key: bytes = b""
 ) -> tuple[str, str]:
-    """Spend the token to register the host's `key`. The same `claim` may do so again. Raises `CommandError`.
+    """Use up the join token to register this host's `key` with the cluster. Raises `CommandError`.
 
-    Return the CA's key, and the text of `HostFiles.member_keys`. That is empty unless the cluster requires keys.
+    The request can be repeated with the same `claim`. Returns the CA's private key, and the content for the file
+    `HostFiles.member_keys`, which is empty unless the cluster requires registered keys.
     """
     headers = {
         "Authorization": f"Bearer {token.text()}",

@@ -1,4 +1,4 @@
-"""Runs a node in the command's own process, so that no way of ending the command leaves a node behind."""
+"""Runs a node inside the setup command's own process, so that the node stops however the command ends."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ _STOPPED = "the node has stopped before its setup was finished"
 
 
 def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_running: bool) -> None:
-    """Run `steps` in a thread while the node runs. The node stops if they fail, and else unless `keeps_running`."""
+    """Run `node` in this thread and `steps` in another.
+
+    The node is stopped if the steps fail. It is also stopped when they succeed, unless `keeps_running` is set.
+    """
     outcomes: list[Exception | None] = []
 
     def work() -> None:
@@ -27,7 +30,7 @@ def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_run
             os.kill(os.getpid(), signal.SIGTERM)
 
     def end_early(number: int, frame: object) -> None:
-        """End a node that does not handle signals yet, as the signal would, but say why."""
+        """Handle a SIGTERM that arrives before the node has installed its own handler: print the reason and exit."""
         os.write(2, f"Error: {next(filter(None, outcomes), _STOPPED)}\n".encode(errors="replace"))
         os._exit(1)
 
@@ -36,7 +39,7 @@ def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_run
     try:
         node()
     except SystemExit:
-        pass  # it was stopped while it waited for its cluster
+        pass  # the node was stopped while it waited for its cluster
     finally:
         signal.signal(signal.SIGTERM, before)
     if not outcomes:

@@ -1,4 +1,4 @@
-"""What the commands that change a host share: the lock, the node's start, root's client, and retries."""
+"""What all commands that change a host share: locking, starting the node, connecting as root, and retrying."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ _REQUEST_S: Final = 15.0
 
 @define(eq=False)
 class Host:
-    """One run of a command. `config` is what the text `settings` means. Without `systemd`, the node runs here."""
+    """The state for one run of a setup command on this host.
+
+    `config` is parsed from the TOML text `settings`. If `systemd` is None, the node runs inside this process.
+    """
 
     layout: Layout
     settings: str
@@ -49,7 +52,10 @@ class Host:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Keep other commands out. With `--dir`, the command that runs the node has this lock all the time."""
+        """Hold a file lock that keeps other setup commands from running at the same time.
+
+        With `--dir`, the command that runs the node holds this lock for as long as the node runs.
+        """
         make_directory(self.layout.home, 0o755 if self.systemd else 0o700)
         lock = os.open(self.layout.home, os.O_RDONLY)
         try:
@@ -67,7 +73,10 @@ class Host:
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
-        """Stop the node, and keep other commands out. With `--dir`, this ends the command that runs the node."""
+        """Stop the node, and hold the setup lock during the block.
+
+        With `--dir`, this ends the command running the node.
+        """
 
         def check_stopped() -> None:
             if self.is_running():
@@ -90,7 +99,7 @@ class Host:
             yield
 
     def is_running(self) -> bool:
-        """Return whether a process has the node's data directory."""
+        """Return whether a process holds the lock on the node's data directory."""
         return process.is_in_use(Path(self.config.data_dir))
 
     def start(self, then: Callable[[], None]) -> None:
@@ -117,9 +126,9 @@ class Host:
         exchange.request(self.local_url, self.context(), "/readyz?exclude=non_learner")
 
     def retry(self, step: Callable[[], Result], progress: Callable[[], object] = lambda: None) -> Result:
-        """Repeat a step while its failure may pass, and say what it waits for.
+        """Retry `step` for as long as it fails with temporary errors, and periodically report what it is waiting for.
 
-        S45: the wait begins anew whenever `progress` returns something else.
+        S45: the timeout starts again whenever the value returned by `progress` changes.
         """
         wait = Wait(self.wait_s, pause_s_max=_PAUSE_S_MAX)
         reported_s = 0.0
@@ -128,7 +137,8 @@ class Host:
             try:
                 return step()
             except (NotYetError, CoordError) as error:
-                # Any failed connection may pass here, because the command itself is changing nodes and their keys.
+                # Treat every connection failure as temporary, even a rejected certificate, because this command is
+                # itself changing nodes and their keys.
                 if not (may_pass(error) or isinstance(error, NotYetError | ConnectionFailed)):
                     raise
                 if (latest := progress()) != reached:
@@ -147,16 +157,16 @@ class Host:
     def root(self) -> Profile:
         """Return a profile of root that works on this host."""
         host = self.config.host_files
-        key = host.key if host is not None and host.key.exists() else None  # release 0.4 made none
+        key = host.key if host is not None and host.key.exists() else None  # release 0.4 made no host key
         ca, ca_key = self.config.ca_files
         return self.profile(read_file(str(ca)), *sign_root(ca, ca_key, key))
 
     def client(self, urls: Sequence[Url], timeout_s: float = _REQUEST_S) -> BlockingClient:
-        """Return a client of root."""
+        """Return a client that connects to `urls` as the user root."""
         return connect_sync(list(map(str, urls)), timeout=timeout_s, tls=self.root().tls(), profile="", namespace="")
 
     def context(self) -> ssl.SSLContext:
-        """Return a context that verifies members, and shows no certificate."""
+        """Return a TLS context that verifies members against the cluster's CA, and presents no client certificate."""
         return Tls(ca_file=str(self.config.ca_files[0])).context()
 
     def owner(self) -> tuple[int, int]:
@@ -170,34 +180,38 @@ class Host:
 
     @property
     def local_url(self) -> Url:
-        """Where this host's commands reach its node. A NAT may not pass their connections back."""
+        """The URL at which commands on this host reach the local node.
+
+        Loopback is preferred, because a NAT may not route a connection to the public address back to this host.
+        """
         wildcards = (url for url in self.config.listen_client_urls if url.is_unspecified)
-        is_own = self.config.has_own_client_certificate  # then it names the loopback address
+        is_own = self.config.has_own_client_certificate  # such a certificate covers loopback
         return next((Url(LOOPBACK, url.port, is_tls=True) for url in wildcards if is_own), self.url)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """Those of root's profile."""
+        """The endpoints for root's profile on this host: the local URL and the advertised URL."""
         return tuple(dict.fromkeys(map(str, (self.local_url, self.url))))
 
     @property
     def peer_url(self) -> Url:
-        """Where members reach this host."""
+        """The peer URL at which other members reach this host."""
         return self.config.initial_advertise_peer_urls[0]
 
     @property
     def how_to_use(self) -> str:
-        """The sentence that says how root's commands find the node."""
+        """A sentence that tells the operator how to run commands as root against this node."""
         return "root needs no flags here." if self.systemd else f"Use it with COORD_PROFILE={self.layout.profile}"
 
 
 def _arriving_files(data: Path) -> dict[Path, tuple[int, int]]:
-    """Return the size and the time of each file by which a node catches up.
+    """Return the size and modification time of the files that change while a node catches up, to detect progress.
 
-    The disk is asked, because a node without its data lets nobody log in.
+    This looks at the disk instead of asking the node, because a node that lacks its data cannot authenticate anybody.
     """
     patterns = ["snapshots/received-*", "store/data.new"]
-    # A member that has been current writes these all the time, also if it never becomes ready.
+    # The WAL and the store only count as progress during the initial catch-up. A member that was up to date before
+    # writes them all the time, even if it never becomes ready.
     if (data / "replaying").exists():
         patterns += ["wal/*.wal", "store/data.mdb"]
     found = {}
@@ -209,13 +223,16 @@ def _arriving_files(data: Path) -> dict[Path, tuple[int, int]]:
 
 
 def give(directory: Path, owner: tuple[int, int]) -> None:
-    """Give the node's user all that the founding node has written as root, also its certificate."""
+    """Recursively change the owner of `directory` to the node's user.
+
+    The node that bootstrapped the cluster ran as root, so root owns its files, including its certificate.
+    """
     for path in (directory.resolve(), *directory.rglob("*")):
         os.chown(path, *owner, follow_symlinks=False)
 
 
 def make_directory(path: Path, mode: int) -> None:
-    """Make a missing directory. Root's umask must not hide it from the node's user."""
+    """Create a directory and its parents if missing, with explicit modes so that root's umask cannot hide them."""
     if not path.exists():
         make_directory(path.parent, 0o755)
         path.mkdir(mode, exist_ok=True)

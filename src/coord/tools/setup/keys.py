@@ -1,4 +1,4 @@
-"""What commands ask about registered keys, as root."""
+"""Requests, made as root, about registered keys: the public keys whose certificates a cluster accepts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STAYS_OPEN: Final = (
 
 @frozen
 class KeyStatus:
-    """coord.cddl's `key-status-result`."""
+    """The response to a key status request. `key-status-result` in coord.cddl describes its fields."""
 
     requires_keys: bool
     key: bytes
@@ -31,7 +31,10 @@ class KeyStatus:
 
 
 def key_status(client: BlockingClient) -> KeyStatus | None:
-    """Ask the member that answers. Return None if it has no key of a host: it is older, or was given a certificate."""
+    """Return the key status from the connected member, or None if that member has no host key.
+
+    That is the case if it runs an older release, or was configured with an externally issued certificate.
+    """
     try:
         request = Request(False, Method.KEY_STATUS, [], lambda _, wire: KeyStatus(*wire[:3]))
         return for_commands.send(client, request)
@@ -40,7 +43,10 @@ def key_status(client: BlockingClient) -> KeyStatus | None:
 
 
 def requires_keys(client: BlockingClient) -> bool | None:
-    """Return whether only registered keys count. None is for clusters that are not known to be from `coord init`."""
+    """Return whether the cluster only accepts certificates with registered keys.
+
+    Returns None if that is unknown, for example because the cluster was not created by `coord init`.
+    """
     try:
         status = key_status(client)
     except (ApiError, ClientError):
@@ -49,18 +55,19 @@ def requires_keys(client: BlockingClient) -> bool | None:
 
 
 def is_key_refused(error: Exception) -> bool:
-    """Return True if a member has said, after a ReadIndex round, that the client's key is not registered.
+    """Return True if a member has rejected the client's key as unregistered, which it confirms by ReadIndex first.
 
-    The error's causes do not tell: a certificate is also refused for a wrong clock, or for another CA.
+    This checks the message, because the error's causes are ambiguous: a certificate is also rejected for a wrong clock
+    or a different CA.
     """
     return isinstance(error, ConnectionFailed) and "no certificate with an unregistered key" in str(error)
 
 
 def require_keys(client: BlockingClient) -> None:
-    """End all unregistered certificates. It may be repeated."""
+    """Make the cluster reject all certificates whose keys are not registered. This is idempotent."""
     for_commands.send(client, Request(False, Method.REQUIRE_KEYS, [], lambda *_: None))
 
 
 def set_user_key(client: BlockingClient, user: str, key: bytes, *, is_registered: bool) -> AuthResponse:
-    """Register a key for a user, or end it. Without a key, all keys of the user end."""
+    """Register or revoke a certificate key for a user. Revoking an empty `key` revokes all of the user's keys."""
     return for_commands.send(client, auth_change(Op.USER_KEY, user, key, is_registered))

@@ -18,7 +18,10 @@ LOOPBACK: Final = "127.0.0.1"
 
 @frozen
 class Layout:
-    """The places of one member. `home` has the files for the operator, and the node writes only to the others."""
+    """The file locations of one member.
+
+    `home` holds the operator's files, and the node writes only to the other paths.
+    """
 
     home: Path
     data: Path
@@ -27,23 +30,23 @@ class Layout:
 
     @classmethod
     def of_system(cls, root: Path) -> Layout:
-        """Return the places of a systemd service."""
+        """Return the standard locations for a systemd service, under the file system root `root`."""
         lib = root / "var/lib"
         return cls(root / "etc/coord", lib / "coord", lib / "coord-backups", lib / "coord-members/members.json")
 
     @classmethod
     def within(cls, directory: Path) -> Layout:
-        """Return the places for `--dir`."""
+        """Return the locations for a node that keeps everything inside the directory given with `--dir`."""
         return cls(directory, directory / "data", directory / "backups", directory / "members.json")
 
     @property
     def settings(self) -> Path:
-        """The node's settings."""
+        """The path of the node's configuration file."""
         return self.home / "coord.toml"
 
     @property
     def profile(self) -> Path:
-        """The profile of root."""
+        """The path of the client profile for the user root."""
         return self.home / "client.toml"
 
     @property
@@ -58,11 +61,14 @@ class Layout:
 
     @property
     def progress(self) -> Path:
-        """How far the command has come."""
+        """The path of the file that records the setup's progress, so that an interrupted command can resume."""
         return self.home / "setup.json"
 
     def current_ca(self) -> tuple[Path, Path]:
-        """Return the certificate and the key of the CA. After a rotation, the settings of a member lead to them."""
+        """Return the paths of the current CA's certificate and key.
+
+        After a CA rotation, these are no longer the files in `home`, and are found through the member's settings.
+        """
         if self.progress.exists():
             with suppress(ConfigError):
                 if host := load({"config-file": str(self.settings)}, {}, read_file).host_files:
@@ -73,7 +79,7 @@ class Layout:
 def render_settings(
     layout: Layout, name: str, url: Url, peer_port: int, listen: list[str], more: Mapping[str, str]
 ) -> str:
-    """Return `coord.toml`. Clients are served at all addresses of `listen`, and members at the first."""
+    """Return the text of `coord.toml`. The node listens for clients on all of `listen`, and for peers on the first."""
     sections: dict[str, dict[str, object]] = {
         "This member.": {
             "name": name,

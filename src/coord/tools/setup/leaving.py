@@ -1,4 +1,4 @@
-"""The steps of `coord leave`, in their order. `setup.json` goes last, so the same command finishes them."""
+"""The steps of `coord leave`. `setup.json` is deleted last, so that rerunning an interrupted command finishes them."""
 
 from __future__ import annotations
 
@@ -25,18 +25,20 @@ from coord.tools.setup.removal import Outcome, Removal
 from coord.tools.wait import Wait
 
 _OWN_END_S: Final = 10.0
-"""A removed node ends by itself, when it has sent its clients elsewhere. A signal would cut that short."""
+"""How long to wait for a removed node to exit by itself. It first redirects its clients to other members, and a signal
+would interrupt that."""
 _CERTIFICATES: Final = "certificates"
-"""It has a copy of the host's key."""
+"""A subdirectory of the data directory. It is always deleted, because it contains a copy of the host's private key."""
 _OF_NODE: Final = OWN_NAMES | NO_DATA | {"backups"}
-"""Other files are the operator's, who may have named a wrong directory."""
+"""The names in the data directory that belong to the node. Anything else is left alone, in case the operator has
+configured the wrong directory."""
 _SAVED: Final = "setup"
-"""The directory beside the kept data that has the settings, and the CA if it may be the only copy."""
+"""The subdirectory of the kept data in which the settings are saved, along with the CA if this may be its only copy."""
 
 
 @define(eq=False)
 class Leaving(Host):
-    """One run of `coord leave`, on a host that has its settings."""
+    """One run of `coord leave`, on a host whose settings file still exists."""
 
     def leave(self, progress: Progress, *, deletes_data: bool, force: bool) -> None:
         """Have the member removed, stop its node, and make the host free for another `init` or `join`."""
@@ -44,7 +46,7 @@ class Leaving(Host):
         if progress.command != LEAVE:
             if self.systemd:
                 with self.locked():
-                    pass  # a join that still runs would get a vote again
+                    pass  # fail if a join is still running, as it would regain a vote
             is_removed = self._remove_member(progress, force=force)
             progress = Progress(LEAVE, Stage.DONE, record=time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
             if not deletes_data and (checks.has_data(self.config) or not is_removed):
@@ -68,12 +70,16 @@ class Leaving(Host):
         report_kept(data, [self.config.backup_dir, self.config.archive_dir], self.say)
 
     def _remove_member(self, progress: Progress, *, force: bool) -> bool:
-        """Return True if other hosts go on with the cluster, and so have its CA."""
+        """Remove this host's member.
+
+        Return True if the cluster continues on other hosts, which therefore have its CA.
+        """
         name = self.config.name
         try:
             outcome = Removal(self, progress).run()
             if outcome is Outcome.COPY:
-                # The node that has answered may be this host's after all, for example if its lock file was deleted.
+                # The node that answered may be this host's own after all, for example if its lock file was deleted.
+                # Stop the local node and check again.
                 with self.stopped():
                     outcome = Removal(self, progress).run()
         except (CommandError, OSError) as error:
@@ -97,7 +103,7 @@ class Leaving(Host):
         return outcome is not Outcome.LAST
 
     def _save_setup(self, directory: Path, *, with_ca: bool) -> None:
-        """Copy what the operator may have edited, and a CA that no other host may have."""
+        """Back up the settings and unit files, which the operator may have edited, and the CA if `with_ca` is set."""
         files = {path.name: path for path in (self.layout.settings, *(self.systemd.paths() if self.systemd else ()))}
         if with_ca:
             host = self.config.host_files
@@ -112,9 +118,12 @@ class Leaving(Host):
 
 
 def _clear_data(data: Path, kept: Path | None) -> None:
-    """Move a node's files into `kept`, or delete them. Its directory stays, because it may be a mount point."""
+    """Move the node's files into `kept`, or delete them if that is None.
+
+    The data directory itself stays, because it may be a mount point.
+    """
     _delete(data / _CERTIFICATES)
-    # Without its identity, no node starts on a part of the data.
+    # Remove the identity file first. If this is interrupted, no node can then start on the partial data.
     for path in sorted(data.glob("*"), key=lambda one: one.name != IDENTITY_NAME):
         if path.name in _OF_NODE or path.stem in _OF_NODE:
             if kept is None:
@@ -124,7 +133,7 @@ def _clear_data(data: Path, kept: Path | None) -> None:
 
 
 def remove_files(layout: Layout, members: Path, *more: Path) -> None:
-    """Delete the host's keys and its list of members, then `more`, and last of all the record of its progress."""
+    """Delete the host's keys, profile and members file, then the files in `more`, and last the progress file."""
     host = HostFiles(members)
     own = (*host.existing(), members, layout.profile, layout.ca_key, layout.ca, *more, layout.progress)
     for path in own:
@@ -135,7 +144,7 @@ def remove_files(layout: Layout, members: Path, *more: Path) -> None:
 
 
 def report_kept(data: Path, backups: Iterable[str | Path], say: Callable[[str], None]) -> None:
-    """Say what is still on this host's disks."""
+    """Tell the operator which data, CA keys and backups remain on this host."""
     for kept in sorted((data / LEFT_NAME).glob("*")):
         say(f"Data of the cluster is kept in {kept}. Delete it when nobody needs it.")
         if (kept / _SAVED / "ca.key").exists():

@@ -1,4 +1,7 @@
-"""What the commands ask of the cluster, as root. Each function can be repeated after a failure at any point."""
+"""The requests that the setup commands send to the cluster as root.
+
+Each function is safe to retry after any failure.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ _BACKOFF_S_MAX: Final = 1.0
 
 @contextmanager
 def unless_done() -> Iterator[None]:
-    """Accept that a user or a role has been added or deleted already."""
+    """Ignore the errors that say that a user or a role has already been added or deleted."""
     try:
         yield
     except FailedPrecondition as error:
@@ -51,7 +54,10 @@ def enable_authentication(client: BlockingClient) -> None:
 
 
 def require_keys(client: BlockingClient) -> None:
-    """Let only registered keys count in a cluster that is being founded. Its node registers its key by itself."""
+    """Make a newly created cluster accept only registered keys.
+
+    Raises `NotYetError` until the cluster is ready for that. The node registers its own key by itself.
+    """
     try:
         client.set_cluster_version()
         keys.require_keys(client)
@@ -60,9 +66,11 @@ def require_keys(client: BlockingClient) -> None:
 
 
 def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str = "", *, wanted: str = "") -> Token:
-    """Make a token. `replace` is the name or the id of a dead member. `tls` is that of the client.
+    """Create a join token.
 
-    The new member has the name of the dead one, or the `wanted` one, or the first of n1, n2 and so on that is free.
+    `replace` is the name or id of a dead member to replace, and `tls` is the client's TLS setup.
+
+    The new member takes the dead member's name, or else `wanted`, or else the first free name among n1, n2 and so on.
     """
     if not client.auth_status().enabled:
         hint = "they are for clusters from 'coord init', with 'coord auth enable'; others use 'coord member add'"
@@ -74,14 +82,15 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
     # The member that has just answered comes first.
     members = sorted(listed.members, key=lambda one: one.id != listed.header.member_id)
     urls = [parse_url(one.client_urls[0]) for one in members if one.client_urls and one is not dead]
-    # Behind NAT, a host may not reach its own advertised address.
+    # Try loopback endpoints first, because behind NAT a host may not be able to reach its own advertised address.
     local = [url for url in map(parse_url, client.endpoints) if url.is_loopback]
     member = _first_contact(list(dict.fromkeys(url.plain for url in (*local, *urls))), tls.context())
     maker = _own_member(members, tls)
     now = time.time() - member.ahead_s
     taken = {one.name for one in members}
     users = set(client.user_list().names)
-    # By the user of an expired token, the leader knows the learner of an abandoned join.
+    # While there is a learner, keep the records of expired tokens that were used. The leader needs such a token's user
+    # to recognize the learner of an abandoned join, and remove it.
     kept = users if any(one.is_learner for one in members) else ()
     for record in {*roles, *users}:
         if (found := parse_record(record)) is not None:
@@ -97,7 +106,8 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
         secret = secrets.token_bytes(_SECRET_BYTES)
         token = Token(name, int(now + ttl_s), secret, pin, endpoints, dead.id if dead else 0, maker)
         client.role_add(record := token.record(listed.header.cluster_id))
-        # Of two commands that choose one name at once, at least the later one sees the other's role.
+        # Each token is recorded as a role. If two commands pick the same name at once, at least the later one sees both
+        # roles, and retries with another name.
         if wanted or _invited(client).count(name) == 1:
             return token
         revoke(client, record)
@@ -106,15 +116,15 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
 
 
 def invite_anew(client: BlockingClient, tls: Tls | None, names: Sequence[str]) -> list[Token]:
-    """Make the only tokens of a new cluster, one for each name. An empty name stands for any."""
-    # An interrupted run may have made tokens that nobody has seen.
+    """Revoke all existing join tokens, and create one for each of `names`. An empty name means any free name."""
+    # An interrupted earlier run may have created tokens that were never shown.
     for record in filter(parse_record, client.role_list().names):
         revoke(client, record)
     return [invite(client, tls, TOKEN_TTL_S, wanted=name) for name in names]
 
 
 def _own_member(members: Sequence[Member], tls: Tls) -> int:
-    """Return the member whose key is in a client's certificate, or 0."""
+    """Return the id of the member whose host key is in the client's certificate, or 0 if there is none."""
     if not tls.cert_file:
         return 0
     text = dict(tls.texts).get(tls.cert_file) if isinstance(tls, InlineTls) else None
@@ -146,7 +156,10 @@ def _find_dead(client: BlockingClient, members: Sequence[Member], word: str) -> 
 
 
 def revoke(client: BlockingClient, record: str) -> None:
-    """Delete what the cluster has of a token. The role goes first: without the user, it would be an unused token."""
+    """Revoke a join token by deleting the role and the user that record it in the cluster.
+
+    The role is deleted first, because a role without its user would count as an unused token.
+    """
     with unless_done():
         client.role_delete(record)
     with unless_done():
@@ -154,9 +167,9 @@ def revoke(client: BlockingClient, record: str) -> None:
 
 
 def add_learner(client: BlockingClient, peer_url: Url, replaces: int) -> None:
-    """Add this host without a vote, so that it costs no quorum if it never starts.
+    """Add this host as a learner, so that it does not affect the quorum if it never starts.
 
-    From cluster version 4 on, the member that took the token has done so.
+    From cluster version 4 on, the member that accepted the join token has already added it.
     """
     members = client.member_list().members
     if any(one.id == replaces for one in members):
@@ -166,7 +179,7 @@ def add_learner(client: BlockingClient, peer_url: Url, replaces: int) -> None:
 
 
 def promote(client: BlockingClient, peer_url: Url) -> None:
-    """Give this host its vote."""
+    """Promote this host's member from learner to voter."""
     member = member_at(client, peer_url)
     if member is None:
         hint = "run 'coord leave', which moves its data aside, and join with a new token"

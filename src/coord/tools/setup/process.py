@@ -16,25 +16,26 @@ _LOCK_BYTES_MAX: Final = 64
 
 
 def is_in_use(data: Path) -> bool:
-    """Return whether a process has this data directory."""
+    """Return whether a process holds the lock on this data directory."""
     return _holder(data) is not None
 
 
 def ask_to_stop(data: Path) -> None:
-    """Send SIGTERM to the node that has this data directory, if there is one."""
+    """Send SIGTERM to the node that holds the lock on this data directory, if there is one."""
     if (holder := _holder(data)) is None:
         return
     pid, _, command = holder.partition("\n")
     if command:
         raise CommandError(f"{data} is in use by process {pid}, which runs '{command}'", hint="wait until it has ended")
-    # In a container, the node has written an id that means another process here.
+    # Check that this pid really has the lock file open. A node in a container records a pid from its own namespace,
+    # which may be an unrelated process here.
     if pid.isdigit() and _has_open(pid, data / LOCK_NAME):
         with suppress(ProcessLookupError):
             os.kill(int(pid), signal.SIGTERM)
 
 
 def _holder(data: Path) -> str | None:
-    """Return what the owner of the lock has written into it."""
+    """Return the content of the data directory's lock file if a process holds the lock, and otherwise None."""
     with suppress(FileNotFoundError), (data / LOCK_NAME).open(errors="replace") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -45,7 +46,7 @@ def _holder(data: Path) -> str | None:
 
 def _has_open(pid: str, path: Path) -> bool:
     if not Path("/proc/self/fd").exists():
-        return True  # macOS has no other spaces of ids
+        return True  # macOS has no /proc, but also no PID namespaces
     for descriptor in Path("/proc", pid, "fd").glob("*"):
         with suppress(OSError):
             if descriptor.samefile(path):

@@ -1,4 +1,4 @@
-"""How far the setup of a host has come. It is on the disk, so that the same command can go on."""
+"""Records on disk how far the setup of a host has got, so that rerunning an interrupted command resumes it."""
 
 from __future__ import annotations
 
@@ -15,43 +15,50 @@ from coord.helpers.atomic_file import write_atomically
 from coord.tools.errors import CommandError
 
 LEAVE: Final = "leave"
-"""The `command` once the cluster has let this host go. `record` then names the directory of the kept data."""
+"""The value of `Progress.command` once `coord leave` is done with the cluster and only local cleanup remains.
+`Progress.record` then names the directory for the kept data."""
 
 
 class Stage(StrEnum):
-    """The stages, in their order. All steps between two of them can be repeated."""
+    """The stages of a host's setup, in order. All steps between two stages are safe to repeat."""
 
     BEGUN = "begun"
     WRITTEN = "written"
-    """The host has the CA and its files, so it needs no token any more."""
+    """The CA and the host's configuration files are written, so the join token does not have to be redeemed again."""
     MEMBER = "member"
-    """The cluster is founded, or has added this member. From here on, nothing founds one."""
+    """The cluster has been created, or has added this member. From this stage on, this host never bootstraps a
+    cluster."""
     DONE = "done"
 
 
 @frozen
 class Progress:
-    """`command` is `init` or `join`. `claim` proves that it was this host that used a token."""
+    """The saved progress of a setup command, such as `init` or `join`.
+
+    `claim` is a random secret that is sent with the join token. On a retry, it proves that this host was the one that
+    used the token.
+    """
 
     command: str
     stage: Stage = field(default=Stage.BEGUN, converter=Stage)
     token_sha256: str = ""
-    """The hash of the token of `join`, or of the backup of `init`."""
+    """The SHA-256 of the join token for `coord join`, or of the backup for `coord init --from`."""
     claim: str = field(factory=secrets.token_hex, repr=False)
     record: str = ""
-    """The role of the token, until it is deleted."""
+    """The name of the role that records the join token in the cluster, kept so that the role can be deleted after the
+    join."""
     lost: Sequence[str] = field(default=(), converter=tuple)
-    """The members for which `coord recover` has still to show tokens."""
+    """The names of the lost members for which `coord recover` has yet to print join tokens."""
 
     def save(self, path: Path) -> None:
-        """Write the file."""
-        # Release 0.4 refuses a field that it does not know.
+        """Write the progress to `path` atomically, as JSON."""
+        # Omit `lost` when it is empty, because release 0.4 rejects fields that it does not know.
         fields = asdict(self, filter=lambda one, value: one.name != "lost" or bool(value))
         write_atomically(path, json.dumps(fields, indent=2) + "\n", 0o600)
 
 
 def read_progress(path: Path) -> Progress | None:
-    """Return what an earlier command has saved, if there was one."""
+    """Return the progress that an earlier setup command saved in `path`, or None if there is no such file."""
     try:
         return Progress(**json.loads(path.read_bytes()))
     except FileNotFoundError:

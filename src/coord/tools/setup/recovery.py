@@ -1,4 +1,4 @@
-"""The steps of `coord recover` on a host from `coord init` or `coord join`."""
+"""The steps of `coord recover` on a host that was set up by `coord init` or `coord join`."""
 
 from __future__ import annotations
 
@@ -26,25 +26,26 @@ from coord.tools.setup.host import Host
 from coord.tools.setup.progress import Progress, Stage, read_progress
 
 _ELECTIONS: Final = 3
-"""A quorum that lives answers within so many election timeouts."""
+"""If the cluster has a quorum, it answers a linearizable request within this many election timeouts."""
 
 
 def serving_members(host: Host) -> list[str]:
-    """Return which of the members that a host last knew have a quorum."""
+    """Return the names of the members in this host's members file that are currently serving with a quorum."""
 
     def is_ready(url: Url) -> bool:
         try:
             exchange.request(url, context, "/readyz/linearizable_read")
         except CommandError:
             return False
-        # A node is still ready for a moment after its quorum is lost.
+        # Confirm with a linearizable request, because a node still reports ready for a moment after it has lost its
+        # quorum.
         try:
             with host.client([url]) as client:
                 client.member_list(timeout=_ELECTIONS * host.config.election_timeout_ms / 1000)
         except (Unavailable, DeadlineExceeded):
             return False
         except (ApiError, ConnectionFailed):
-            pass  # that cluster does not know this host's key any more
+            pass  # the cluster is serving, but no longer accepts this host's key
         return True
 
     def serves(member: MemberUrls) -> bool:
@@ -63,10 +64,14 @@ class Recovery(Host):
     """One run of `coord recover`."""
 
     def check_quorum_is_lost(self) -> None:
-        """Refuse before the node is stopped, because a quorum may need it."""
+        """Raise `CommandError` if the cluster still has a quorum.
+
+        Call this before stopping the node, which it may need.
+        """
         self.say("Checking that the quorum is lost")
         serving = serving_members(self)
-        # An interrupted run may have started the new cluster already.
+        # If only this node is serving and a recovery is in progress, an interrupted run has already started the new
+        # cluster. That is no reason to refuse.
         if serving and not (self._progress().lost and serving == [self.config.name]):
             hint = f"'coord invite --replace NAME' replaces a dead member, and 'coord invite' adds one. {TO_GIVE_UP}"
             text = f"nothing was changed, because the cluster still has a quorum: it runs on {', '.join(serving)}"
@@ -78,7 +83,10 @@ class Recovery(Host):
         force: Callable[[OfflineMember], None],
         show: Callable[[Sequence[Token]], None],
     ) -> None:
-        """Make this host a cluster of one, by `force` unless `confirm` raises. Show a token for each lost host."""
+        """Turn this host's member into a single-member cluster, and `show` a join token for each lost member.
+
+        `confirm` is called first and may raise to abort. `force` then rewrites the data directory.
+        """
         was_running = self.is_running()
         with self.stopped():
             try:
@@ -107,14 +115,16 @@ class Recovery(Host):
 
     def _recover_data(self, confirm: Callable[[OfflineMember], None], force: Callable[[OfflineMember], None]) -> None:
         with open_member(RealDisk(), Path(self.config.data_dir)) as survivor:
-            # An interrupted run may have dropped the lost members, and its new cluster may have served since.
+            # Do not recover twice. An interrupted run may already have removed the lost members, and the new cluster
+            # may have been serving since.
             dropped = set(self._progress().lost) - {one.name for one in survivor.machine.members.values()}
             if survivor.is_just_made or (survivor.is_alone and dropped):
                 self.say(f"{self.config.name} was recovered already, so its data stay as they are")
                 return
             confirm(survivor)
             machine = survivor.machine
-            # The new cluster does not list them, so a repeated command would not know their names.
+            # Save the names of the lost members first. The new cluster does not list them, so a rerun could not find
+            # them out.
             lost = {one.name for one in machine.members.values() if one.name and one.id not in machine.removed}
             # If this host has the name of a lost member, the survivor's former name is the one that is free.
             lost.discard(
@@ -136,7 +146,7 @@ class Recovery(Host):
                     "new, or has an empty data directory. Each works once, within an hour:"
                 )
                 show(tokens)
-        # What `coord init` or `coord join` had left to do concerns the old cluster.
+        # Mark the setup as done. Any unfinished steps of `coord init` or `coord join` applied to the old cluster.
         self._save(lost=(), stage=Stage.DONE, record="")
 
     def _progress(self) -> Progress:

@@ -1,4 +1,7 @@
-"""How a host has its own member removed. Its key ends with the removal, so the answer may be lost."""
+"""Removes this host's own member from the cluster, for `coord leave`.
+
+The removal also revokes the host's key, so the response to the request may never arrive.
+"""
 
 from __future__ import annotations
 
@@ -29,20 +32,21 @@ if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
 
 _CHECK_TIMEOUT_S: Final = 10.0
-"""An election passes in less. A member that is down does not, so the operator should hear of it soon."""
+"""How long to keep retrying before a removal has been sent. That is long enough for an election, and short enough that
+the operator soon learns of a member that is down."""
 _REQUEST_S: Final = 5.0
 _VOTERS_MIN: Final = 3
 
 
 class Outcome(Enum):
-    """Why the cluster does not count on this host any more."""
+    """The result of trying to remove this host's member, which says why the host may now be cleaned up."""
 
     REMOVED = auto()
     LAST = auto()
-    """It is the only voter, so the cluster ends with it."""
+    """This host's member is the only voter, so the cluster ends when it leaves."""
     NOT_JOINED = auto()
     COPY = auto()
-    """The member runs on another host."""
+    """This host is a clone. The real member runs on another host, and stays in the cluster."""
 
 
 @define(eq=False)
@@ -52,7 +56,7 @@ class Removal:
     host: Host
     progress: Progress
     _is_open: bool = False
-    """True while a removal that was sent may still happen."""
+    """True if a removal request was sent and its outcome is unknown, so that it may still take effect."""
 
     def run(self) -> Outcome:
         """Remove the member, unless that costs the quorum. Raises `CommandError` if it may still be a member."""
@@ -61,7 +65,7 @@ class Removal:
         if copies.runs_elsewhere(host.config):
             return Outcome.COPY
         if self.progress.command == "init" and not is_member:
-            return Outcome.LAST  # no token was made yet
+            return Outcome.LAST  # an unfinished init has not invited anybody yet
         listed = self._listed()
         others = [url for url in listed if url not in host.config.advertise_client_urls]
         if not others and not host.is_running():
@@ -75,13 +79,18 @@ class Removal:
             try:
                 return self._try(others)
             except NotYetError:
-                # A removal that was sent may happen at any time, so it is worth the whole wait.
+                # Once a removal has been sent, it may take effect at any time, so use the full timeout. Before that,
+                # give up sooner.
                 if wait.is_over or (not self._is_open and wait.waited_s >= _CHECK_TIMEOUT_S):
                     raise
             wait.pause()
 
     def _try(self, others: Sequence[Url]) -> Outcome:
-        """Ask the other members first: the own node ends with the removal, and a removed one may not know of it."""
+        """Make one attempt at the removal, through the other members first and then through the local node.
+
+        The local node is a poor choice, because it exits when it is removed, and may not know if it was removed
+        already.
+        """
         host = self.host
         problems = []
         for urls in filter(None, (others, [host.local_url] * host.is_running())):
@@ -121,7 +130,8 @@ class Removal:
             if not self._is_open and self._is_copy(own, seen.get(own.id)):
                 return Outcome.COPY
             if voters := [one for one in members if not one.is_learner and one is not own]:
-                # The leader checks this too, but still counts a member that has died within an election timeout.
+                # The leader also checks that the quorum survives, but for one election timeout it still counts a dead
+                # member as alive.
                 down = [one.name for one in voters if one.id not in running]
                 if 2 * len(down) >= len(voters) and not own.is_learner:
                     raise self._costs_quorum(f"{', '.join(down)} cannot be reached")
@@ -136,9 +146,10 @@ class Removal:
         return Outcome.LAST
 
     def _is_copy(self, own: Member, seen: MemberOverview | None) -> bool:
-        """Compare this host with the member as the cluster sees it. Raises `CommandError` if that leaves a doubt.
+        """Return whether this host is a clone of the member `own`, judging by how the cluster sees that member.
 
-        A copy may not reach its original: that one has moved, or its name leads to the copy itself.
+        Raises `CommandError` if that remains unclear. This check is needed because a clone cannot always reach its
+        original directly: the original may have moved, or its host name may resolve to the clone.
         """
         host = self.host
         hint = (
@@ -170,7 +181,7 @@ class Removal:
         if not self._is_open:
             self.host.say(f"Removing {self.host.config.name} from the cluster")
         self._is_open = True
-        # A leader hands its leadership over before it is removed.
+        # If this member is the leader, the cluster transfers the leadership before removing it.
         client.member_remove(own.id)
         if voters < _VOTERS_MIN and not own.is_learner:
             self.host.say("Warning: the cluster now survives the loss of no voter. 'coord invite' adds a host.")
@@ -178,7 +189,10 @@ class Removal:
             self.host.say(keys.STAYS_OPEN)
 
     def _own(self, members: Sequence[Member], running: set[int]) -> Member | None:
-        """Return this host's member. Its address alone proves little: its successor may have the same."""
+        """Return this host's member, or None if it is not in `members`.
+
+        It is matched mainly by key or member id, because a member that replaced it may have the same address.
+        """
         host = self.host
         member_id = 0
         key = key_in(host.root().cert.encode())
@@ -191,12 +205,15 @@ class Removal:
         return None
 
     def _has_key(self) -> bool:
-        """Return False if root's certificate is for a new key, whose refusal says nothing about the member."""
+        """Return whether this host has a stored host key.
+
+        Without one, root's certificate gets a fresh key, whose rejection does not show that the member was removed.
+        """
         files = self.host.config.host_files
         return files is not None and files.key.exists()
 
     def _listed(self) -> list[Url]:
-        """Return the client URLs of the members that the node knew last."""
+        """Return the client URLs in the node's members file, which lists the members that it last knew."""
         with suppress(ValueError):
             members = read_members(Path(self.host.config.members_file))
             return [parse_url(url) for one in members.values() for url in one.client_urls]

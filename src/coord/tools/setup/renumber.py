@@ -1,4 +1,7 @@
-"""The steps of `coord renumber`. The nodes do the rest by themselves: see `node/membership/moves.py`."""
+"""The steps of `coord renumber`, which moves a member to a new address.
+
+The nodes do the rest by themselves: see `node/membership/moves.py`.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +26,9 @@ from coord.tools.setup.progress import Stage, read_progress
 from coord.tools.wait import Wait
 
 QUORUM_WAIT_S: Final = 10.0
-"""After this time, the other hosts are taken to be down or not renumbered yet."""
+"""How long to wait for a quorum before assuming that the other hosts are down, or have not been renumbered yet."""
 _NO_QUORUM: Final = " waits for "
-"""In the answer of `/readyz`, if the node reaches too few voters."""
+"""The text that appears in the response of `/readyz` when the node cannot reach enough voters for a quorum."""
 _WITHOUT_KEY: Final = (
     "this host has no registered key, so it needs a quorum of the other members at their known addresses: "
     "renumber one host at a time. If most have moved for good, stop all nodes, and run 'coord recover' only on the one "
@@ -34,7 +37,7 @@ _WITHOUT_KEY: Final = (
 
 
 def moved_urls(config: ServeConfig, address: str, listen: str, *, is_service: bool) -> dict[str, list[str]]:
-    """Return the settings that change with the address. Ports stay, and so do URLs with other hosts."""
+    """Return the URL settings that change when the host moves to `address`. Ports and other hosts' URLs are kept."""
 
     def moved(urls: Sequence[Url], old: str, new: str) -> list[Url]:
         return [evolve(url, host=new) if url.host == old and not url.path else url for url in urls]
@@ -62,20 +65,23 @@ def moved_urls(config: ServeConfig, address: str, listen: str, *, is_service: bo
 
 @define(eq=False)
 class Renumbering(Host):
-    """One run of `coord renumber`. Its settings are the new ones."""
+    """One run of `coord renumber`. Its `settings` and `config` already have the new address."""
 
     def run(self, old: Host, seeds: Sequence[Url]) -> None:
-        """Move the node from the settings of `old`. Other members may answer at the peer URLs `seeds`."""
+        """Restart the node with the new settings in place of those of `old`.
+
+        `seeds` are peer URLs at which other members may now be found.
+        """
         self.say(f"Checking ports and clock for {self.config.name} at {self.peer_url.host}")
         self._check(old)
         with self.stopped():
             if old.peer_url != self.peer_url:
-                copies.refuse_copy(old.config)  # a copy of a running machine shows only now
+                copies.refuse_copy(old.config)  # only reliable once the local node has stopped
             self._write(old, seeds)
             self.start(self._finish)
 
     def check_ready(self) -> None:
-        """Raise `NotYetError` unless the node answers. It may have no quorum for long."""
+        """Raise `NotYetError` unless the node is alive. Readiness is not required, as a quorum may take a long time."""
         exchange.request(self.local_url, self.context(), "/livez")
 
     def _check(self, old: Host) -> None:
@@ -95,7 +101,10 @@ class Renumbering(Host):
             pass
 
     def _write(self, old: Host, seeds: Sequence[Url]) -> None:
-        """The settings come last, because a repetition finds the old address in them."""
+        """Write the seeds, root's profile and the new settings.
+
+        The settings are written last, because a rerun after an interruption reads the old address from them.
+        """
         layout = self.layout
         files = self.config.host_files
         if seeds and files is not None:
@@ -133,7 +142,11 @@ class Renumbering(Host):
         self.say(f"{self.config.name} serves at {self.url}, and the cluster has its new address. {self.how_to_use}")
 
     def _wait_for_quorum(self) -> bool:
-        """Return False if the service is left to wait for the other hosts. Without systemd, wait for them here."""
+        """Wait for a quorum, and return whether there is one.
+
+        Under systemd, give up after a short time and let the service wait on its own. Without systemd, wait
+        indefinitely.
+        """
         if Wait(min(QUORUM_WAIT_S, self.wait_s)).until(lambda: not self._lacks_quorum()):
             return True
         self.say(
@@ -151,7 +164,11 @@ class Renumbering(Host):
         return False
 
     def _update(self, client: BlockingClient) -> None:
-        """A leader publishes what others have found. But nobody finds a single member, or one without a key."""
+        """Make sure that the cluster has this member's new peer URLs, and check that it has the new client URLs.
+
+        Normally the other members discover a moved member, and the leader publishes its address. That does not work for
+        a single-member cluster, or for a member without a registered key.
+        """
         own, _ = _members(client, is_linearizable=True)
         self._set_peer_urls(client, own)
         if own.client_urls != tuple(map(str, self.config.advertise_client_urls)):
@@ -182,7 +199,7 @@ class Renumbering(Host):
 
 
 def _members(client: BlockingClient, *, is_linearizable: bool) -> tuple[Member, list[Member]]:
-    """Return the member that answers, and the others."""
+    """Return the member that the client is connected to, and a list of all other members."""
     listed = client.member_list(linearizable=is_linearizable)
     own = next((one for one in listed.members if one.id == listed.header.member_id), None)
     if own is None:

@@ -1,4 +1,4 @@
-"""What `coord ca` asks of the cluster, as root. Each function can be repeated after a failure at any point."""
+"""The requests that `coord ca` sends as root to rotate the CA. Each function is safe to retry after any failure."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from coord.client.sync.client import BlockingClient
 
 _SILENCE_S: Final = 3.0
-"""A member that gives no answer for so long counts as down."""
+"""A member that has not answered for this long is considered down, and is no longer waited for."""
 
 
 @frozen
 class MemberCa:
-    """What one member has, unless `problem` says why that is unknown."""
+    """One member's state in a CA rotation. If `problem` is set, the state is unknown, and `problem` says why."""
 
     name: str
     problem: str
@@ -34,13 +34,13 @@ class MemberCa:
 
     @property
     def rank(self) -> tuple[int, bytes]:
-        """See `CaState.rank`."""
+        """A sort key by which a later rotation state compares greater. See `CaState.rank`."""
         return self.step, self.ca
 
 
 @frozen
 class CaStatus:
-    """coord.cddl's `ca-status-result`."""
+    """The CA rotation state of all members. `ca-status-result` in coord.cddl describes its fields."""
 
     own: str
     for_clients: str
@@ -48,27 +48,30 @@ class CaStatus:
 
     @property
     def rank(self) -> tuple[int, bytes]:
-        """The latest state of any member."""
+        """The rank of the most advanced rotation state that any member has."""
         return max(one.rank for one in self.members)
 
     @property
     def phase(self) -> Phase:
-        """The phase of that state."""
+        """The rotation phase of the most advanced member."""
         return phase_of(self.rank[0])
 
     @property
     def missing(self) -> list[MemberCa]:
-        """The members that are not known to have that state."""
+        """The members that are behind the most advanced rotation state, or whose state is unknown."""
         return [one for one in self.members if one.problem or one.rank != self.rank]
 
     @property
     def why_missing(self) -> str:
-        """Their names, each with its reason."""
+        """A message that lists the members in `missing`, each with the reason why it is behind."""
         return "; ".join(f"{one.name}: {one.problem or 'it has not fetched the CA yet'}" for one in self.missing)
 
 
 def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
-    """Wait until all members that answer have the same state, with a step above `after`. Raises `CommandError`."""
+    """Wait until all reachable members are at the same rotation step, and that step is greater than `after`.
+
+    Raises `CommandError` after `wait_s`.
+    """
     wait = Wait(wait_s)
     while True:
         status = _status(client)
@@ -83,11 +86,12 @@ def settled(client: BlockingClient, wait_s: float, after: int = -1) -> CaStatus:
 
 
 def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStatus:
-    """Begin a rotation, or take its next step. Return when the members that answer have followed."""
+    """Start a CA rotation or advance it by one step, and wait until all reachable members have caught up."""
     try:
         for_commands.send(client, Request(False, Method.CA_STEP, list(status.rank), lambda *_: None))
     except Unavailable:
-        # The first answer may have been lost, or another command was faster.
+        # The step may have been taken anyway, by an attempt whose response was lost or by another command. Fail only if
+        # it was not.
         if _status(client).rank[0] == status.rank[0]:
             raise
     return settled(client, wait_s, status.rank[0])

@@ -1,4 +1,4 @@
-"""What `coord init` takes from a cluster that is lost: a backup, and the CA."""
+"""The inputs with which `coord init` rebuilds a lost cluster: a backup, and the saved CA."""
 
 from __future__ import annotations
 
@@ -20,12 +20,16 @@ from coord.transport.tls.context import certificates_in
 
 @frozen
 class Backup:
-    """A backup. By `sha256`, a repeated command knows its own work."""
+    """A backup to restore.
+
+    Its `sha256` lets a rerun of the command recognize that it has already restored this backup.
+    """
 
     sha256: str
     check: Callable[[], object]
     restore: Callable[[ServeConfig], None]
-    """Makes the data directory of a cluster of one, in which only registered keys count."""
+    """A callback that restores the backup into the data directory, as a single-member cluster that accepts only
+    registered keys."""
 
 
 def read_saved_ca(directory: Path) -> tuple[str, str]:
@@ -40,6 +44,7 @@ def read_saved_ca(directory: Path) -> tuple[str, str]:
     key = read_file(str(pair[1]))
     with suppress(ValueError):
         if parse_ca_state(key).phase is not Phase.DONE:
-            return certificates, key  # both CAs of a rotation are coord's
-    # The issuers in a chain sign for others too, so they must name no member and no user.
+            return certificates, key  # mid-rotation: keep both CAs, which coord created
+    # Return only the CA's own certificate, without its chain. Its issuers also sign for others, so they must not be
+    # trusted to identify members or users.
     return own, key

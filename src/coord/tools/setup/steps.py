@@ -1,4 +1,4 @@
-"""The steps of `coord init` and `coord join`, in their order. No step replaces a file that an operator may edit."""
+"""The steps of `coord init` and `coord join`, in order. No step overwrites a file that an operator may have edited."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Setup(Host):
     _progress: Progress = field(init=False)
 
     def public_files(self) -> dict[Path, str]:
-        """Return the files that have no keys."""
+        """Return the content of the non-secret files to write, by path: the settings and the systemd units."""
         units = self.systemd.files(self.layout.settings, checks.places_of(self.config)) if self.systemd else {}
         return {self.layout.settings: self.settings, **units}
 
@@ -51,7 +51,7 @@ class Setup(Host):
     def init(
         self, show: Callable[[Sequence[Token]], None], backup: Backup | None = None, ca: tuple[str, str] | None = None
     ) -> None:
-        """Found a cluster, and show tokens for two more hosts. `ca` is the certificate and the key of a saved CA."""
+        """Create a new cluster, and `show` join tokens for two more hosts. `ca` is a saved CA's certificate and key."""
         with self._begin("init", replaces=backup is not None):
             self._check_ca(ca)
             if backup is not None:
@@ -73,8 +73,8 @@ class Setup(Host):
                 self._write_files()
                 self._reach(Stage.WRITTEN)
             self.say("Founding the cluster, with TLS and authentication")
-            # No file ever says "new", so only this process can found a cluster. Until authentication is enabled, the
-            # node wants a certificate from each client.
+            # `initial-cluster-state = "new"` is only ever set in memory, never in a file, so only this process can
+            # bootstrap a cluster. Until authentication is enabled, the node requires a certificate from every client.
             founder = self._founder
             quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
             run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
@@ -85,8 +85,8 @@ class Setup(Host):
 
     @property
     def _founder(self) -> ServeConfig:
-        """The settings by which this host alone is a new cluster."""
-        sources = {**self.config.sources, "initial-cluster": "coord init"}  # so no members file counts
+        """The node's configuration, changed so that it bootstraps a new single-member cluster."""
+        sources = {**self.config.sources, "initial-cluster": "coord init"}  # overrides any members file
         return evolve(self.config, initial_cluster_state="new", sources=sources)
 
     def _secure(self) -> None:
@@ -100,17 +100,20 @@ class Setup(Host):
         if ca is None or not self.layout.ca.exists():
             return
         own = self.config.ca_files[0]
-        # A rotation may have followed the first run.
-        # A file of an earlier release may have the CA's issuers too.
+        # Compare with both the current and the original CA file, because the CA may have been rotated since the first
+        # run. Test for containment, because a file written by an earlier release may also have the CA's issuers.
         if not any("".join(ca[0].split()) in "".join(read_file(str(one)).split()) for one in (own, self.layout.ca)):
             hint = "leave out --ca to keep it; 'coord leave' frees this host for another"
             raise CommandError(f"this host has another CA than that of --ca: {own}", hint=hint)
 
     def _restore(self, backup: Backup, ca: tuple[str, str] | None) -> None:
-        """Make the data directory, unless an earlier run has. A host that is set up keeps its keys and settings."""
+        """Restore the backup into the data directory, unless an earlier run did so.
+
+        A host that was already set up keeps its keys and settings.
+        """
         data = Path(self.config.data_dir)
         is_set_up = self.layout.ca.exists()
-        # An interrupted restore leaves no identity.
+        # The identity file shows that the data is complete, because an interrupted restore does not leave one.
         if checks.has_data(self.config) and (data / IDENTITY_NAME).exists():
             if self._progress.command != "init" or self._progress.token_sha256 != backup.sha256:
                 hint = (
@@ -134,14 +137,15 @@ class Setup(Host):
             self._reach(Stage.BEGUN)
             self._write_ca(*(ca or new_ca()))
             host = self.config.host_files
-            # S49: old members that return believe only a key that they know.
+            # S49: keep the existing host key. If members of the old cluster come back, they only trust this node if
+            # they know its key.
             self._write_host_key(read_file(str(host.key)) if host and host.key.exists() else new_host_key()[0])
             self._write_files()
             self._reach(Stage.WRITTEN)
         if ca is None and not is_set_up:
             self.say(f"The CA is new. Old profiles need it: 'coord profile refresh FILE --cacert {self.layout.ca}'")
         if not checks.has_data(self.config):
-            # A node that only waited for its cluster has left these.
+            # Remove the files left by a node that only waited for its cluster and never had data.
             shutil.rmtree(data / "certificates", ignore_errors=True)
             (data / IDENTITY_NAME).unlink(missing_ok=True)
         backup.restore(self._founder)
@@ -153,7 +157,8 @@ class Setup(Host):
             return membership.invite_anew(client, self.root().tls(), [""] * missing)
 
         with self.client([self.local_url]) as client:
-            # A backup may have none. Until here, only this host's key gets in.
+            # A restored backup may have authentication disabled. Until it is enabled here, only this host's key is
+            # accepted.
             self.retry(lambda: membership.enable_authentication(client))
             tokens = self.retry(make)
         self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
@@ -186,7 +191,10 @@ class Setup(Host):
                 self.start(self._promote)
 
     def _take(self, token: Token) -> None:
-        """Begin anew if the token is new, and the host has no data: the last token has expired, or a disk is lost."""
+        """Check the join token, and restart the join from the beginning if the token is new and the host has no data.
+
+        That happens when the previous token has expired, or the host has lost its disk.
+        """
         layout = self.layout
         digest = sha256(token.text().encode()).hexdigest()
         if digest == self._progress.token_sha256:
@@ -203,7 +211,10 @@ class Setup(Host):
             raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
 
     def _check_not_removed(self, token: Token | None) -> None:
-        """Refuse to go on with a join whose learner has expired. If nobody can tell, the quorum may need this node."""
+        """Refuse to resume a join if the cluster has meanwhile removed this host's learner as expired.
+
+        If the cluster cannot answer, the join continues, because the quorum may need this node.
+        """
         urls = exchange.members_in(token) if token else []
         with suppress(ValueError):
             urls += (
@@ -235,16 +246,18 @@ class Setup(Host):
                 checks.check_reachable(member.peer_url)
             self._inherit_timers(members[0])
             self.say("Showing the token to the cluster")
-            # The claim is on the disk first, because the answer may be lost.
+            # Save the claim before using the token. If the response is lost, a rerun needs the same claim to use the
+            # token again.
             self._reach(Stage.BEGUN)
-            # S52: the key is new, because copies of an earlier one must stay without power.
+            # S52: always generate a new host key, so that copies of an earlier key do not become valid again.
             host_key, fingerprint = new_host_key()
             who = self._progress.claim, self.config.name, self.peer_url, fingerprint
             key, member_keys = self.retry(lambda: exchange.redeem(token, members, *who))
         self._write_ca(members[0].ca, key)
         self._write_host_key(host_key)
         if host := self.config.host_files:
-            # S52: an empty node has no log that could tell it who the members are.
+            # S52: write the members' keys to a file, because an empty node has no log from which to learn whom to
+            # trust.
             host.member_keys.unlink(missing_ok=True)
             if member_keys:
                 write_atomically(host.member_keys, member_keys, 0o644, self.owner())
@@ -252,10 +265,14 @@ class Setup(Host):
         self._reach(Stage.WRITTEN)
 
     def _inherit_timers(self, member: exchange.Contact) -> None:
-        """Take a member's timers, unless this host has its own. With the defaults, it would not fit a slow network."""
+        """Copy a member's Raft timing settings, unless this host has its own.
+
+        The defaults may not suit a slow network.
+        """
         if not member.timers_ms or self.layout.settings.exists() or exchange.TIMERS & self.config.sources.keys():
             return
-        # The first answer came before the CA was known, so anybody may have sent it.
+        # Fetch the settings again over a verified connection. The first response came before the CA was known, so it
+        # could have been forged.
         timers_ms = self.retry(lambda: exchange.contact(member.url, member.context())).timers_ms
         self.settings = with_values(self.settings, {name: f"{ms}ms" for name, ms in timers_ms.items()})
         self.config = load({"config-file": str(self.layout.settings)}, {}, lambda _: self.settings)
@@ -282,11 +299,14 @@ class Setup(Host):
         if voters < _VOTERS:
             self.say("Join a third host: two voters do not survive the loss of one.")
 
-    # ---- both
+    # ---- shared by init and join
 
     @contextmanager
     def _begin(self, command: str, *, replaces: bool = False) -> Iterator[None]:
-        """Keep other runs out, and read how far the last one came. A restore `replaces` what that has set up."""
+        """Take the setup lock, and load the progress of the previous run.
+
+        `replaces` is set for a restore, which is allowed even if the host was set up by the other command.
+        """
         with self.locked():
             self._progress = self._resumed(command, replaces)
             yield
@@ -313,19 +333,21 @@ class Setup(Host):
         self.say(f"Checking ports, disk and clock for {self.config.name} at {self.url.host}")
         checks.check_disks(self.config)
         checks.check_clock()
-        # A node that runs before its host has a CA is somebody else's.
+        # Stop our own node to free its ports. If this host has no CA yet, a running node was not set up by this
+        # command, so leave it alone.
         if self.systemd and self.layout.ca.exists():
             self.systemd.stop()
         with checks.holding_ports(self.config):
             yield
 
     def _write_ca(self, certificate: str, key: str) -> None:
-        # The certificate comes last. A key without one is from an interrupted run, and has signed nothing.
+        # The certificate is written last, so it marks a complete CA. A key without a certificate comes from an
+        # interrupted run, has signed nothing, and can be overwritten.
         if not self.layout.ca.exists():
-            if (host := self.config.host_files) is not None:  # those of an earlier cluster would win
+            if (host := self.config.host_files) is not None:  # an old rotated CA would take precedence
                 host.ca_key.unlink(missing_ok=True)
                 host.ca.unlink(missing_ok=True)
-            with suppress(ValueError):  # after a rotation, the key's file says which certificates count
+            with suppress(ValueError):  # after a rotation, the key file lists the valid certificates
                 certificate = parse_ca_state(key).for_clients
             mode = 0o640 if self.systemd else 0o600
             write_atomically(self.layout.ca_key, key, mode, (-1, self.owner()[1]))
@@ -333,7 +355,7 @@ class Setup(Host):
             self.say(f"Wrote {self.layout.ca} and {self.layout.ca_key}")
 
     def _write_host_key(self, key: str) -> None:
-        """Replace the host's key, and what root has of it."""
+        """Write a new host key, and update root's certificate and profile, which use the same key."""
         if (host := self.config.host_files) is None:
             return
         self._make_places()
@@ -346,7 +368,7 @@ class Setup(Host):
     def _make_places(self) -> None:
         for place in checks.places_of(self.config):
             make_directory(place, 0o700)
-            # A directory with the files of others stays theirs.
+            # Only give an empty directory to the node's user. One that already contains other files keeps its owner.
             if self.systemd and all(one.name == "lost+found" for one in place.iterdir()):
                 os.chown(place, *self.owner())
 

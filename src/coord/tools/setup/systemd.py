@@ -20,17 +20,17 @@ from coord.tools.errors import CommandError
 UNIT: Final = "coord.service"
 _USER: Final = "coord"
 _HIDDEN: Final = ("/home", "/root", "/tmp", "/var/tmp", "/run/user")
-"""The unit's sandbox hides these."""
+"""Directories that the service cannot see, because of the sandbox settings in its systemd unit."""
 
 
 @frozen
 class Systemd:
-    """The systemd of the host whose files are below `root`."""
+    """Manages coord's systemd service. `root` is the root of the file system, which is normally `/`."""
 
     root: Path
 
     def check(self, places: Sequence[Path]) -> None:
-        """Check that this process can install a service, and that the service will see coord and these places."""
+        """Check that this process can install a service, and that the service can access coord and the given paths."""
         if not (self.root / "run/systemd/system").is_dir():
             raise CommandError("systemd does not run on this host", hint="--dir DIR runs the node in the foreground")
         if os.geteuid():
@@ -43,19 +43,27 @@ class Systemd:
 
         host = Host(is_service=True, fstab=self.root / "etc/fstab")
         for place in places:
-            # The unit would mount the disk over what is written now.
+            # Refuse a mount point whose disk is not mounted yet. Starting the unit would mount the disk, and hide the
+            # files written now.
             if point := host.bare_mount_point(place):
                 raise CommandError(f"{host.fstab} has a disk for {point}, which is not mounted", hint="mount it first")
 
     def earlier_data(self) -> list[Path]:
-        """Return the data that the unit has kept with `DynamicUser`. systemd would move it into the new node's way."""
+        """Return the data directory of an earlier unit that used `DynamicUser`, if it has files.
+
+        systemd would move that data to where the new node keeps its own.
+        """
         path = self.root / "var/lib/private/coord"
         return [path] if path.is_dir() and any(path.iterdir()) else []
 
     def files(self, settings: Path, places: Sequence[Path]) -> dict[Path, str]:
-        """Return a drop-in with this host's paths, and the shipped unit unless the Debian package has installed it."""
+        """Return the systemd files to write, by path: a drop-in with this host's paths, and the unit itself.
+
+        The unit is left out if the Debian package has installed it.
+        """
         unit, drop_in = self.paths()
-        # The package's own script lies in a directory that an upgrade removes.
+        # With the Debian package, use /usr/bin/coord, because the script in the package's Python environment is in a
+        # directory that an upgrade removes.
         script = self.root / "usr/bin/coord" if self._is_packaged else Path(sysconfig.get_path("scripts"), "coord")
         command = _quoted(script) if script.exists() else f"{_quoted(Path(sys.executable))} -P -m coord"
         paths = " ".join(map(_quoted, places))
@@ -65,7 +73,8 @@ class Systemd:
             f"[Service]\nExecStart=\nExecStart={command} serve --config-file {_quoted(settings)}\n"
             f"DynamicUser=no\nReadWritePaths={paths}\n"
         )
-        # A copy would hide the unit of each later package.
+        # With the Debian package, do not write the unit to /etc, where it would override the unit of every later
+        # package version.
         return {drop_in: text} if self._is_packaged else {unit: _shipped_unit(), drop_in: text}
 
     @property
@@ -82,7 +91,7 @@ class Systemd:
         return units / UNIT, units / f"{UNIT}.d/10-init.conf"
 
     def owner(self) -> tuple[int, int]:
-        """Return the ids of the node's user and group. Add them if they are missing."""
+        """Return the uid and gid of the node's system user, creating that user if it does not exist."""
         try:
             user = pwd.getpwnam(_USER)
         except KeyError:
@@ -102,10 +111,13 @@ class Systemd:
             _run("systemctl", "stop", UNIT)
 
     def remove(self) -> None:
-        """Disable the stopped unit, and delete it. The package's unit, the operator's drop-ins and the user stay."""
+        """Disable the stopped unit and delete its files.
+
+        A packaged unit, other drop-ins and the system user are kept.
+        """
         unit, drop_in = self.paths()
         if self._has_unit:
-            with suppress(CommandError):  # systemd has unloaded a unit that has not failed
+            with suppress(CommandError):  # fails if the unit had not failed and is unloaded
                 _run("systemctl", "reset-failed", UNIT)
             _run("systemctl", "disable", UNIT)
         unit.unlink(missing_ok=True)
@@ -115,14 +127,15 @@ class Systemd:
         _run("systemctl", "daemon-reload")
 
     def check_running(self) -> None:
-        """Raise `CommandError` if systemd has given the node up."""
+        """Raise `CommandError` if the service has failed and systemd is not going to restart it."""
         state = _run("systemctl", "show", "--property=ActiveState,Job", UNIT).split()
         if "ActiveState=failed" in state and "Job=" in state:
             raise CommandError("the node has failed", hint="'journalctl -u coord' says why; then repeat this command")
 
 
 def _shipped_unit() -> str:
-    # A checkout comes first: an editable installation has a copy from the day it was made.
+    # Prefer the unit file in a source checkout, because an editable installation only has a copy from when it was
+    # installed.
     path = Path(__file__).parents[4] / "configs" / UNIT
     if not path.exists():
         path = next((Path(one.locate()) for one in metadata.files("coord") or () if one.name == UNIT), path)
@@ -135,7 +148,7 @@ def _quoted(path: Path) -> str:
 
 
 def _run(*command: str) -> str:
-    # After a plain `su`, the PATH has no useradd.
+    # Add the sbin directories, because after a plain `su` the PATH does not include `useradd`.
     environ = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"}
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environ, stdin=subprocess.DEVNULL)
     if done.returncode:
