@@ -1,4 +1,4 @@
-"""Reads the file of `coord apply`. Each error names its entry, and none repeats a password."""
+"""Parses the TOML file of `coord apply`. Each error names the entry at fault, and never includes a password."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _SETTINGS: Final = (
 
 
 class QuotaLimits(NamedTuple):
-    """None is no limit."""
+    """The limits of a quota, in bytes and in keys. None means no limit."""
 
     bytes_max: int | None = None
     keys_max: int | None = None
@@ -54,49 +54,53 @@ NO_QUOTA: Final = QuotaLimits()
 
 @frozen
 class User:
-    """A user as it shall be."""
+    """The desired state of one user, as declared in the file."""
 
     name: str
     password: str = field(default="", repr=False)
-    """If this is empty, a new user has none, and any other keeps its own."""
+    """The declared password. If it is empty, a new user gets no password, and an existing user keeps its current
+    one."""
     grants: Mapping[str, PermissionType] = field(factory=dict)
-    """By prefix, what the role of its name allows."""
+    """The permission for each key prefix. These are granted through a role with the same name as the user."""
     limits: Limits = NO_LIMITS
     roles: frozenset[str] = frozenset()
-    """Its other roles."""
+    """The user's roles, apart from the one that is generated from `grants`."""
     keeps_old_password: bool = False
     namespace: str = ""
     profile: Path | None = None
 
     @property
     def has_own_role(self) -> bool:
-        """True if `grants` decides about the role of its name. Otherwise that role is built in, or made by hand."""
+        """True if the role named after this user is managed through `grants`, rather than built in or made by hand."""
         return self.name not in (*BUILTIN_ROLES, *self.roles)
 
 
 @frozen
 class Declaration:
-    """A cluster's users as they shall be. If `authentication` is None, it stays as it is."""
+    """The desired users and quotas of a cluster. If `authentication` is None, that setting is left unchanged."""
 
     users: Mapping[str, User]
     quotas: Mapping[bytes, QuotaLimits]
-    """That of each user's own prefix, also if it shall have none."""
+    """The declared quota for each user's own prefix. A prefix that should have no quota maps to `NO_QUOTA`."""
     authentication: bool | None = None
 
 
 def entry_of(user: str, setting: str = "") -> str:
-    """Return the name of a user's table in the file, or of one of its settings."""
+    """Return the TOML path of a user's table or of one of its settings, such as `users.shop.prefix`, for messages."""
     key = user if re.fullmatch(r"[\w-]+", user, re.ASCII) else render_value(user)
     return f"users.{key}.{setting}" if setting else f"users.{key}"
 
 
 def parse_declaration(data: bytes, folder: Path, read: Callable[[Path], bytes]) -> Declaration:
-    """Return what a file declares. Its paths start at `folder`, and `read` reads one. Raises `ValueError`."""
+    """Parse a declaration file. Raises `ValueError`.
+
+    Paths in the file are relative to `folder`, and `read` is called to read the password files.
+    """
     return declaration_of(_document(data), folder, read)
 
 
 def declaration_of(document: Mapping[str, Any], folder: Path, read: Callable[[Path], bytes]) -> Declaration:
-    """Return what the tables of a file declare. See `parse_declaration`."""
+    """Build a `Declaration` from already parsed TOML. The other arguments are as for `parse_declaration`."""
     _refuse_unknown(document, ("authentication", "users"), "")
     authentication = document.get("authentication")
     if not isinstance(authentication, bool | None):
@@ -142,7 +146,7 @@ def _refuse_unknown(table: Mapping[str, Any], known: Iterable[str], place: str) 
 
 @frozen
 class _Entry:
-    """The table of one user."""
+    """Parses one user's table, such as `[users.shop]`, in the declaration file."""
 
     name: str
     table: Mapping[str, Any]
@@ -151,7 +155,7 @@ class _Entry:
 
     @contextmanager
     def named(self, setting: str = "") -> Iterator[None]:
-        """Put the name of an entry before each error."""
+        """Prefix any validation error raised in the block with the TOML path of this user, or of its `setting`."""
         try:
             yield
         except (ValueError, InvalidArgument) as error:
@@ -191,7 +195,7 @@ class _Entry:
         return user
 
     def add_quota(self, user: User, quotas: dict[bytes, QuotaLimits]) -> None:
-        """Add the quota of the user's namespace, or else of its only prefix. Users may share that."""
+        """Add this user's quota to `quotas`, for its namespace or else its only prefix. Users may share that prefix."""
         quota = QuotaLimits(self._number("quota", QUOTA_LIMIT_MAX), self._number("quota-keys", QUOTA_LIMIT_MAX))
         own = [user.namespace] if user.namespace else self._texts("prefix")
         with self.named():
@@ -222,7 +226,10 @@ class _Entry:
         return grants
 
     def _texts(self, setting: str) -> list[str]:
-        """One text may hold several with commas between them, as the flags of `coord user add` do."""
+        """Return a setting as a list of strings.
+
+        A single string is split at commas, like the flags of `coord user add`.
+        """
         value = self.table.get(setting, [])
         texts = [part.strip() for part in value.split(",")] if isinstance(value, str) else value
         with self.named(setting):
@@ -259,7 +266,8 @@ class _Entry:
             try:
                 password = decode_text(self.read(path)).rstrip("\n")
             except OSError as error:
-                # The path stays out, because somebody may have written the password itself there.
+                # Leave the path out of the message, because somebody may have written the password itself in place of a
+                # path.
                 raise ValueError(
                     f"{error.strerror}: name a file; a relative path starts at the directory of the TOML file"
                 ) from None

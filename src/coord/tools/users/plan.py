@@ -1,7 +1,8 @@
-"""Finds the changes that make a cluster match its declared users.
+"""Computes the changes that make a cluster match its declared users.
 
-Each change is one request. Their order lets a new plan find all that is left if a run ends after any of them. All
-permissions are granted before any is revoked, so a program keeps those that it has both before and afterwards.
+Each change is one request. They are ordered so that if a run is interrupted after any of them, a new plan finds all the
+remaining work. All permissions are granted before any is revoked, so a client never loses a permission that it has both
+before and after the run.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from coord.types import PermissionType
 
 
 class Change(NamedTuple):
-    """One step, and its words for the output."""
+    """One request to the cluster (`make`), with the `subject` and `text` that describe it in the output."""
 
     subject: str
     text: str
@@ -40,9 +41,9 @@ def plan(
     insecure: bool = False,
     spared: Collection[str] = (),
 ) -> list[Change]:
-    """Return all changes in their order. `caller` is the user that makes them, if known. `spared` are not pruned.
+    """Return the changes to make, in order. Raises `ValueError` if the declaration does not fit this cluster.
 
-    Raises `ValueError` if the file does not fit this cluster.
+    `caller` is the user who makes the changes, if known. `prune` deletes undeclared users, except those in `spared`.
     """
     users = declared.users.values()
     pruned = sorted(state.users.keys() - {ROOT, *declared.users, *spared}) if prune else []
@@ -55,7 +56,8 @@ def plan(
     _check_root(declared, state, pruned, caller)
 
     changes = [*_quota_additions(declared, state)]
-    # A user may name the role of another, which must exist by then.
+    # Create all users and their own roles before granting other roles, because one user may be given another user's
+    # role.
     changes += [change for user in users for change in additions(user, state)]
     changes += [change for user in users for change in _role_grants(user, state, user.roles)]
     changes += _quota_removals(declared, state, unused_roles)
@@ -66,7 +68,7 @@ def plan(
     changes += [Change(f"user {name}", "delete", partial(BlockingClient.user_delete, name=name)) for name in pruned]
     if state.authentication and declared.authentication is False:
         changes.append(Change("authentication", "disable", BlockingClient.auth_disable))
-    # A new password ends the caller's own login, so nothing that needs one may follow.
+    # Change the caller's own password last, because that invalidates its login for any further request.
     for user in sorted(users, key=lambda one: one.name == caller):
         changes += _password_changes(user, state)
     if declared.authentication and not state.authentication:
@@ -75,7 +77,7 @@ def plan(
 
 
 def additions(user: User, state: State) -> Iterator[Change]:
-    """Yield the changes that add a user, set its limits, and only then give it its prefixes."""
+    """Yield the changes that create a user, set its limits, and only then grant it access to its prefixes."""
     subject = f"user {user.name}"
     if user.name not in state.users:
         text = "add" if user.password else "add, without a password"
@@ -97,7 +99,7 @@ def additions(user: User, state: State) -> Iterator[Change]:
 
 
 def removals(user: User, state: State) -> Iterator[Change]:
-    """Yield the changes that take from a user what is not declared for it."""
+    """Yield the changes that remove a user's permissions, roles and limits that are not in its declaration."""
     subject = f"user {user.name}"
     stored = _stored(user, state)
     for (key, end), allows in _revoked(user, state).items():
@@ -126,7 +128,10 @@ def _check_roles(declared: Declaration, state: State, staying: dict[str, frozens
 
 
 def _check_root(declared: Declaration, state: State, pruned: list[str], caller: str) -> None:
-    """Somebody must be able to go on afterwards."""
+    """Raise `ValueError` if the changes would lock the administrator out.
+
+    That happens if authentication is enabled without a root password, or the caller loses the root role.
+    """
     root = declared.users.get(ROOT)
     if declared.authentication and not state.authentication and not (root and root.password):
         raise ValueError("authentication: to enable it, the file needs a table [users.root] with a password-file")
@@ -147,7 +152,9 @@ def _password_changes(user: User, state: State) -> Iterator[Change]:
     subject = f"user {user.name}"
     stored = state.users[user.name]
     is_current = is_password(user.password, stored.password_hash)
-    # The cluster keeps one old password. A new password without `keep_old` ends it by itself.
+    # Drop the stored old password in two cases: the password is current and the old one is no longer wanted, or the
+    # password changes and the current one becomes the old one. The cluster keeps only one old password. A change
+    # without `keep_old` drops it anyway.
     if stored.has_old_password and is_current != user.keeps_old_password:
         yield Change(subject, "end the old password", partial(BlockingClient.user_end_old_password, name=user.name))
     if not is_current:
@@ -168,7 +175,11 @@ def _quota_additions(declared: Declaration, state: State) -> Iterator[Change]:
 
 
 def _quota_removals(declared: Declaration, state: State, unused_roles: list[str]) -> Iterator[Change]:
-    """A quota goes if the file has none for a user's own prefix, or with the last permission for its prefix."""
+    """Yield the changes that remove quotas.
+
+    A quota is removed if it is on a user's own prefix and the file declares none, or if the last permission on its
+    prefix is being revoked.
+    """
     after = {name: permissions for name, permissions in state.roles.items() if name not in unused_roles}
     after |= {user.name: _wanted(user) for user in declared.users.values() if user.has_own_role}
     abandoned = set[tuple[bytes, bytes]]().union(*state.roles.values()).difference(*after.values())

@@ -16,12 +16,12 @@ from coord.tools.users.declaration import QuotaLimits
 from coord.types import PermissionType
 
 Permissions = Mapping[tuple[bytes, bytes], PermissionType]
-"""By key and end of the range."""
+"""A role's permissions, keyed by (key, range end)."""
 
 
 @frozen
 class StoredUser:
-    """coord.cddl's `user-details-result`."""
+    """A user as currently stored in the cluster. `user-details-result` in coord.cddl describes the fields."""
 
     roles: frozenset[str] = frozenset()
     password_hash: str = field(default="", repr=False)
@@ -31,7 +31,7 @@ class StoredUser:
 
 @frozen
 class State:
-    """What a cluster has. `roles` lacks the built-in ones."""
+    """The users, roles and quotas that a cluster currently has. `roles` does not include the built-in roles."""
 
     users: Mapping[str, StoredUser]
     roles: Mapping[str, Permissions]
@@ -40,7 +40,7 @@ class State:
 
 
 def read_state(client: BlockingClient) -> State:
-    """Return all of it. This needs the role root, and raises `Unimplemented` at a node before 0.6."""
+    """Read the cluster's users, roles and quotas. Needs the root role. Raises `Unimplemented` on a node before 0.6."""
     return State(
         {name: _user(client, name) for name in client.user_list().names},
         {name: permissions_of(client, name) for name in client.role_list().names},
@@ -55,8 +55,9 @@ def permissions_of(client: BlockingClient, role: str) -> Permissions:
 
 
 def _user(client: BlockingClient, name: str) -> StoredUser:
-    # A login could not compare a password. It takes any while authentication is off, and a wrong one would make the
-    # user's programs on this host wait.
+    # Fetch the password hash, so that the declared password can be compared locally. A test login would not work: any
+    # password is accepted while authentication is off, and a failed login would throttle that user's programs on this
+    # host.
     def parse(_: object, wire: Any) -> StoredUser:
         return StoredUser(frozenset(wire[0]), wire[1], wire[2], Limits(*wire[3][: len(Limits._fields)]))
 
