@@ -1,7 +1,7 @@
 """Parses the subject of a certificate (name and hosts) and its validity in days. Pure.
 
-It stands outside `certs/`, because the help of `coord cert` needs it without `cryptography`. All functions raise
-`CommandError` for invalid input.
+This module is outside `certs/` because the help text of `coord cert` must work without `cryptography` installed. All
+functions raise `CommandError` for invalid input.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from coord.tools.quoting import quote
 Host = str | IPv4Address | IPv6Address
 
 LOOPBACK_HOSTS: Final[tuple[Host, ...]] = ("localhost", IPv4Address("127.0.0.1"), IPv6Address("::1"))
-"""Commands on a node's own machine reach it by these."""
+"""Added to every node's certificate, so that commands on the node's own machine can connect over loopback."""
 
 CA_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 730
-"""Programs on macOS accept at most 825."""
+"""The default validity of a node or client certificate. Programs on macOS accept at most 825 days."""
 
 _DAYS_MAX: Final = 36500
 _NAME_MAX: Final = 64
@@ -34,7 +34,10 @@ _WITH_PORT: Final = re.compile(r"(\[.+\]|[^:]+):[0-9]+")
 
 
 def read_hosts(words: Sequence[str]) -> list[Host]:
-    """Return the hosts of a node's certificate; the first of `words` also names its files."""
+    """Return the hosts for a node's certificate: `words` plus loopback.
+
+    The first word must also suit as a file name.
+    """
     hosts = [read_host(word) for word in words]
     if words[0].startswith("*"):
         raise bad_arguments(f"{quote(words[0])} cannot name a file", hint="put a name before it, such as n1")
@@ -55,7 +58,7 @@ def read_cluster(words: Sequence[str]) -> dict[str, list[Host]]:
 
 
 def read_client(words: Sequence[str]) -> str:
-    """Return the name of a client, which also names its files."""
+    """Validate and return the single client name in `words`, which is also used to name the certificate's files."""
     if len(words) != 1:
         text = f"one name, but got {' '.join(words)}" if words else "a name"
         raise bad_arguments(f"coord cert client needs {text}", hint="for example: coord cert client alice")
@@ -67,7 +70,7 @@ def read_client(words: Sequence[str]) -> str:
 
 
 def read_days(days: int) -> int:
-    """Return `days` if a certificate can be valid for so long."""
+    """Return `days`, after checking that it is an acceptable validity period for a certificate."""
     if not 1 <= days <= _DAYS_MAX:
         raise bad_arguments(f"--days takes 1 to {_DAYS_MAX}, not {days}")
     return days
@@ -82,7 +85,7 @@ def _check_name(name: str) -> None:
 
 
 def read_host(word: str) -> Host:
-    """Return a host name, or an address."""
+    """Parse a host name or an IP address for use in a certificate."""
     if "://" in word:
         raise bad_arguments(f"{quote(word)} is a URL", hint=f"give only its host: {_host_of_url(word)}")
     if _WITH_PORT.fullmatch(word):
@@ -102,7 +105,7 @@ def read_host(word: str) -> Host:
 
 def _read_host_name(word: str) -> str:
     try:
-        # As clients write it when they look for it in a certificate.
+        # Use the IDNA form without a trailing dot, which is what TLS clients look for in a certificate.
         name = word.removesuffix(".").encode("idna").decode()
     except UnicodeError:
         raise _no_host(word) from None

@@ -1,8 +1,11 @@
-"""The revisions that earlier clusters have left on this host, so that a restore or a recovery goes above them (S55).
+"""Finds the highest revision that earlier clusters on this host reached, so a restore or recovery exceeds it (S55).
 
-The clock alone does not suffice: it may have been ahead at an earlier restore, and release 0.6 had another scale.
-A restore is needed most when files are damaged. So this reads only names and small files, and passes over what it
-cannot read. It opens no store, whose damage could crash LMDB, and no backup, which would lengthen the outage.
+Deriving the new revision from the clock is not enough: the clock may have been ahead at an earlier restore, and release
+0.6 used a different scale.
+
+A restore is most needed when files are damaged. So this module reads only file names and small files, and skips
+whatever it cannot read. It does not open a store, because a damaged one could crash LMDB, nor a backup, because that
+would lengthen the outage.
 """
 
 from __future__ import annotations
@@ -27,29 +30,35 @@ from coord.tools.setup.layout import Layout
 
 _FLOOR_SUFFIX: Final = ".coord-floor"
 _REVISION_MAX: Final = 2**53
-"""No restore leads higher, so such a number in a name or a file is no revision."""
+"""A restore never raises the revision above this, so a number this high in a name or a file is ignored."""
 
 
 @frozen
 class Traces:
-    """The places around a data directory, and around the backup from which it is made."""
+    """The directories to search for revisions of earlier clusters: around the data directory and the backups."""
 
     data_dir: Path
     backup_dirs: tuple[Path, ...]
 
     @classmethod
     def around(cls, config: ServeConfig, backup: Path | None = None) -> Traces:
-        """Return the places for a node with these settings. `backup` is None for a pipe, and for a recovery."""
+        """Return the directories to search for a node with this configuration.
+
+        `backup` is the file being restored. It is None if the backup comes from a pipe, and for a recovery.
+        """
         data_dir = Path(config.data_dir).absolute()
         if data_dir.match(str(MEMBER_DATA)):
-            data_dir = data_dir.parents[1]  # etcd's runbooks remove `member`
+            data_dir = data_dir.parents[1]  # go above `member`, which etcd's runbooks delete
         folders = [backup.absolute().parent] if backup else []
         if config.backup_dir:
             folders.append(Path(config.backup_dir).absolute())
         return cls(data_dir, tuple(dict.fromkeys(folders)))
 
     def inform(self, policy: Policy) -> Policy:
-        """Return a policy that knows the highest revision in these places. This blocks."""
+        """Return `policy` with the highest revision found in these directories, and where it was found.
+
+        Blocks on I/O.
+        """
         found = [(0, "")]
         for place, read in self._sources():
             with suppress(OSError, NodeError, ValueError):
@@ -58,7 +67,10 @@ class Traces:
         return evolve(policy, found=revision, found_in=where)
 
     def remember(self, floor: int) -> list[str]:
-        """Save a floor where it outlasts the data directory. Return what to tell the operator."""
+        """Record the new starting revision `floor` outside the data directory, so that it survives that one's deletion.
+
+        Returns a warning for the operator if it could not be written anywhere.
+        """
         for folder in self._floor_folders():
             with suppress(OSError):
                 write_atomically(folder / f".{self.data_dir.name}{_FLOOR_SUFFIX}", f"{floor}\n", 0o644)
@@ -69,7 +81,10 @@ class Traces:
         ]
 
     def _floor_folders(self) -> tuple[Path, ...]:
-        """The directory around a mount point is often not writable."""
+        """Return the directories in which to try saving the revision, in order.
+
+        The backup directories are fallbacks, because the parent of a mounted data directory is often not writable.
+        """
         return self.data_dir.parent, *self.backup_dirs
 
     def _sources(self) -> Iterator[tuple[Path, Callable[[Path], int]]]:
@@ -78,7 +93,7 @@ class Traces:
         folders = [self.data_dir / LEFT_NAME]
         if Layout.within(home).data == self.data_dir:
             folders += [home.parent] * _is_home(home)
-            # As after `mv DIR DIR.old`.
+            # Also search renamed copies of the node's directory, such as the result of `mv DIR DIR.old`.
             homes += [one for one in _listed(home.parent) if one != home and home.name in one.name and _is_home(one)]
         for folder in (*homes, *self.backup_dirs):
             yield from ((file, _in_floor_file) for file in _listed(folder) if file.name.endswith(_FLOOR_SUFFIX))
@@ -89,7 +104,7 @@ class Traces:
 
 
 def _is_home(folder: Path) -> bool:
-    """Return True for a directory that `--dir` has named."""
+    """Return True if `folder` is a node's directory as given to `--dir`, which is recognized by its settings file."""
     return Layout.within(folder).settings in _listed(folder)
 
 
@@ -108,7 +123,10 @@ def _in_name(backup: Path) -> int:
 
 
 def _in_lineage(data_dir: Path) -> int:
-    """The lineage has the floors. The clock, or a jump, covers the writes since then."""
+    """Return the highest revision in a data directory's lineage file, which records restores and recoveries, or 0.
+
+    Writes made since then are not in that file. The new revision gets past them through the clock or a fixed jump.
+    """
     file = data_path(data_dir) / LINEAGE_NAME
     if not file.is_file():
         return 0

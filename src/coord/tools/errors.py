@@ -1,4 +1,4 @@
-"""`CommandError`, which ends a command with a message and an exit status, and the hints for errors of a cluster."""
+"""Defines `CommandError`, which ends a command with a message and an exit status, and hints for cluster errors."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from coord.errors import (
 EXIT_ERROR: Final = 1
 """The request failed, or a flag is wrong."""
 EXIT_CONNECTION: Final = 2
-"""A lease command could not be served."""
+"""The exit status when a request of a `lease` command fails, or when a login is rejected for a wrong password."""
 EXIT_INPUT: Final = 3
-"""What was read from standard input is wrong."""
+"""The exit status for invalid input, such as data from standard input."""
 EXIT_FEATURE: Final = 4
-"""A flag has a value that does not exist, or that this command cannot do."""
+"""The exit status when a flag has an unknown value, or a value that this command does not support."""
 EXIT_INTERRUPTED: Final = 5
 """The node ended a watch."""
 EXIT_ARGUMENTS: Final = 128
 """The arguments are wrong."""
 SHOWN_MAX: Final = 4_000
-"""The most characters in a line of an error. It can quote input of any size."""
+"""The maximum length of a line of an error message. It is limited because an error may quote input of any size."""
 
 
 class CommandError(Exception):
@@ -48,12 +48,12 @@ class CommandError(Exception):
 
     @property
     def kind(self) -> Kind:
-        """The kind of the node's error that this one was raised from."""
+        """The `Kind` of the API error that caused this error, or `Kind.OTHER` if there was none."""
         return self.__cause__.kind if isinstance(self.__cause__, ApiError | CommandError) else Kind.OTHER
 
 
 class NotYetError(CommandError):
-    """A step has failed for a reason that may pass."""
+    """A step failed for a reason that may be temporary, so it is worth retrying."""
 
 
 def bad_arguments(text: str, hint: str = "") -> CommandError:
@@ -124,7 +124,8 @@ _CONNECTION_HINTS: Final[Mapping[ConnectionCause, str]] = {
         "name only members of one cluster with --endpoints; if a node has lost its data, bring the data back"
     ),
 }
-"""If endpoints differ, the first of these counts: it will not pass by itself."""
+"""The hint for each cause of a failed connection. If endpoints failed for different causes, the first match here is
+used, because these causes do not go away by themselves."""
 _ABSENT_HINT: Final = (
     "is a node running there? 'coord serve' starts one, --endpoints names others, and so does COORD_PROFILE"
 )

@@ -1,4 +1,4 @@
-"""Finds the member that a word on a command line means: by its id, or else by its name."""
+"""Resolves a command-line argument to a cluster member, by its id or else by its name."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coord.tools.errors import CommandError
 
 
 def members_called(members: Sequence[Member], word: str) -> list[Member]:
-    """Return the members that a word can mean. An id comes first, so no name can hide a member."""
+    """Return the members whose hex id or name is `word`. An id match wins, so a name can never shadow a member's id."""
     by_id = [one for one in members if f"{one.id:x}" == word.lower().lstrip("0")]
     return by_id or [one for one in members if word and one.name == word]
 
@@ -24,12 +24,12 @@ def find_member(members: Sequence[Member], word: str) -> Member:
 
 
 def names_hint(members: Sequence[Member]) -> str:
-    """Return the hint for a word that means no member."""
+    """Return a hint that lists all members, for an argument that matches none of them."""
     return f"name one of: {_listed(members)}"
 
 
 def word_for(members: Sequence[Member], member: Member) -> str:
-    """Return what a hint calls a member: its name if a shell and `find_member` take that, or else its id."""
+    """Return how to refer to `member` in a suggested command: by name if that is unique and shell-safe, or by id."""
     is_plain = member.name[:1].isalnum() and all(one.isalnum() or one in "-._" for one in member.name)
     return member.name if is_plain and members_called(members, member.name) == [member] else f"{member.id:x}"
 

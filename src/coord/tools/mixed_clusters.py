@@ -1,4 +1,4 @@
-"""Says that endpoints belong to different clusters. Each of them can look healthy by itself (S49)."""
+"""Warns when endpoints belong to different clusters, each of which can look healthy on its own (S49)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from coord.protocol.cluster_ids import is_related
 
 
 def why_mixed(clusters: Mapping[str, int]) -> str:
-    """Return a sentence if the endpoints are of several clusters, or else nothing. A cluster of 0 is unknown."""
+    """Return a warning if the endpoints belong to more than one cluster, and otherwise "".
+
+    `clusters` maps each endpoint to its cluster id, or to 0 if that is unknown.
+    """
     endpoints: dict[int, list[str]] = defaultdict(list)
     for endpoint, cluster in sorted(clusters.items()):
         if cluster:

@@ -42,7 +42,7 @@ class Report:
 
     @property
     def puts_per_second(self) -> float:
-        """How many puts were answered a second."""
+        """The number of successful puts per second."""
         return len(self.took_s) / self.lasted_s if self.lasted_s else 0.0
 
     @property

@@ -1,4 +1,4 @@
-"""Changes keys in the file of a profile, and keeps all else: comments, other keys, mode, owner and symbolic links."""
+"""Edits settings in a profile's TOML file, preserving its comments, other keys, mode, owner and symbolic links."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from coord.helpers.text_file import decode_text
 
 
 def update_profile(path: Path, values: Mapping[str, str | Sequence[str]]) -> None:
-    """Set these keys in a valid profile, in one step. Raises `OSError`."""
+    """Atomically set the given keys in a profile file, which must be valid TOML. Raises `OSError`."""
     replace_text(path, with_values(decode_text(path.read_bytes()), values))
 
 
 def with_values(toml: str, values: Mapping[str, str | Sequence[str]]) -> str:
-    """Return valid TOML without tables, with these keys set."""
+    """Return `toml` with the given keys replaced or appended. It must be valid TOML without tables."""
     left = dict(values)
     lines = []
     for text, table in _statements(toml):
@@ -33,13 +33,16 @@ def with_values(toml: str, values: Mapping[str, str | Sequence[str]]) -> str:
 
 
 def replace_text(path: Path, text: str) -> None:
-    """Give a file another text, in one step. Raises `OSError`."""
+    """Atomically replace a file's content, keeping its mode, owner and any symlink to it. Raises `OSError`."""
     path, found = path.resolve(), path.stat()
     write_atomically(path, text, stat.S_IMODE(found.st_mode), (found.st_uid, found.st_gid), str(os.getpid()))
 
 
 def _statements(text: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield each key with all its lines, and each other line. Only the parser knows where a value ends."""
+    """Split TOML into statements, and yield each one's text with its parsed value. Comments and blanks parse as {}.
+
+    A value can span several lines, so lines are added until the statement parses.
+    """
     statement = ""
     for line in text.removesuffix("\n").split("\n"):
         is_first = not statement

@@ -1,4 +1,7 @@
-"""Refuses a recovery while a quorum lives (S49). It dials, so it cannot be in `store/offline/policy.py`."""
+"""Refuses `coord recover` while the cluster still has a quorum (S49).
+
+The check connects to the other members, which is why it is not in `store/offline/policy.py`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ TO_GIVE_UP: Final = (
 
 
 def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy, *, is_forced: bool) -> None:
-    """Raise `DataDirError` if a member cannot be recovered, and `CommandError` if its cluster does not need that."""
+    """Raise `DataDirError` if the member cannot be recovered, and `CommandError` if a recovery is unnecessary."""
     check_recoverable(survivor)
     if is_forced:
         return
@@ -61,7 +64,7 @@ def check_recovery(survivor: OfflineMember, config: ServeConfig, policy: Policy,
 
 
 def names_of(members: Iterable[Member]) -> str:
-    """Return the names of members, for a sentence."""
+    """Return the members' names as a phrase such as "a, b and c", using the id for a member without a name."""
     return joined(sorted(member.name or f"{member.id:x}" for member in members))
 
 

@@ -1,7 +1,8 @@
-"""Wakes the main thread when another thread has taken a signal.
+"""Wakes the main thread when a signal is delivered to another thread.
 
-Python runs signal handlers only in the main thread, and does not interrupt its wait for that. The kernel usually gives
-a signal to the main thread. But any thread may take one that was sent to a stopped process, as by `kill %1`.
+Python only runs signal handlers in the main thread, and does not interrupt a blocking call there if another thread
+received the signal. The kernel usually delivers signals to the main thread. But a signal sent to a stopped process, as
+by `kill %1`, may go to any thread.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from contextlib import contextmanager
 from typing import Final
 
 WAKE_SIGNAL: Final = signal.SIGURG
-"""Its default is to do nothing, so a late one does no harm."""
+"""The signal used to wake the main thread. SIGURG is ignored by default, so one that arrives after the handler is
+removed does no harm."""
 
 
 @contextmanager

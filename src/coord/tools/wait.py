@@ -1,4 +1,4 @@
-"""How commands wait for a cluster: which errors they outlast, how often they try, and when they give up (S45)."""
+"""How commands wait for a cluster: which errors they retry, how often, and when they give up (S45)."""
 
 from __future__ import annotations
 
@@ -12,18 +12,22 @@ from coord.client.recipes.outages import PAUSE_S
 from coord.errors import SessionLost
 
 _FIRST_PAUSE_S: Final = 0.1
-"""A person does not notice this delay."""
+"""The first pause between attempts. It is short enough that a person does not notice it."""
 _GROWTH: Final = 0.25
-"""The share of the time so far by which a pause is longer. So a long wait costs the cluster little."""
+"""Each pause is lengthened by this fraction of the time waited so far, so that a long wait puts little load on the
+cluster."""
 
 
 def may_pass(error: BaseException) -> bool:
-    """Return whether waiting can help."""
+    """Return whether `error` may be temporary, so that waiting and retrying can help."""
     return is_outage(error) or isinstance(error, SessionLost)
 
 
 class Wait:
-    """One wait of at most `limit_s`, which begins now. Its pauses grow from `pause_s` to `pause_s_max`."""
+    """A timeout of `limit_s` for a retry loop, starting now.
+
+    Pauses between attempts grow from `pause_s` to `pause_s_max`.
+    """
 
     def __init__(
         self, limit_s: float = math.inf, *, pause_s: float = _FIRST_PAUSE_S, pause_s_max: float = PAUSE_S
@@ -44,7 +48,7 @@ class Wait:
         return time.monotonic() - self._advanced >= self._limit_s
 
     def note_progress(self) -> None:
-        """Let the limit count from now."""
+        """Restart the timeout, because the awaited work has made progress."""
         self._advanced = time.monotonic()
 
     def outlasts(self, error: BaseException) -> bool:
@@ -56,7 +60,7 @@ class Wait:
         time.sleep(min(self._pause_s + self.waited_s * _GROWTH, self._pause_s_max))
 
     def until(self, is_done: Callable[[], bool]) -> bool:
-        """Return True once `is_done` does, or False if the wait is over before."""
+        """Poll `is_done` until it returns True. Return False if the timeout expires first."""
         while not is_done():
             if self.is_over:
                 return False
