@@ -89,8 +89,8 @@ MUTANTS: Final = (
         (
             Patch(
                 "coord.store.offline.replay",
-                "        if moment != RestorePoint():\n            # The new cluster",
-                "        if False:\n            # The new cluster",
+                "        if moment != RestorePoint():\n            # Abandon",
+                "        if False:\n            # Abandon",
             ),
             Patch(
                 "coord.store.offline.unfinished_imports",
@@ -163,7 +163,7 @@ MUTANTS: Final = (
             ),
             Patch(
                 "coord.etcd.services.watch",
-                "            # client would end it.\n",
+                "            # cancelled with a reason, the client would give it up.\n",
                 "            self.connection.finish(self.stream, UNAVAILABLE, rest[0])\n",
             ),
         ),

@@ -45,8 +45,8 @@ MUTANTS: Final = (
         0,
         Patch(
             "coord.node.trust.ca_rotation",
-            "            for one in answers:\n                # A host",
-            "            for one in ():\n                # A host",
+            "            for one in answers:\n                # Advance",
+            "            for one in ():\n                # Advance",
         ),
     ),
 )

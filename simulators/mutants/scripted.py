@@ -137,7 +137,7 @@ MUTANTS: Final = (
         "drop the rest of a compare's line",
         "S42",
         _TXN,
-        ("coord.cli.commands.keys.txn", "    if rest:  # S42\n", "    if False:\n"),
+        ("coord.cli.commands.keys.txn", "    if rest:  # S42", "    if False:  # S42"),
     ),
     _mutant(
         "drop a second transaction",

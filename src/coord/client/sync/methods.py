@@ -73,18 +73,18 @@ class BlockingMethods:
 
     @property
     def endpoints(self) -> list[str]:
-        """The endpoints that were given."""
+        """The endpoints that the client currently uses, which were given or learned from the cluster."""
         return [str(endpoint) for endpoint in self._driver.core.rotation.endpoints]
 
     @property
     def namespace(self) -> str:
-        """What goes before every key and name of this client; empty if it has no namespace."""
+        """The prefix that this client adds to every key and name; empty if it has no namespace."""
         namespace = self._driver.core.namespace
         return "" if namespace is None else namespace.name
 
     @property
     def counters(self) -> Counters:
-        """What has happened to this client, in numbers for the metrics of your program."""
+        """Counters of this client's calls, retries, connections and locks, for the metrics of your program."""
         return self._driver.core.counters
 
     def put(
@@ -104,7 +104,7 @@ class BlockingMethods:
         `lease` attaches the key to a lease; 0 detaches it. `ignore_value` and `ignore_lease` keep the present value or
         lease.
 
-        `ttl` makes the key expire after so many seconds, by a lease of its own.
+        `ttl` makes the key expire after this many seconds, by giving it a lease of its own.
 
         `fence` is a lock or a leadership, the text of its `export`, or a list of these. The write is applied only while
         all are held; otherwise `LockLost`, `LeadershipLost` or `FenceLost` is raised.
@@ -229,7 +229,10 @@ class BlockingMethods:
             self.lease_revoke(lease, timeout=self._driver.cleanup_timeout_s)
 
     def _time_left(self, deadline: float, timeout: float) -> float:
-        """Return the timeout for the next request of a call that has changed no key yet. Raises `DeadlineExceeded`."""
+        """Return the time left for the next request of a multi-step call, or raise `DeadlineExceeded` if none is.
+
+        The error says that the key was not changed, so use this only while that is true.
+        """
         left_s = deadline - self._driver.now()
         if not left_s > 0:
             raise DeadlineExceeded(f"not done within {timeout:g} s: the key was not changed")
@@ -238,7 +241,7 @@ class BlockingMethods:
     def get(
         self, key: Key, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
     ) -> KeyValue | None:
-        """Return the pair of a key, at present or at `revision`; None if the key is absent."""
+        """Return a key with its value and metadata, now or at `revision`; None if the key is absent."""
         arguments = requests.get(key, revision, serializable, self._driver.core.revision)
         kvs = self._driver.call(False, _RANGE, arguments, timeout).reply[2][0]
         return r.key_value(kvs[0]) if kvs else None
@@ -383,7 +386,9 @@ class BlockingMethods:
     ) -> past.HistoryResponse:
         """Return a page of the puts and deletes of a key that are not compacted, from `revision` backwards.
 
-        A page has at most `limit` versions, 1000, or about 1 MiB. For the next one, give its `next_revision`.
+        A page has at most `limit` versions, and never more than 1000 or about 1 MiB. For the next page, pass the
+        response's `next_revision` as `revision`.
+
         With `authors`, each version has its `author` if a member knows it. That takes a second request, which waits
         about a second for a member that does not answer.
         """
@@ -399,7 +404,7 @@ class BlockingMethods:
 
     @checked
     def revision_at(self, time_ms: int, *, timeout: float | None = None) -> past.RevisionAtResponse:
-        """Return the revision that the store had at a Unix time, good to a second."""
+        """Return the revision that the store had at a Unix time, accurate to a second."""
         return self._driver.send(past.revision_at(time_ms), timeout)
 
     @checked
@@ -416,7 +421,7 @@ class BlockingMethods:
     def revert(
         self, prefix: Key, values: Mapping[bytes, bytes | None], *, unchanged_since: int, timeout: float | None = None
     ) -> Revision:
-        """Give up to 10 000 keys below a prefix these values in one revision, and return it. None deletes a key.
+        """Set up to 10 000 keys below a prefix to `values` atomically, and return the revision. None deletes a key.
 
         Raises `FailedPrecondition` if any key below the prefix was put or deleted after the revision `unchanged_since`.
         """
@@ -467,9 +472,9 @@ class BlockingMethods:
         return self._send_to(endpoint, requests.status(), timeout)
 
     def overview(self, *, series: bool = False, timeout: float | None = None) -> overviews.OverviewResponse:
-        """Return how all members are, and how many more may fail. This needs no quorum.
+        """Return the health of all members, and how many more may fail. This needs no quorum.
 
-        `series` adds the last 15 minutes. Series, requests a second and sync times need the role `root`.
+        `series` adds time series of the last 15 minutes. The series, request rates and sync times need the role `root`.
         """
         return self._driver.send(overviews.request(series), timeout)
 
@@ -479,7 +484,8 @@ class BlockingMethods:
     ) -> r.ClientListResponse:
         """Return who is connected to the member at `endpoint`, or was within the last hour.
 
-        With `user`, only the clients of that user. Users may ask for their own, and those with the role `root` for all.
+        With `user`, return only the clients of that user. Users may list their own clients; the role `root` may list
+        all.
         """
         return self._send_to(endpoint, requests.client_list(user), timeout)
 
@@ -535,11 +541,11 @@ class BlockingMethods:
         key: Key = "",
         timeout: float | None = None,
     ) -> explained.IncidentsResponse:
-        """Return what went wrong lately, as `coord explain` tells it. This needs no quorum.
+        """Return the cluster's recent incidents, as `coord explain` reports them. This needs no quorum.
 
-        `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`,
-        `service` or `key`, only the losses of that lock, of that service's instances, or of that key or prefix count.
-        A user without the role `root` gets only its own incidents.
+        `limit` keeps only the newest incidents. `evidence` adds the log events that show each. With `lock`, `service`
+        or `key`, only the losses of that lock, of that service's instances, or of that key or prefix count. A user
+        without the role `root` gets only its own incidents.
         """
         return self._driver.send(explained.request(limit, evidence, lock, service, key), timeout)
 
@@ -593,9 +599,10 @@ class BlockingMethods:
     def quota_set(
         self, prefix: Key, *, bytes_max: int | None = None, keys_max: int | None = None, timeout: float | None = None
     ) -> None:
-        """Limit the current keys below a prefix, and their bytes with those of their values. This replaces both limits.
+        """Limit the number of keys below a prefix, and the total bytes of those keys and their values.
 
-        A write that would exceed one raises `QuotaExceeded`. Many keys that exist are counted after this has returned.
+        This replaces both limits. Only current keys count, not their history. A write that would exceed a limit raises
+        `QuotaExceeded`. If the prefix has many keys already, they are still being counted when this returns.
         """
         self._driver.send(quotas.quota_set(prefix, bytes_max, keys_max), timeout)
 
@@ -605,7 +612,10 @@ class BlockingMethods:
         self._driver.send(quotas.quota_remove(prefix), timeout)
 
     def quota_list(self, *, serializable: bool = False, timeout: float | None = None) -> quotas.QuotaListResponse:
-        """Return the quotas with their use. A user gets those that can refuse its writes, or whose keys it may read."""
+        """Return the quotas and their current usage.
+
+        A user sees the quotas that can refuse its writes, or whose keys it may read.
+        """
         return self._driver.send(quotas.quota_list(serializable), timeout)
 
     def member_list(self, *, linearizable: bool = True, timeout: float | None = None) -> r.MemberListResponse:
@@ -719,7 +729,7 @@ class BlockingMethods:
 
     @checked
     def user_end_old_password(self, name: str, *, timeout: float | None = None) -> r.AuthResponse:
-        """End the password that `keep_old` has kept, and the logins with it."""
+        """Invalidate the old password that `keep_old` has kept valid, and end the logins that used it."""
         return self._driver.send(requests.user_end_old_password(name), timeout)
 
     @checked
@@ -751,7 +761,10 @@ class BlockingMethods:
 
     @checked
     def limit_use(self, name: str = "", *, timeout: float | None = None) -> user_limits.LimitUseResponse:
-        """Return the limits of a user, or of all, beside their use. Only the role `root` sees those of others."""
+        """Return the limits of one user or of all users, each with its current usage.
+
+        Only the role `root` sees the limits of other users.
+        """
         return self._driver.send(user_limits.limit_use(name), timeout)
 
     @checked
@@ -829,5 +842,5 @@ class BlockingMethods:
             return probe._driver.send(request, timeout)
 
     def _probe(self, endpoint: str, timeout: float | None) -> AbstractContextManager[BlockingMethods]:
-        """Return a client like this one, for `endpoint` alone."""
+        """Return a temporary client with this client's settings that connects only to `endpoint`."""
         raise NotImplementedError
