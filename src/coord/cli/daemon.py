@@ -73,7 +73,8 @@ def run_until_signal(work: Callable[[], Awaitable[None]], on_hangup: Callable[[]
     """Run `work`. Return True if it has finished, and False after Ctrl-C or SIGTERM. SIGHUP calls `on_hangup`."""
 
     async def cancel_at_signal(scope: trio.CancelScope) -> None:
-        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *[signal.SIGHUP] * bool(on_hangup)) as signals:
+        hangup = [signal.SIGHUP] if on_hangup else []
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *hangup) as signals:
             while await anext(signals) == signal.SIGHUP and on_hangup:
                 on_hangup()
             scope.cancel()

@@ -243,5 +243,5 @@ def _report(failure: CommandError, arguments: Sequence[str] = ()) -> int:
         for line in (f"Error: {first}", *rest, *filter(None, [failure.hint])):
             line = without_passwords(line, arguments, os.environ, is_usage=failure.status == EXIT_ARGUMENTS)
             shown = printable(redact(line[: 2 * SHOWN_MAX])[: SHOWN_MAX + 1])
-            show_message(shown[:SHOWN_MAX] + "…" * (len(shown) > SHOWN_MAX))
+            show_message(shown[:SHOWN_MAX] + ("…" if len(shown) > SHOWN_MAX else ""))
     return failure.status

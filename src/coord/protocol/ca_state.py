@@ -90,7 +90,7 @@ class CaState:
         The file holds the whole state, so that a single write changes the state atomically. Release 0.4 reads only the
         first key in the file, so the signing key comes first.
         """
-        head = f"# coord CA, step {self.step}{', cross-signed' * bool(self.cross)}\n"
+        head = f"# coord CA, step {self.step}{', cross-signed' if self.cross else ''}\n"
         return "".join((head, *reversed(self.keys), *self.certificates, self.cross))
 
 

@@ -92,7 +92,8 @@ class Traces:
         homes = [home]
         folders = [self.data_dir / LEFT_NAME]
         if Layout.within(home).data == self.data_dir:
-            folders += [home.parent] * _is_home(home)
+            if _is_home(home):
+                folders.append(home.parent)
             # Also search renamed copies of the node's directory, such as the result of `mv DIR DIR.old`.
             homes += [one for one in _listed(home.parent) if one != home and home.name in one.name and _is_home(one)]
         for folder in (*homes, *self.backup_dirs):

@@ -99,7 +99,10 @@ def layout(response: LocksResponse, prefix: bytes, *, as_table: bool, with_time:
     rows = [row for lock in response.locks for row in _rows(lock, response.now_ms)]
     before = f"{time.strftime('%H:%M:%S')}\n" if with_time else ""
     after = "".join(f"{printable(why_no_holder(lock))}\n" for lock in response.locks if not lock.holders)
-    after += "There are more locks: give a longer prefix.\n" * response.more + "\n" * with_time
+    if response.more:
+        after += "There are more locks: give a longer prefix.\n"
+    if with_time:
+        after += "\n"
     if not rows:
         below = f" whose name begins with {printable(as_text(prefix))}" if prefix else ""
         return f"{before}Nobody holds a lock{below}.\n{after}".encode()
@@ -127,7 +130,7 @@ def _rows(lock: LockStatus, now_ms: int) -> Iterator[list[str]]:
                 str(one.fence),
                 f"{one.lease.ttl_s}s",
                 f"{one.lease.id:016x}",
-                value[:_VALUE_CHARACTERS_SHOWN] + "…" * (len(value) > _VALUE_CHARACTERS_SHOWN),
+                value[:_VALUE_CHARACTERS_SHOWN] + ("…" if len(value) > _VALUE_CHARACTERS_SHOWN else ""),
             ]
         if count > len(contenders):
             yield [name, verb, f"and {count - len(contenders)} more", "", "", "", "", ""]

@@ -68,7 +68,7 @@ class Endpoint:
     @property
     def text(self) -> str:
         """The endpoint as a string that `parse_endpoint` accepts."""
-        return "https://" * self.is_tls + self.description
+        return ("https://" if self.is_tls else "") + self.description
 
     @property
     def description(self) -> str:

@@ -118,7 +118,7 @@ def _spare(configuration: Configuration, members: set[int]) -> int:
 def _may_fail(count: int, other: str) -> str:
     if not count:
         return " ".join(filter(None, ("no", other, "member may fail")))
-    return f"{_NUMBERS[count] if count < len(_NUMBERS) else count} more member{'s' * (count > 1)} may fail"
+    return f"{_NUMBERS[count] if count < len(_NUMBERS) else count} more member{'s' if count > 1 else ''} may fail"
 
 
 def _role(one: Heard, leader: int, configuration: Configuration) -> str:

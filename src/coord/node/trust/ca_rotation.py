@@ -174,7 +174,7 @@ class CaRotation:
         state = self._current()
 
         def result(*, has_key: bool) -> list[Any]:
-            return [*state.rank, list(self.node.machine.members), self.files.hint, state.text() * has_key]
+            return [*state.rank, list(self.node.machine.members), self.files.hint, state.text() if has_key else ""]
 
         if ca and state.step and state.rank > (step, ca):
             self.node.reader.linearizable(request, lambda: encode(result(has_key=self._is_member(sender))))

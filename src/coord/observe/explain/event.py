@@ -118,7 +118,7 @@ def level_of(name: str, line: Mapping[str, object]) -> str:
 
 def counted(count: int, noun: str) -> str:
     """Return "1 line" or "2 lines"."""
-    return f"{count} {noun}{'s' * (count != 1)}"
+    return f"{count} {noun}{'s' if count != 1 else ''}"
 
 
 def span(seconds: float) -> str:

@@ -140,7 +140,7 @@ def own_fields(logs: Logs, event: Event, left_out: Container[str] = ()) -> str:
 
 def _says(logs: Logs, event: Event) -> str:
     if event.name not in SAYS:
-        return f"logs {'the end of ' * event.is_end}{event.name} ({own_fields(logs, event)})"
+        return f"logs {'the end of ' if event.is_end else ''}{event.name} ({own_fields(logs, event)})"
     words: dict[str, str] = defaultdict(lambda: "?")
     for name, value in event.line.items():
         words[name] = event.text(name) or ", ".join(event.texts(name)) or str(value)

@@ -430,4 +430,4 @@ def count_text(run: list[Event]) -> str:
     The number of repeats is logged only when a condition ends, and that line may be missing.
     """
     is_open = sum(one.line.get("began") is True and not one.is_end for one in run) > sum(one.is_end for one in run)
-    return "at least " * is_open + str(count_of(run))
+    return ("at least " if is_open else "") + str(count_of(run))

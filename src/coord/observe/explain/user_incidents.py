@@ -131,7 +131,8 @@ def own_incidents(
             if question is None or question.is_answered_by(finding):
                 incidents.append(incident_of(narrowed, finding, None))
             yield
-    unseen += ["An expiry or a delete ended more locks than the log names."] * omits_locks
+    if omits_locks:
+        unseen.append("An expiry or a delete ended more locks than the log names.")
     if question is not None:
         unseen.append(LATER_CHANGE if incidents else question.unanswered)
     return sorted(incidents, key=lambda one: one.began_s), unseen

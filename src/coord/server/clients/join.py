@@ -188,7 +188,7 @@ class JoinService:
         if record not in auth.roles or (user is not None and not hmac.compare_digest(user.password, claim)):
             more = "; a token that was made without a member's profile also ends with any removal"
             text = f"the join token was used already, revoked, or never made: {_ANOTHER}"
-            raise RefusedError(403, text + more * bool(removed and not token.maker))
+            raise RefusedError(403, text + (more if removed and not token.maker else ""))
         return user is not None
 
     def _check_free(self, token: Token, name: str, url: Url) -> None:

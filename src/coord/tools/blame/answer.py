@@ -177,7 +177,7 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
     elif tells_write and reason is not None and reason.kind in _RANGE_KINDS:
         sentences = [logged, words.included(end, logged), words.whose(end)]
     else:
-        sentences = [words.act(end), words.whose(end), logged * is_logged_loss]
+        sentences = [words.act(end), words.whose(end), logged if is_logged_loss else ""]
     if reason and not recipe_of(main.pair) and any(line.get("was_renewed") is False for line in reason.evidence):
         sentences.append("The leader had never renewed that lease, so the expiry may have been planned.")
     advice = ""
@@ -191,7 +191,7 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
         _kind_of(words, end),
         reason.node if reason else None,
         *times,
-        printable(" ".join(filter(None, sentences))) + " The store has no time for that write." * (not times[0]),
+        printable(" ".join(filter(None, sentences))) + ("" if times[0] else " The store has no time for that write."),
         f"{advice} {words.revert(end)}".strip(),
         evidence,
         cluster,

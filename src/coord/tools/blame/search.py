@@ -275,7 +275,7 @@ class Search:
         """Return whether a key belongs to the queried name, rather than to another lock or service nested under it."""
         name = self.subject.name
         if self.subject.about == "key":
-            return pair.key == name or pair.key.startswith(name + b"/" * self._has_exact_key)
+            return pair.key == name or pair.key.startswith(name + (b"/" if self._has_exact_key else b""))
         name = name.rstrip(b"/")
         if (recipe := recipe_of(pair)) is not None:
             return is_named(os.fsdecode(recipe.name), os.fsdecode(name))

@@ -62,7 +62,7 @@ class Wording:
             }[self.subject.about]
         if (more := found.holder_count - len(found.holders)) > 0:
             noun = {"key": "key", "lock": "holder", "service": "instance"}[self.subject.about]
-            yield f"Now: {name} has {'at least ' * found.has_more_keys}{counted(more, f'more {noun}')}."
+            yield f"Now: {name} has {'at least ' if found.has_more_keys else ''}{counted(more, f'more {noun}')}."
         if found.waiter_count:
             yield f"Now: {counted(found.waiter_count, 'waiter')} in line. 'coord locks' lists them."
 
@@ -91,7 +91,7 @@ class Wording:
         if recipe_of(main.pair) is not None:
             first += f" of {self.thing(main.pair).removeprefix('an instance of ')}"
         others = sum(one.is_deleted == main.is_deleted for one in end.holdings) - 1
-        return f"{first} and {'at least ' * (not end.is_whole)}{counted(others, 'other key')}" if others else first
+        return f"{first} and {'' if end.is_whole else 'at least '}{counted(others, 'other key')}" if others else first
 
     def act(self, end: End) -> str:
         """Return what a write did, and who made it."""
@@ -134,7 +134,7 @@ class Wording:
         revert = self.found.reverts.get(end.revision)
         if revert is None:
             is_plain = not end.main.pair.lease and not end.main.has_lease_after
-            return "That was written again since, so do not undo it." * is_plain
+            return "That was written again since, so do not undo it." if is_plain else ""
         # Pass `--namespace` explicitly, so that the command works however the user's namespace was configured.
         flags = f"--namespace={shell_word(_text_of(self.namespace), 'NAMESPACE')} " if self.namespace else ""
         flags += f"--to {end.revision - 1}" + ("" if revert.is_prefix else " --one-key")
@@ -204,7 +204,7 @@ def _text_of(key: bytes) -> str:
     A truncated or non-UTF-8 key contains "…" or a backslash, which makes `shell_word` replace it with a placeholder in
     suggested commands.
     """
-    cut = "…" * (len(key) > _KEY_BYTES_SHOWN)
+    cut = "…" if len(key) > _KEY_BYTES_SHOWN else ""
     return printable(key[:_KEY_BYTES_SHOWN].decode(errors="backslashreplace")) + cut
 
 

@@ -146,7 +146,7 @@ def without_secrets(text: str, environ: Mapping[str, str]) -> str:
     for shape in _SECRET_SHAPES:
         text = re.sub(shape, rf"\1{HIDDEN}", text)
     text = printable(text)
-    return text[:_SHOWN_MAX] + HIDDEN * (len(text) > _SHOWN_MAX)
+    return text[:_SHOWN_MAX] + (HIDDEN if len(text) > _SHOWN_MAX else "")
 
 
 def _secrets_in(environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:

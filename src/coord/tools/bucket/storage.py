@@ -101,7 +101,7 @@ class Storage:
             found = self._head(url)
         except (MissingError, DeniedError) as error:
             self.check_bucket(url)
-            error.hint = "the URL of a folder ends in a slash" * isinstance(error, MissingError)
+            error.hint = "the URL of a folder ends in a slash" if isinstance(error, MissingError) else ""
             raise
         return Version(url, found["size"], found["e_tag"])
 

@@ -436,7 +436,7 @@ def _warn(text: str, labels: list[str]) -> None:
     # The guardian prints warnings itself, because `coord lock` may be dead. The warning is skipped if stderr is not
     # writable, since blocking on a full pipe would keep the lock held.
     if labels and select.select([], [2], [], _POLL_S)[1]:
-        more = f" and {len(labels) - _NAMED_MAX} more" * (len(labels) > _NAMED_MAX)
+        more = f" and {len(labels) - _NAMED_MAX} more" if len(labels) > _NAMED_MAX else ""
         _write(2, f"Warning: {text} {', '.join(labels[:_NAMED_MAX])}{more}")
 
 

@@ -203,7 +203,7 @@ class _Reader:
         Warn if the other reading is possible too.
         """
         about = f"{self.text.name} has single records of {tool.name}"
-        each = ".[] | " * records.is_in_list
+        each = ".[] | " if records.is_in_list else ""
         remedy = "import the whole output"
         if records.is_in_list and tool is _CONSUL:
             about = f"{self.text.name} has edited records of {tool.name} (flags is no number)"

@@ -207,7 +207,8 @@ def _has_quorum(view: OverviewResponse) -> bool:
 
 def _own(answer: IncidentsResponse, view: OverviewResponse) -> Asked:
     unseen = [*answer.unseen, *(f"{name} gave no events: {why}." for name, why in answer.silent.items())]
-    unseen += [f"Only the newest {len(answer.incidents)} incidents were read."] * answer.more
+    if answer.more:
+        unseen.append(f"Only the newest {len(answer.incidents)} incidents were read.")
     return Asked(unseen, now=[f"Now: {view.summary}."], own=incidents_of(answer))
 
 

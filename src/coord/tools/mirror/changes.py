@@ -172,7 +172,8 @@ def differences(
     """
     for one, pair in _by_key(wanted, found):
         if pair is not None and is_named_after(pair[0], pair[2]):
-            left_alone += [pair[0]] * (one != pair)
+            if one != pair:
+                left_alone.append(pair[0])
         elif pair is not None:
             yield from _changes_of(pair, one)
         elif one is not None and is_owners(one):

@@ -47,7 +47,7 @@ def locks_left_alone(mirror: Mirror) -> list[str]:
     """Return a warning about the lock keys that the mirror left different in source and target, if there are any."""
     if not (keys := mirror.left_alone):
         return []
-    named = ", ".join(map(quote, keys[:_NAMED_MAX])) + ", …" * (len(keys) > _NAMED_MAX)
+    named = ", ".join(map(quote, keys[:_NAMED_MAX])) + (", …" if len(keys) > _NAMED_MAX else "")
     return [
         f"Warning: this does not hold for {len(keys)} keys of locks, which were left alone because their leases live "
         f"in the target: {named}. A lock that the source has may be free in the target, and one that it has released "

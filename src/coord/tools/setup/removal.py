@@ -93,7 +93,7 @@ class Removal:
         """
         host = self.host
         problems = []
-        for urls in filter(None, (others, [host.local_url] * host.is_running())):
+        for urls in filter(None, (others, [host.local_url] if host.is_running() else [])):
             try:
                 return self._ask(urls)
             except (ApiError, ClientError) as error:

@@ -232,7 +232,7 @@ class Setup(Host):
         except ConnectionFailed as error:
             is_removed = ConnectionCause.CERTIFICATE_REFUSED in error.causes.values()
         if is_removed:
-            first = "run 'coord leave', and " * checks.has_data(self.config)
+            first = "run 'coord leave', and " if checks.has_data(self.config) else ""
             text = (
                 "the cluster no longer accepts this host: it removes the learner of a join that is not finished in time"
             )
@@ -279,7 +279,9 @@ class Setup(Host):
         self.say(f"Taking {' and '.join(timers_ms)} from {member.url.host}")
 
     def _add(self, token: Token) -> None:
-        self.say(f"Adding {self.config.name} to the cluster" + ", in place of the dead member" * bool(token.replaces))
+        self.say(
+            f"Adding {self.config.name} to the cluster" + (", in place of the dead member" if token.replaces else "")
+        )
         with self.client(exchange.members_in(token)) as client:
             self.retry(lambda: membership.add_learner(client, self.peer_url, token.replaces))
             listed = self.retry(client.member_list)

@@ -74,7 +74,7 @@ def value_text(value: bytes, other: bytes = b"") -> str:
         return quote(value)
     begin = max(0, len(commonprefix([value, other])) - _CONTEXT_BYTES)  # noqa: RUF071
     end = begin + _SHOWN_BYTES
-    return f"{'…' * bool(begin)}{quote(value[begin:end])}{'…' * (end < len(value))} ({len(value)} bytes)"
+    return f"{'…' if begin else ''}{quote(value[begin:end])}{'…' if end < len(value) else ''} ({len(value)} bytes)"
 
 
 def kind_of(change: KeyChange) -> str:

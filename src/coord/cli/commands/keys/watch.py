@@ -86,7 +86,7 @@ def parse_watch(line: Parsed, environ: Mapping[str, str]) -> WatchArguments:
     if len(words) == 2 and line.on("prefix"):
         raise bad_arguments("`range_end` and `--prefix` are mutually exclusive")
     return WatchArguments(
-        os.fsencode(words[0]) or b"\0" * (not line.on("prefix")),
+        os.fsencode(words[0]) or (b"" if line.on("prefix") else b"\0"),
         os.fsencode(words[1]) if len(words) == 2 else None,
         line.on("prefix"),
         line.number("rev"),

@@ -49,7 +49,9 @@ def _all_jobs(client: BlockingClient) -> Iterator[tuple[str, JobStatus]]:
 
 
 def _row(name: str, run: RunRecord, is_overdue: bool) -> list[str]:
-    status = ", ".join(filter(None, (run.status, run.error, "early" * run.is_early, "next is overdue" * is_overdue)))
+    status = ", ".join(
+        filter(None, (run.status, run.error, "early" if run.is_early else "", "next is overdue" if is_overdue else ""))
+    )
     took = go_duration(run.took_ms / 1000) if run.status in (SUCCEEDED, FAILED) else ""
     return [name, run.id, status, run.client, local_time(run.began_ms), took, str(run.fence)]
 

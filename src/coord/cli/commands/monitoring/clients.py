@@ -16,8 +16,9 @@ _HEADER = ("name", "user", "address", "protocol", "node", ">requests/s", ">bytes
 
 
 def _row(one: Connection) -> list[str]:
-    behind = [f"{one.behind_revisions:,} rev"] * bool(one.behind_revisions)
-    behind += [show_size(one.unsent_bytes)] * bool(one.unsent_bytes)
+    behind = [f"{one.behind_revisions:,} rev"] if one.behind_revisions else []
+    if one.unsent_bytes:
+        behind.append(show_size(one.unsent_bytes))
     texts = one.name or "-", one.user or "-", one.address, one.protocol, one.node
     rates = f"{one.requests_per_s:,.1f}", show_size(one.bytes_per_s)
     return [*texts, *rates, f"{one.watches:,}", f"{one.leases:,}", ", ".join(behind) or "-"]

@@ -47,8 +47,8 @@ def _du(line: Parsed, settings: Settings) -> None:
         response = client.disk_usage(os.fsencode(prefix), depth=depth, limit=limit, timeout=timeout)
         below = os.fsencode(client.namespace + prefix)
         quotas = [one for one in known_quotas(client) if one.prefix.startswith(below) or below.startswith(one.prefix)]
-    rows = [_row(os.fsdecode(one.name) + "*" * (one.kind is UsageKind.GROUP), one) for one in response.rows]
-    words = [f"The total includes {response.left_out:,} smaller rows: see --limit."] * bool(response.left_out)
+    rows = [_row(os.fsdecode(one.name) + ("*" if one.kind is UsageKind.GROUP else ""), one) for one in response.rows]
+    words = [f"The total includes {response.left_out:,} smaller rows: see --limit."] if response.left_out else []
     if rows:
         rows.append(_row("(total)", response.total))
     else:

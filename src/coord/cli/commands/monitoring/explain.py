@@ -243,8 +243,8 @@ def _from_cluster(line: Parsed, settings: Settings, times: _Times, question: Que
 
 def _counts(reader: LineReader) -> list[str]:
     counts = [(reader.cut, "cut"), (reader.foreign, "foreign")]
-    skipped = " and ".join(f"{count} {kind} line{'s' * (count != 1)}" for count, kind in counts if count)
-    read = f"Read {reader.events} event{'s' * (reader.events != 1)}."
+    skipped = " and ".join(f"{count} {kind} line{'s' if count != 1 else ''}" for count, kind in counts if count)
+    read = f"Read {reader.events} event{'s' if reader.events != 1 else ''}."
     return [f"{read} Skipped {skipped}." if skipped else read]
 
 

@@ -18,7 +18,11 @@ _ADDRESSES_SHOWN: Final = 4
 
 def _row(service: ServiceStatus) -> list[str]:
     shown = sorted(one.address for one in service.instances)[:_ADDRESSES_SHOWN]
-    return [os.fsdecode(service.name), str(service.count), " ".join(shown) + " …" * (service.count > len(shown))]
+    return [
+        os.fsdecode(service.name),
+        str(service.count),
+        " ".join(shown) + (" …" if service.count > len(shown) else ""),
+    ]
 
 
 def _object(service: ServiceStatus) -> dict[str, Any]:
@@ -33,7 +37,11 @@ def _services(line: Parsed, settings: Settings) -> None:
         response = client.services(os.fsencode(line.words[0]) if line.words else b"")
     rows = list(map(_row, response.services))
     items = list(map(_object, response.services))
-    words = ["There are more: give a longer prefix."] * response.more if rows else ["No service was found."]
+    words = []
+    if not rows:
+        words.append("No service was found.")
+    elif response.more:
+        words.append("There are more: give a longer prefix.")
     show(printer.report(Report("services", _HEADER, rows, {"more": response.more}, words, items)))
 
 

@@ -112,7 +112,7 @@ def _profile_changes(settings: Settings, declared: Declaration) -> Iterator[Chan
 
 def _report(changes: list[Change], settings: Settings, stage: str) -> Report:
     rows = [(change.subject, change.text) for change in changes]
-    count = f"{len(rows)} change{'s' * (len(rows) != 1)} {stage}." if rows else "The cluster matches the file."
+    count = f"{len(rows)} change{'s' if len(rows) != 1 else ''} {stage}." if rows else "The cluster matches the file."
     if settings.format == "simple":
         return Report("changes", (), (), {}, [*map(str, changes), count])
     return Report("changes", ("subject", "change"), rows, {"changed": bool(rows)}, [count])

@@ -152,7 +152,7 @@ def _callers(member: Member, status: KeyStatus, hosts: set[str]) -> Iterator[str
         # upgraded, and its profile now uses the host's registered key.
         if name == "root" and ago_s and address.strip("[]") in hosts:
             continue
-        yield printable(f"{name} from {address} at {member.name}" + f", {ago_s} s ago" * bool(ago_s))
+        yield printable(f"{name} from {address} at {member.name}" + (f", {ago_s} s ago" if ago_s else ""))
 
 
 COMMANDS: Final = (

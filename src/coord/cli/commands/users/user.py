@@ -106,7 +106,7 @@ def _add_with_permissions(settings: Settings, user: User, file: str, quota: tupl
     if is_printed(file):
         show_message(text)
     else:
-        show(printer.auth_change(text + f", with its profile in {file}" * bool(file), response))
+        show(printer.auth_change(text + (f", with its profile in {file}" if file else ""), response))
     for change in left:
         show_message(f"To match this line, change the {change.subject}: {change.text}. 'coord apply' does that")
 
@@ -179,7 +179,7 @@ def _get(line: Parsed, settings: Settings) -> None:
         has_title = line.on("detail") and settings.format != "jsonl"
         show(text_lines([f"User: {name}"]) if has_title else printer.user(name, response))
         for role in response.names if line.on("detail") else ():
-            show(b"\n" * has_title + settings.printer("role").role(role, client.role_get(role)))
+            show((b"\n" if has_title else b"") + settings.printer("role").role(role, client.role_get(role)))
         has_old = settings.format == "simple" and _has_old_password(client, name)
     if has_old:
         used = [one.description for one in recent_logins(settings, name)[1] if one.client.is_password_old]

@@ -118,7 +118,8 @@ def _back_alone(logs: Logs, down: Finding, latest: list[Finding]) -> Finding | N
         return None
     missing = listed(sorted(gone))
     cause = f"{name} is back, but has not reached {missing}. That leaves too few of the {len(voters)} voters."
-    cause += " No log shows that they ran since." * (gone <= logs.nodes)
+    if gone <= logs.nodes:
+        cause += " No log shows that they ran since."
     dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) in gone]
     return Finding(
         kind="quorum_lost",

@@ -74,7 +74,7 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
     """Yield a `history_dropped` finding when history was compacted early because a store was near its quota."""
     for run in runs(logs.named("compaction.history.dropped"), _REPEATS_S, by_node=False):
         last = run[-1]
-        times = f" {len(run)} times" * (len(run) > 1)
+        times = f" {len(run)} times" if len(run) > 1 else ""
         cause = f"A store was near its quota, so the history of all keys was compacted early{times}"
         cause += f", up to revision {int(last.number('revision'))}."
         if ages_s := [one.seconds("age_ms") for one in run if "age_ms" in one.line]:
@@ -105,7 +105,7 @@ def dropped_history(logs: Logs) -> Iterator[Finding]:
 
 def _heavy_writer(filled: Event) -> str:
     users = filled.texts("users")
-    who = f"the user{'s' * (len(users) > 1)} {listed(users)}"
+    who = f"the user{'s' if len(users) > 1 else ''} {listed(users)}"
     return f" {filled.number('percent'):.0f} % of the newest bytes were in the keys of {who}."
 
 
@@ -238,7 +238,8 @@ def _lost_access(user: str, change: Event, refusals: list[Event]) -> Finding:
     did = _CHANGED[change.text("operation")].format(user=user, role=change.text("of_role"), keys=change.text("keys"))
     hosts = sorted({one.host for one in refusals if one.host})
     cause = f"{sentence_about(change, did)}. After that, {user} was refused {counted(count_of(refusals), 'time')}"
-    cause += f" at {listed(hosts)}" * bool(hosts)
+    if hosts:
+        cause += f" at {listed(hosts)}"
     cause += f": {first.text('reason').removeprefix('etcdserver: ').rstrip('.')}."
     advice = f"If the change was a mistake, undo it. Otherwise stop the programs that run as {user}."
     if change.text("operation") == "user_password":

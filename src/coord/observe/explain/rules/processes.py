@@ -128,7 +128,8 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     if saved:
         began_s = alive_s if is_unwitnessed else max(began_s, min(alive_s, first.at_s))
         events = [*events, saved]
-        cause += " Its host has booted since." * (kind == "member_died" and has_booted([saved], began_s))
+        if kind == "member_died" and has_booted([saved], began_s):
+            cause += " Its host has booted since."
     length = ""
     if is_unwitnessed and not saved:
         cause += " No log shows when it ended, so the time is that of its return."

@@ -215,9 +215,8 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         if costliest is not None:
             cause += f" {_time_taken(costliest)}"
             advice = "Have that client ask less often, or for fewer keys."
-            advice += " A sorted range reads all its keys, even with a limit." * (
-                costliest.text("operation") == "range"
-            )
+            if costliest.text("operation") == "range":
+                advice += " A sorted range reads all its keys, even with a limit."
         elif clients := worst.texts("clients"):
             cause += f" Most came from {'; '.join(clients[:_CLIENTS_SHOWN])}."
         away = frozenset(event.node for event in run if event.name in STALLS)

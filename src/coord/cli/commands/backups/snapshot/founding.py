@@ -65,5 +65,5 @@ def _who_gets_in(contents: Contents) -> Iterator[str]:
     if ROOT in users and users[ROOT].password:
         yield "root keeps the password that it has in the backup."
     if names := sorted(name for name, user in users.items() if name != ROOT and not user.password and not user.keys):
-        listed = ", ".join(names[:_NAMES_MAX]) + " and more" * (len(names) > _NAMES_MAX)
+        listed = ", ".join(names[:_NAMES_MAX]) + (" and more" if len(names) > _NAMES_MAX else "")
         yield printable(f"Users without a password cannot log in until 'coord cert register FILE': {listed}.")

@@ -107,7 +107,9 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
             return held
     for other, held in (one for one in holdings if one.is_held):
         if not other.is_acquire:
-            advice = "; reentrant=True enters only the same names and kind of lock, by a block" * terms.is_reentrant
+            advice = (
+                "; reentrant=True enters only the same names and kind of lock, by a block" if terms.is_reentrant else ""
+            )
             raise reentry_error(held.name, advice)
         if terms.wait is None:
             raise ValueError(

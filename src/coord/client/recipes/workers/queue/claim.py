@@ -459,7 +459,7 @@ class Consumer(Work):
         else:
             when.append(create_revision(held_key) == 0)
             then += [op.put(held_key, kv.value), op.delete(kv.key)]
-        return when, then + [op.delete(self.key)] * self._is_in_line
+        return when, then + ([op.delete(self.key)] if self._is_in_line else [])
 
     def _keeps_record(self, item: Stored) -> bool:
         """Return whether to store a record of attempts for this item while it is claimed.
