@@ -32,6 +32,7 @@ from coord.codec import array_head, bytes_head, uint
 from coord.errors import PutsFailed, lease_not_found
 from coord.limits import PUTS_AT_ONCE_MAX
 from coord.protocol.entries import Member
+from coord.protocol.fields import from_items
 from coord.protocol.ops import AlarmAction, Method, OldPassword, Op
 from coord.types import (
     AlarmType,
@@ -452,7 +453,7 @@ def lease_leases() -> Request[r.LeaseLeasesResponse]:
 
 def status() -> Request[r.StatusResponse]:
     """Return the state of the node that answers."""
-    return Request(False, Method.STATUS, [], lambda header, wire: r.StatusResponse(header, *wire[:17]))
+    return Request(False, Method.STATUS, [], lambda header, wire: from_items(r.StatusResponse, header, *wire))
 
 
 def cluster_version(version: int) -> Request[r.ClusterVersionResponse]:
@@ -530,7 +531,9 @@ def hash_kv(revision: int) -> Request[r.HashKVResponse]:
 def snapshot(backup: int, offset: int, serializable: bool) -> Request[r.SnapshotResponse]:
     """Begin a backup, or return a chunk of it."""
     arguments: list[Any] = [backup, offset, True] if serializable else [backup, offset]
-    return Request(False, Method.SNAPSHOT, arguments, lambda header, wire: r.SnapshotResponse(header, *wire[:3]))
+    return Request(
+        False, Method.SNAPSHOT, arguments, lambda header, wire: from_items(r.SnapshotResponse, header, *wire)
+    )
 
 
 def backup_report(interval_s: int) -> Request[None]:
@@ -581,7 +584,9 @@ def client_list(user: str) -> Request[r.ClientListResponse]:
         False,
         Method.CLIENT_LIST,
         [user] if user else [],
-        lambda header, wire: r.ClientListResponse(header, wire[0], [r.ConnectedClient(*item[:7]) for item in wire[1]]),
+        lambda header, wire: r.ClientListResponse(
+            header, wire[0], [from_items(r.ConnectedClient, *item) for item in wire[1]]
+        ),
     )
 
 

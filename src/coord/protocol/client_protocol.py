@@ -16,6 +16,7 @@ from attrs import frozen
 from coord.codec import array_head, bytes_head, decode, encode, head_at, uint
 from coord.errors import ProtocolViolation, request_too_large
 from coord.limits import FRAME_BYTES_MAX, MAX_REQUEST_BYTES_DEFAULT, REQUEST_TIMEOUT_MS_MAX
+from coord.protocol.fields import from_items
 from coord.protocol.id_run import each_reply
 from coord.protocol.ops import PROTOCOL_VERSION, ClientMessage, ServerMessage
 from coord.protocol.write_batches import Write, encode_body
@@ -243,7 +244,7 @@ def decode_message(data: bytes) -> ServerHello | Frame | Notice | None:
             first = int(message[11]) if len(message) > 11 else 0
             return ServerHello(*message[1:9], len(message) > 9 and message[9] is True, choices, first)  # type: ignore[call-arg]
         if kind == _LEADER:
-            return LeaderNotice(*message[1:4])
+            return from_items(LeaderNotice, *message[1:])
         if kind == _MEMBERS:
             return MembersNotice(message[1])
         if kind == _RECEIVING:

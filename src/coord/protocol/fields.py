@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from attrs import field, frozen
 
 from coord.errors import DecodeError, InvalidArgument, Unimplemented
+
+Record = TypeVar("Record")
 
 _INT64: Final = 1 << 63
 _UINT64: Final = 1 << 64
@@ -124,3 +126,12 @@ def name_of(item: Any) -> str:
     if isinstance(item, list):
         return "an array"
     return f"a {type(item).__name__}"
+
+
+def from_items(record: type[Record], *items: Any) -> Record:
+    """Build an attrs class or a named tuple from the items of a message, whose order is that of its fields.
+
+    A later release may append items, and these are ignored. If an earlier release sends fewer items, the remaining
+    fields keep their defaults. A new field therefore needs no change to the code that reads the message.
+    """
+    return record(*items[: len(record.__match_args__)])  # type: ignore[attr-defined]

@@ -12,6 +12,7 @@ from coord.client.core.calls import Connection
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.protocol.authors import CLUSTER, EXPIRY, IMPORT, REVOKE
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 
 
@@ -64,8 +65,8 @@ def request(writes: Sequence[tuple[bytes, int]], skipped: Iterable[int] = ()) ->
     """Ask who made some writes, each given as a key and a revision that wrote it. `skipped` members are not asked."""
 
     def parse(header: Header, wire: Any) -> AuthorsResponse:
-        known = {revision: Author(*one[:4]) for (_, revision), one in zip(writes, wire[0], strict=True) if one}
-        return AuthorsResponse(known, [Silent(*row[:3]) for row in wire[1]])
+        known = {revision: from_items(Author, *one) for (_, revision), one in zip(writes, wire[0], strict=True) if one}
+        return AuthorsResponse(known, [from_items(Silent, *row) for row in wire[1]])
 
     by_key = [[key, [revision for _, revision in group]] for key, group in groupby(writes, lambda write: write[0])]
     return Request(False, Method.AUTHORS, [by_key, list(skipped)], parse)

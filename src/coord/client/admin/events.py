@@ -9,6 +9,7 @@ from attrs import frozen
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.client.txn import integer
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 
 
@@ -38,4 +39,4 @@ class EventsResponse:
 def request(after_seq: int, boot: int) -> Request[EventsResponse]:
     """Ask one node for a page of its events."""
     arguments = [integer(after_seq), integer(boot)]
-    return Request(False, Method.EVENTS, arguments, lambda header, wire: EventsResponse(header, *wire[:6]))
+    return Request(False, Method.EVENTS, arguments, lambda header, wire: from_items(EventsResponse, header, *wire))

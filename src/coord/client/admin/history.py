@@ -11,6 +11,7 @@ from coord.client.admin.authors import Author, AuthorsResponse
 from coord.client.requests import Request
 from coord.client.responses import Header, key_value
 from coord.client.txn import Key, integer, interval, key_bytes, value_bytes
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method, Op
 from coord.types import KeyValue, LeaseId, Revision
 
@@ -102,7 +103,9 @@ def with_authors(page: HistoryResponse, found: AuthorsResponse) -> HistoryRespon
 def revision_at(time_ms: int) -> Request[RevisionAtResponse]:
     """Ask which revision the store had at the Unix time `time_ms`."""
     arguments = [max(integer(time_ms), 0)]
-    return Request(False, Method.REVISION_AT, arguments, lambda header, wire: RevisionAtResponse(header, *wire[:3]))
+    return Request(
+        False, Method.REVISION_AT, arguments, lambda header, wire: from_items(RevisionAtResponse, header, *wire)
+    )
 
 
 def diff(prefix: Key, from_revision: int, to_revision: int, start: bytes) -> Request[DiffResponse]:

@@ -9,6 +9,7 @@ from attrs import field, frozen
 from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.client.txn import Key, integer, key_bytes
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 
 
@@ -73,7 +74,7 @@ def request(
 
 def _response(header: Header, wire: Any) -> IncidentsResponse:
     found = [
-        Incident(kind, node, began, ended, summary, advice, [Evidence(*row[:6]) for row in evidence])
+        Incident(kind, node, began, ended, summary, advice, [from_items(Evidence, *row) for row in evidence])
         for kind, node, began, ended, summary, advice, evidence, *_ in wire[0]
     ]
-    return IncidentsResponse(header, found, wire[1], {row[0]: row[1] for row in wire[2]}, *wire[3:4])
+    return from_items(IncidentsResponse, header, found, wire[1], {row[0]: row[1] for row in wire[2]}, *wire[3:])

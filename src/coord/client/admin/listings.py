@@ -10,6 +10,7 @@ from coord.client.requests import Request
 from coord.client.responses import Header
 from coord.client.txn import Key, integer, key_bytes
 from coord.protocol.connections import Connection
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 from coord.types import UsageKind
 
@@ -92,7 +93,7 @@ def disk_usage(prefix: Key, depth: int, limit: int, serializable: bool) -> Reque
     """Ask for keys and bytes by prefix."""
 
     def parse(header: Header, wire: Any) -> DiskUsageResponse:
-        total, *rows = [Usage(row[0], UsageKind(row[1]), *row[2:6]) for row in (wire[0], *wire[1])]
+        total, *rows = [from_items(Usage, row[0], UsageKind(row[1]), *row[2:]) for row in (wire[0], *wire[1])]
         return DiskUsageResponse(header, total, rows, wire[2])
 
     arguments = [key_bytes(prefix), integer(depth), integer(limit), bool(serializable)]
@@ -103,7 +104,7 @@ def key_list(prefix: Key, start: Key, limit: int, search: Key, serializable: boo
     """Ask for one page of the keys and folders directly below `prefix`, or of the keys that match `search`."""
 
     def parse(header: Header, wire: Any) -> KeyListResponse:
-        return KeyListResponse(header, [ListedKey(*row[:6]) for row in wire[0]], wire[1])
+        return KeyListResponse(header, [from_items(ListedKey, *row) for row in wire[0]], wire[1])
 
     arguments = [key_bytes(prefix), key_bytes(start), integer(limit), key_bytes(search), bool(serializable)]
     return Request(False, Method.KEY_LIST, arguments, parse)

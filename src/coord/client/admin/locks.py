@@ -13,6 +13,7 @@ from coord.client.program.misuse import true_with_warning
 from coord.client.requests import Request, lease_revoke
 from coord.client.responses import Header, LeaseRevokeResponse
 from coord.client.txn import Key, integer, key_bytes
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 from coord.types import Holder, LeaseId
 
@@ -158,12 +159,15 @@ def _lease(wire: Any) -> LeaseStatus:
 
 
 def _requests(wire: Any) -> list[LockRequest]:
-    return [LockRequest(one[0], one[1], one[2], one[3], _lease(one[4]), *one[5:8]) for one in wire]
+    return [from_items(LockRequest, one[0], one[1], one[2], one[3], _lease(one[4]), *one[5:]) for one in wire]
 
 
 def _locks(header: Header, wire: Any) -> LocksResponse:
-    found = [LockStatus(one[0], one[1], one[2], _requests(one[3]), _requests(one[4]), *one[5:7]) for one in wire[0]]
-    return LocksResponse(header, found, *wire[1:4])
+    found = [
+        from_items(LockStatus, one[0], one[1], one[2], _requests(one[3]), _requests(one[4]), *one[5:])
+        for one in wire[0]
+    ]
+    return from_items(LocksResponse, header, found, *wire[1:])
 
 
 def _instance(wire: Any) -> InstanceStatus:

@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from coord.client.requests import Request
 from coord.client.responses import Header
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 
 
@@ -99,10 +100,10 @@ def _response(header: Header, wire: Any) -> OverviewResponse:
         summary,
         may_fail,
         node,
-        [MemberOverview(*row[:15]) for row in members],
+        [from_items(MemberOverview, *row) for row in members],
         [(row[0], row[1]) for row in alarms],
         [(row[0], row[1]) for row in warnings],
         backup_age_s,
         requests_per_s,
-        series and Series(*series[:5]),
+        series and from_items(Series, *series),
     )

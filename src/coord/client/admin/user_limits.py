@@ -9,6 +9,7 @@ from attrs import frozen
 from coord.client.requests import Request, auth_change
 from coord.client.responses import AuthResponse, Header
 from coord.client.txn import integer
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method, Op
 from coord.protocol.user_limits import KEEP, LimitUse
 
@@ -74,4 +75,6 @@ def close_clients(user: str, address: str) -> Request[CloseClientsResponse]:
 
 def user_leases(name: str) -> Request[UserLeasesResponse]:
     """Ask for the leases of a user."""
-    return Request(False, Method.USER_LEASES, [name], lambda header, wire: UserLeasesResponse(header, *wire[:2]))
+    return Request(
+        False, Method.USER_LEASES, [name], lambda header, wire: from_items(UserLeasesResponse, header, *wire)
+    )

@@ -9,6 +9,7 @@ from attrs import frozen
 from coord.client.requests import Request, auth_change
 from coord.client.sync import for_commands
 from coord.errors import ApiError, ClientError, ConnectionFailed, Unimplemented
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method, Op
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ def key_status(client: BlockingClient) -> KeyStatus | None:
     That is the case if it runs an older release, or was configured with an externally issued certificate.
     """
     try:
-        request = Request(False, Method.KEY_STATUS, [], lambda _, wire: KeyStatus(*wire[:3]))
+        request = Request(False, Method.KEY_STATUS, [], lambda _, wire: from_items(KeyStatus, *wire))
         return for_commands.send(client, request)
     except Unimplemented:
         return None

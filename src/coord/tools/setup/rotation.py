@@ -11,6 +11,7 @@ from coord.client.requests import Request
 from coord.client.sync import for_commands
 from coord.errors import Unavailable, Unimplemented
 from coord.protocol.ca_state import Phase, phase_of
+from coord.protocol.fields import from_items
 from coord.protocol.ops import Method
 from coord.tools.errors import CommandError
 from coord.tools.wait import Wait
@@ -99,7 +100,7 @@ def take_step(client: BlockingClient, status: CaStatus, wait_s: float) -> CaStat
 
 def _status(client: BlockingClient) -> CaStatus:
     def read(_: object, wire: Any) -> CaStatus:
-        return CaStatus(wire[0], wire[1], [MemberCa(*row[:5]) for row in wire[2]])
+        return CaStatus(wire[0], wire[1], [from_items(MemberCa, *row) for row in wire[2]])
 
     with suppress(Unimplemented):
         return for_commands.send(client, Request(False, Method.CA_STATUS, [], read))
