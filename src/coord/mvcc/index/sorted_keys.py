@@ -34,7 +34,7 @@ _TILDE: Final = MARKER[0]
 """The first byte of `MARKER`. Keys are tested for it first, because searching for one byte takes a fifth of the time of
 searching for the whole marker."""
 
-Block = dict[bytes, None]
+KeyBlock = dict[bytes, None]
 
 
 class Summary(NamedTuple):
@@ -68,7 +68,7 @@ class SortedKeys:
         found without scanning all keys."""
         self._firsts: list[bytes] = [b""]
         """For each block, a bound that is at or below its keys, and above those of the block before."""
-        self._blocks: list[Block] = [{}]
+        self._blocks: list[KeyBlock] = [{}]
         self._is_sorted: list[bool] = [True]
         self._is_by_age: list[bool] = [True]
         """For each block, whether its keys are in the order in which they were added."""
@@ -82,7 +82,7 @@ class SortedKeys:
 
     @classmethod
     def of(
-        cls, names: Sequence[bytes], bounds_of: Callable[[Block], tuple[int, int]], *, with_markers: bool = False
+        cls, names: Sequence[bytes], bounds_of: Callable[[KeyBlock], tuple[int, int]], *, with_markers: bool = False
     ) -> SortedKeys:
         """Build a set from `names`, which must be sorted and distinct.
 
@@ -254,7 +254,7 @@ class SortedKeys:
                     heappush(heap, (sign * best(bounds[low:high]), firsts[low], low, high))
         return found, has_tightened
 
-    def _by_age(self, number: int, revision_of: Callable[[bytes], int]) -> Block:
+    def _by_age(self, number: int, revision_of: Callable[[bytes], int]) -> KeyBlock:
         if not self._is_by_age[number]:
             self._blocks[number] = dict.fromkeys(sorted(self._blocks[number], key=revision_of))
             self._is_by_age[number] = True
@@ -309,7 +309,9 @@ class SortedKeys:
         return self._is_sorted, self._is_by_age, self._added_from, self._added_at
 
 
-def _best_of(block: Block, search: Search, count: int, revision_of: Callable[[bytes], int]) -> list[tuple[int, bytes]]:
+def _best_of(
+    block: KeyBlock, search: Search, count: int, revision_of: Callable[[bytes], int]
+) -> list[tuple[int, bytes]]:
     """Return `(rank, key)` for the `count` oldest or newest matching keys of a block, plus any ties.
 
     The block must be sorted by age.

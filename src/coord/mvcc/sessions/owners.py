@@ -20,7 +20,7 @@ _OF_WORKERS: Final = re.compile(
 item."""
 
 
-class Owned(NamedTuple):
+class OwnedName(NamedTuple):
     """The lock, claim or service instance that a leased key stands for.
 
     `name` is the key without its trailing id, if it has one.
@@ -42,7 +42,7 @@ class Victim:
     holder: Holder | None
     client: int
     notes: dict[bytes, LockNote]
-    owned: dict[bytes, Owned] = field(factory=dict)
+    owned: dict[bytes, OwnedName] = field(factory=dict)
     unexamined: int = 0
 
     @staticmethod
@@ -64,19 +64,19 @@ class Deletion(NamedTuple):
     """The leases that have lost locks, leaderships or instances."""
 
 
-def owned_by(key: bytes, lease: int, note: LockNote) -> Owned | None:
+def owned_by(key: bytes, lease: int, note: LockNote) -> OwnedName | None:
     """Return the lock, claim or service instance that a leased key stands for, or None for other keys."""
     if not is_named_after(key, lease):
         found = _OF_WORKERS.fullmatch(key) if b"/partitions/" in key or b"/held/" in key else None
-        return found and Owned(found[found.lastindex or 0], note)
+        return found and OwnedName(found[found.lastindex or 0], note)
     prefix = prefix_of(key)
     # A plain lock may be named `x/read` or `x/instance`. Only the permits in its note distinguish its key from that of
     # a read-write lock or a service.
     if note.permits or not prefix.endswith((*SIDES, INSTANCES, PARTIES)):
-        return Owned(prefix[:-1], note, (prefix,))
+        return OwnedName(prefix[:-1], note, (prefix,))
     if prefix.endswith(PARTIES):
         return None
     name = prefix_of(prefix[:-1])
     if prefix.endswith(INSTANCES):
-        return Owned(name[:-1], note, is_service=True)
-    return Owned(name[:-1], note, (name + WRITE,) if prefix == name + READ else (name + READ, name + WRITE))
+        return OwnedName(name[:-1], note, is_service=True)
+    return OwnedName(name[:-1], note, (name + WRITE,) if prefix == name + READ else (name + READ, name + WRITE))

@@ -8,7 +8,7 @@ from typing import Any
 from attrs import define, field
 
 from coord.mvcc.sessions.locks import INSTANCES
-from coord.mvcc.sessions.owners import Owned
+from coord.mvcc.sessions.owners import OwnedName
 from coord.observe.event_spec import KEY_BYTES_SHOWN, LIST_ITEMS_SHOWN
 from coord.observe.lock_names import title_of
 
@@ -22,9 +22,9 @@ class Losses:
     services: list[bytes] = field(factory=list)
     names: list[str] = field(factory=list)
     unexamined: int = 0
-    _added: list[tuple[Owned, bool]] = field(factory=list)
+    _added: list[tuple[OwnedName, bool]] = field(factory=list)
 
-    def add(self, owned: Owned, *, is_held: bool = True) -> None:
+    def add(self, owned: OwnedName, *, is_held: bool = True) -> None:
         """Add a lock, or an instance of a service."""
         self._added.append((owned, is_held))
         name = _shown(owned.name)

@@ -25,7 +25,7 @@ from coord.node.core.ports import Sink
 from coord.node.core.slow_requests import client_of
 from coord.node.leases.losses import Losses
 from coord.node.writes.admin_audit import DONE, Orders
-from coord.node.writes.deletion_lines import KEYS_DELETED, Actor, DeletionLines
+from coord.node.writes.deletion_lines import KEYS_DELETED, DeletionLines, Requester
 from coord.node.writes.waiters import Waiter
 from coord.observe.events import CONDITIONS, TAKEN_FIELDS
 from coord.protocol.entries import Frame, decode_entry, read_writes
@@ -125,35 +125,39 @@ class Audit(Part):
                 continue
             user = "" if frame.principal == SYSTEM.name else frame.principal
             client = client_of(sink)
-            actor = Actor(frame.client, client["client"] or "", user, address or client["peer"] or "")
+            requester = Requester(frame.client, client["client"] or "", user, address or client["peer"] or "")
             if deletions and write[1] == Op.LEASE_REVOKE and write[2] is not None:
-                yield from self._log_break(actor, deletions[0], write[2], changes)
+                yield from self._log_break(requester, deletions[0], write[2], changes)
                 deletions = []
             elif self.is_full:
                 yield from self._log_write(
-                    changes, actor._replace(user=frame.principal, address=address), write, answer
+                    changes, requester._replace(user=frame.principal, address=address), write, answer
                 )
             if not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 code = Code.PERMISSION_DENIED.name.lower()
                 self.log("client.write.denied", peer=address, user=frame.principal, code=code, reason=error[1])
                 yield
-            of_deletes = (note for one in deletions for note in DeletionLines(self.machine, one).lines(actor))
+            of_deletes = (note for one in deletions for note in DeletionLines(self.machine, one).lines(requester))
             for event, fields in chain(notes, of_deletes):
-                self._log_action(actor, (event, fields))
+                self._log_action(requester, (event, fields))
                 if event == LIMIT_REFUSED:
                     self.on_limit_refused(user, fields["limit"])
                 yield
 
-    def _log_action(self, actor: Actor, note: Note) -> None:
+    def _log_action(self, requester: Requester, note: Note) -> None:
         event, fields = note
         subject = str(fields.get("start") or [fields.get(name) for name in _SUBJECT_FIELDS])
         # Events in `CONDITIONS` bypass the rate limit, because the logger already counts their repeats instead of
         # printing each.
-        if event in CONDITIONS or self.context.line_rates.admits(event, actor.user, actor.name, actor.address, subject):
-            self.log(event, client=actor.name or None, user=actor.user, peer=actor.address or None, **fields)
+        if event in CONDITIONS or self.context.line_rates.admits(
+            event, requester.user, requester.name, requester.address, subject
+        ):
+            self.log(
+                event, client=requester.name or None, user=requester.user, peer=requester.address or None, **fields
+            )
 
     def _log_break(
-        self, actor: Actor, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
+        self, requester: Requester, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
     ) -> Iterator[None]:
         """Log that a lock was forcibly broken, which shows as a lease revoke with a fence.
 
@@ -163,14 +167,17 @@ class Audit(Part):
         lines = DeletionLines(self.machine, deletion)
         lease = deletion.revoked.lease
         if deletion.keys >= LARGE_DELETE_KEYS:
-            self._log_action(actor, lines.range_line())
+            self._log_action(requester, lines.range_line())
         lock = format_interval(*interval(guard[0], b""))
         rates = self.context.line_rates
         for number, lost in enumerate(lines.fields_of(deletion.revoked)):
-            if not (self.is_full or rates.admits(_CHANGE, actor.user, actor.name, actor.address, (lease, number))):
+            if not (
+                self.is_full
+                or rates.admits(_CHANGE, requester.user, requester.name, requester.address, (lease, number))
+            ):
                 continue
             yield from self._log_change(
-                actor,
+                requester,
                 SHAPES[Op.LEASE_REVOKE].name,
                 islice(_keys_of(changes.pop(deletion.revision, ())), None if self.is_full else _KEYS_SHOWN),
                 deletion.revision,
@@ -181,18 +188,18 @@ class Audit(Part):
 
     def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:
         operation = _LEADER_OPERATIONS[applied.kind]
-        actor = Actor(0, "", applied.importer, "")
+        requester = Requester(0, "", applied.importer, "")
         for revision, events in applied.events if self.is_full else ():
-            yield from self._log_change(actor, operation, _keys_of(events), revision, DONE)
+            yield from self._log_change(requester, operation, _keys_of(events), revision, DONE)
         for note in chain.from_iterable((applied.notable or {}).values()):
-            self._log_action(actor, note)
+            self._log_action(requester, note)
             yield
         # Log only deleted ranges of keys here, not lost locks. A lease expiry logs its locks separately, and an import
         # never touches locks.
         for deletion in chain.from_iterable(applied.deletions.values()):
             if deletion.ranges or deletion.keys >= LARGE_DELETE_KEYS:
                 _, fields = DeletionLines(self.machine, deletion).range_line()
-                self._log_action(actor, (KEYS_DELETED, fields | {"operation": operation}))
+                self._log_action(requester, (KEYS_DELETED, fields | {"operation": operation}))
             yield
 
     def log_order(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
@@ -233,13 +240,13 @@ class Audit(Part):
         named = losses.fields(locks.leases.named)
         fields = {name: named[name] for name in ("names", "locks", "services")}
         fields |= {"lease": lease, "cause": cause, "reason": reason, "ago_ms": ago_ms, "ttl_s": ttl_s}
-        actor = Actor(0, client_of(sink)["client"] or "", user, sink.login.address)
-        self._log_action(actor, ("client.session.lost", fields))
+        requester = Requester(0, client_of(sink)["client"] or "", user, sink.login.address)
+        self._log_action(requester, ("client.session.lost", fields))
 
     def log_seen_revision(self, sink: Sink, seen: int, found: int) -> None:
         """Log a client's unverified report that it has seen a higher revision than the cluster now has."""
-        actor = Actor(0, client_of(sink)["client"] or "", sink.login.name, sink.login.address)
-        self._log_action(actor, ("client.revision.reported", {"seen": seen, "found": found}))
+        requester = Requester(0, client_of(sink)["client"] or "", sink.login.name, sink.login.address)
+        self._log_action(requester, ("client.revision.reported", {"seen": seen, "found": found}))
 
     def log_denied(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError) -> None:
         """Log a non-write request that failed authentication or authorization, or a lease renewal that hit a limit."""
@@ -266,7 +273,9 @@ class Audit(Part):
                 key_lease=lease_in_name(key) or None,
             )
 
-    def _log_write(self, changes: dict[int, Changes], actor: Actor, write: list[Any], answer: Answer) -> Iterator[None]:
+    def _log_write(
+        self, changes: dict[int, Changes], requester: Requester, write: list[Any], answer: Answer
+    ) -> Iterator[None]:
         _, op, _, arguments = write
         revision, is_done, _ = answer
         if op == Op.REGISTER:
@@ -276,18 +285,22 @@ class Audit(Part):
         # created a revision is credited with its changes.
         changed = changes.pop(revision, ()) if is_done or _is_gone(answer) else None
         if changed is None:
-            yield from self._log_change(actor, name, [], revision, _error(answer)[1])
+            yield from self._log_change(requester, name, [], revision, _error(answer)[1])
         elif op == Op.TXN:
             branch, keys = _branch(arguments, answer, changed)
-            yield from self._log_change(actor, name, keys, revision, DONE, branch=branch, no_key_changed=not changed)
+            yield from self._log_change(
+                requester, name, keys, revision, DONE, branch=branch, no_key_changed=not changed
+            )
         else:
             keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
             detail = _detail(op, arguments, answer)
-            yield from self._log_change(actor, name, keys, revision, DONE, detail=detail, no_key_changed=not changed)
+            yield from self._log_change(
+                requester, name, keys, revision, DONE, detail=detail, no_key_changed=not changed
+            )
 
     def _log_change(
         self,
-        actor: Actor,
+        requester: Requester,
         name: str,
         keys: Iterable[str],
         revision: int,
@@ -304,9 +317,9 @@ class Audit(Part):
         while True:
             self.log(
                 "client.change.made",
-                client=actor.name or None,
-                user=actor.user,
-                peer=actor.address,
+                client=requester.name or None,
+                user=requester.user,
+                peer=requester.address,
                 operation=name,
                 keys=shown,
                 revision=revision,

@@ -17,7 +17,7 @@ from coord.mvcc.apply_result import Note
 from coord.mvcc.index.key_index import CREATE
 from coord.mvcc.machine import StateMachine
 from coord.mvcc.sessions.lock_rules import is_user_agent
-from coord.mvcc.sessions.owners import Deletion, Owned, Victim
+from coord.mvcc.sessions.owners import Deletion, OwnedName, Victim
 from coord.node.leases.losses import Losses
 from coord.protocol.locks import prefix_of
 from coord.protocol.ops import Op
@@ -27,7 +27,7 @@ from coord.types import host_of
 KEYS_DELETED: Final = "client.keys.deleted"
 
 
-class Actor(NamedTuple):
+class Requester(NamedTuple):
     """The client that made a write.
 
     `id` is 0 for a client that has not registered. `name` and `address` can be empty if the client has disconnected.
@@ -49,11 +49,11 @@ class DeletionLines:
     _deleted: dict[bytes, list[int]] = field(factory=dict)
     """The create revisions of the lock contenders that this write deleted, by the lock's prefix."""
 
-    def lines(self, actor: Actor) -> Iterator[Note]:
-        """Yield the log events for this deletion. The caller adds the fields that identify `actor`."""
+    def lines(self, requester: Requester) -> Iterator[Note]:
+        """Yield the log events for this deletion. The caller adds the fields that identify `requester`."""
         deletion = self.deletion
-        taken = [victim for victim in deletion.victims if not self._is_in_order(actor, victim)]
-        if self._concerns_others(actor, taken):
+        taken = [victim for victim in deletion.victims if not self._is_in_order(requester, victim)]
+        if self._concerns_others(requester, taken):
             yield self.range_line()
         for lost in chain.from_iterable(map(self.fields_of, taken)):
             if deletion.revoked is not None:
@@ -91,17 +91,17 @@ class DeletionLines:
                 "holder_peer": holder and holder.address,
             }
 
-    def _concerns_others(self, actor: Actor, taken: list[Victim]) -> bool:
+    def _concerns_others(self, requester: Requester, taken: list[Victim]) -> bool:
         deletion = self.deletion
         if deletion.keys >= LARGE_DELETE_KEYS or deletion.op == Op.REVERT:
             return True
         if (revoked := deletion.revoked) is not None:
-            return deletion.keys > len(revoked.owned) and not self._is_holder(actor, revoked)
+            return deletion.keys > len(revoked.owned) and not self._is_holder(requester, revoked)
         # A range delete that removed only the client's own lock key is not logged, because some etcd clients release a
         # lock by deleting its key as a prefix.
         return bool(deletion.ranges) and not (deletion.keys == 1 and deletion.victims and not taken)
 
-    def _is_in_order(self, actor: Actor, victim: Victim) -> bool:
+    def _is_in_order(self, requester: Requester, victim: Victim) -> bool:
         deletion = self.deletion
         if deletion.revoked is None and deletion.keys > 1:
             # A delete of several keys is a clean release only if a registered client (one with an id) names the keys
@@ -109,22 +109,22 @@ class DeletionLines:
             is_in_range = any(
                 start <= key and (end is None or key < end) for start, end in deletion.ranges for key in victim.owned
             )
-            if is_in_range or not actor.id:
+            if is_in_range or not requester.id:
                 return False
-        return self._is_holder(actor, victim)
+        return self._is_holder(requester, victim)
 
-    def _is_holder(self, actor: Actor, victim: Victim) -> bool:
+    def _is_holder(self, requester: Requester, victim: Victim) -> bool:
         # Compare client ids only while the holder's id is still registered. A client whose record was evicted registers
         # under a new id, but keeps its leases.
         if victim.client and self.machine.has_client(victim.client):
-            return actor.id == victim.client
+            return requester.id == victim.client
         if (holder := victim.holder) is None:
             return True  # older cluster versions record no holder, so assume a match
-        is_alike = actor.name in ("", holder.name) or (is_user_agent(actor.name) and is_user_agent(holder.name))
-        is_near = not actor.address or host_of(actor.address) == host_of(holder.address)
-        return is_alike and is_near and holder.user in ("", actor.user)
+        is_alike = requester.name in ("", holder.name) or (is_user_agent(requester.name) and is_user_agent(holder.name))
+        is_near = not requester.address or host_of(requester.address) == host_of(holder.address)
+        return is_alike and is_near and holder.user in ("", requester.user)
 
-    def _has_held(self, owned: Owned) -> bool:
+    def _has_held(self, owned: OwnedName) -> bool:
         """Return True if a deleted contender held its lock, and False if older contenders were ahead of it.
 
         S47: only a limited number of contenders is examined for the whole write. Beyond that, the lock is assumed to

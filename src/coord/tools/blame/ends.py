@@ -21,7 +21,7 @@ from coord.client.admin.authors import Author
 from coord.client.admin.writes import Write
 from coord.mvcc.sessions.leases import LockNote
 from coord.mvcc.sessions.lock_rules import is_user_agent
-from coord.mvcc.sessions.owners import Owned, owned_by
+from coord.mvcc.sessions.owners import OwnedName, owned_by
 from coord.protocol.authors import EXPIRY, REVOKE, WRITE
 from coord.protocol.locks import prefix_of
 from coord.types import KeyValue, program_of
@@ -100,7 +100,7 @@ class End:
         return bool(self.main.pair.lease) and self.main.is_deleted and not is_plain_write
 
 
-def recipe_of(pair: KeyValue) -> Owned | None:
+def recipe_of(pair: KeyValue) -> OwnedName | None:
     """Return the lock or the service that a key belongs to, or None for an ordinary key."""
     return owned_by(pair.key, pair.lease, LockNote(pair.create_revision)) if pair.lease else None
 

@@ -19,7 +19,7 @@ from coord.client.recipes.locks.lease.aio import LeaseHolder
 from coord.client.recipes.locks.lease.keepalive import KeepAlive
 from coord.client.recipes.locks.lock.acquisition import SessionAcquisition
 from coord.client.recipes.locks.lock.aio import Lock, LockContext
-from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned
+from coord.client.recipes.locks.lock.ownership import KeyWatchers, OwnershipT
 from coord.client.recipes.locks.lock.state import Terms
 from coord.client.recipes.locks.lock.steps import (
     Contender,
@@ -81,12 +81,12 @@ class Session(SessionLocks[LockContext[Lock]], LeaseHolder):
     def _context(
         self,
         context: type[LockContext[Any]],
-        kind: type[Owned],
+        kind: type[OwnershipT],
         template: Contender,
         wait: float | None,
         in_background: bool = False,
         reentrant: bool = False,
-    ) -> LockContext[Owned]:
+    ) -> LockContext[OwnershipT]:
         begin = partial(SessionAcquisition, self, self._key_watchers, kind)
         return context(self.driver, begin, Terms([template], wait, in_background, reentrant))
 

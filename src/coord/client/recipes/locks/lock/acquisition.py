@@ -57,7 +57,7 @@ from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder, let_gener
 from coord.client.recipes.locks.lease.claims import TAKES_TURNS, claim_timeout_cause
 from coord.client.recipes.locks.lease.deadline import LeaseDeadline, margin_s
 from coord.client.recipes.locks.lock.multiple_names import confirm, enter_if_free
-from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned, Ownership
+from coord.client.recipes.locks.lock.ownership import KeyWatchers, Ownership, OwnershipT
 from coord.client.recipes.locks.lock.reentry import (
     TakenByCaller,
     add_holder,
@@ -76,7 +76,7 @@ from coord.errors import CoordError, LockTaken, LockTimeout, LockUnreachable
 from coord.runtime.loop import Event, Nursery, Scope
 from coord.types import LeaseId
 
-Kind = Callable[[LeaseHolder, Sequence[Contender]], Owned]
+Kind = Callable[[LeaseHolder, Sequence[Contender]], OwnershipT]
 REFUSED_S: Final = 1.2
 """With `wait=0`, the attempt fails after this many seconds if connecting has failed for every endpoint. The delay gives
 a restarting node time to come back."""
@@ -114,7 +114,7 @@ class OwnerQuestion:
         return self._owner
 
 
-class Acquisition(ABC, Generic[Owned]):
+class Acquisition(ABC, Generic[OwnershipT]):
     """One use of a lock by a task or a thread, from the start of the wait to the release.
 
     To save time, local work overlaps with the round trips. The cancel scope around the program's block is entered while
@@ -122,7 +122,13 @@ class Acquisition(ABC, Generic[Owned]):
     """
 
     def __init__(
-        self, driver: Driver, watchers: KeyWatchers, holders: Holders, kind: Kind[Owned], terms: Terms, asker: Asker
+        self,
+        driver: Driver,
+        watchers: KeyWatchers,
+        holders: Holders,
+        kind: Kind[OwnershipT],
+        terms: Terms,
+        asker: Asker,
     ) -> None:
         self._driver = driver
         self._key_watchers = watchers
@@ -130,7 +136,7 @@ class Acquisition(ABC, Generic[Owned]):
         self._kind = kind
         self.terms = terms
         self.asker = asker
-        self.held: Owned | None = None
+        self.held: OwnershipT | None = None
         self._contender = terms.templates[0]
         """The contender that this acquisition is waiting for, or waited for last. Timeout errors describe it. It is
         only a template until a session is chosen."""
@@ -149,7 +155,7 @@ class Acquisition(ABC, Generic[Owned]):
         # wait all day, which would distort the figures, so those get a throwaway `Counters`.
         self._counters = driver.core.counters if self._contender.given_name else Counters()
 
-    async def acquire(self) -> Owned:
+    async def acquire(self) -> OwnershipT:
         """Wait for the lock, and enter the cancel scope that is cancelled if the lock is lost."""
         if self._holders and (outer := await self._outer_block()) is not None:
             self.held = reenter(outer, self._kind, self.terms)
@@ -187,7 +193,7 @@ class Acquisition(ABC, Generic[Owned]):
             finally:
                 self._finish()
 
-    async def __aenter__(self) -> Owned:
+    async def __aenter__(self) -> OwnershipT:
         """Acquire the lock for the blocking client.
 
         The program's block runs in another thread, which cannot be cancelled from here, so the cancel scope is exited
@@ -206,7 +212,7 @@ class Acquisition(ABC, Generic[Owned]):
         return (self._contender.outage or self._last_error) is not None
 
     @abstractmethod
-    def _acquire(self) -> Awaitable[Owned]:
+    def _acquire(self) -> Awaitable[OwnershipT]:
         """Choose the session to use, and acquire the lock under it by calling `_acquire_in`."""
 
     def _finish(self) -> None:
@@ -235,7 +241,7 @@ class Acquisition(ABC, Generic[Owned]):
         return block_to_reenter(holdings, self.asker, self.terms)
 
     def _note_end(self) -> None:
-        held = cast("Owned", self.held)
+        held = cast("OwnershipT", self.held)
         held._remove_end_callback(self._note_end)
         self._counters.lock_held_s += self._driver.now() - self._began_at
         self._counters.locks_lost += not (held._is_released or held._is_resigned)
@@ -254,7 +260,7 @@ class Acquisition(ABC, Generic[Owned]):
 
     # -- waiting for the lock
 
-    async def _acquire_in(self, session: LeaseHolder, shared: object) -> Owned:
+    async def _acquire_in(self, session: LeaseHolder, shared: object) -> OwnershipT:
         session.check()
         contenders = [template.clone(session.lease_deadline) for template in self.terms.templates]
         self._contender = contenders[0]
@@ -298,7 +304,7 @@ class Acquisition(ABC, Generic[Owned]):
             return False
         return True
 
-    def _contend(self, owned: Owned, enter_scope: Callable[[], object] | None) -> Awaitable[bool]:
+    def _contend(self, owned: OwnershipT, enter_scope: Callable[[], object] | None) -> Awaitable[bool]:
         if len(owned._contenders) == 1:
             steps = owned._contender.enter(tries_once=self._tries_once, on_node=self._driver.core.has_lock_wait)
             return run(self._driver, steps, when_sent=enter_scope)
@@ -306,7 +312,7 @@ class Acquisition(ABC, Generic[Owned]):
             enter_scope()
         return self._contend_for_several(owned)
 
-    async def _contend_for_several(self, owned: Owned) -> bool:
+    async def _contend_for_several(self, owned: OwnershipT) -> bool:
         """Acquire a lock with several names. Return False if a name is not obtained in time.
 
         The caller has already claimed the first name within the session. If all names are free, one transaction takes
@@ -376,7 +382,7 @@ class Acquisition(ABC, Generic[Owned]):
         is_work = type(self._contender) is not Contender and self._driver.core.active is not None
         return self._driver.cleanup_timeout_s if is_work else WITHDRAW_S
 
-    async def _withdraw(self, owned: Owned, *, was_behind: bool) -> CoordError:
+    async def _withdraw(self, owned: OwnershipT, *, was_behind: bool) -> CoordError:
         """Delete the keys of a wait that did not get the lock, and return the error to raise.
 
         `was_behind` is True if the attempt itself reported failure, normally because others were ahead. It is False if
@@ -452,14 +458,14 @@ class Acquisition(ABC, Generic[Owned]):
         return kind(f"{text}: {cause}" if cause else text)
 
 
-class SessionAcquisition(Acquisition[Owned]):
+class SessionAcquisition(Acquisition[OwnershipT]):
     """Acquires a lock or a leadership under a session that the program opened itself, rather than a pooled one."""
 
     def __init__(
-        self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind[Owned], terms: Terms, asker: Asker
+        self, session: LeaseHolder, watchers: KeyWatchers, kind: Kind[OwnershipT], terms: Terms, asker: Asker
     ) -> None:
         super().__init__(session.driver, watchers, session._holders, kind, terms, asker)
         self._session = session
 
-    def _acquire(self) -> Awaitable[Owned]:
+    def _acquire(self) -> Awaitable[OwnershipT]:
         return self._acquire_in(self._session, TAKES_TURNS if self._contender.is_exclusive else self.terms.origin)

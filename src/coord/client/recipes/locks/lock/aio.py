@@ -10,7 +10,7 @@ from types import TracebackType
 from coord.client.driver import Driver
 from coord.client.program.misuse import EnteredAsync
 from coord.client.recipes.locks.lock.acquisition import Acquisition
-from coord.client.recipes.locks.lock.ownership import Owned, Ownership
+from coord.client.recipes.locks.lock.ownership import Ownership, OwnershipT
 from coord.client.recipes.locks.lock.state import Asker, Block, HeldLock, Reusable, Terms
 from coord.runtime.current import weak_task
 
@@ -24,7 +24,7 @@ class Lock(Ownership, HeldLock):
     """
 
 
-class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
+class LockContext(Reusable[OwnershipT], AbstractAsyncContextManager[OwnershipT]):
     """The async context manager that holds a lock or a leadership while its block runs.
 
     Entering raises `LockTimeout` after `wait` seconds, and `SessionLost` if the session is lost. Several tasks may
@@ -32,12 +32,12 @@ class LockContext(Reusable[Owned], AbstractAsyncContextManager[Owned]):
     token and cancel scope, from the `Acquisition` that `begin` creates for it.
     """
 
-    def __init__(self, driver: Driver, begin: Callable[[Terms, Asker], Acquisition[Owned]], terms: Terms) -> None:
+    def __init__(self, driver: Driver, begin: Callable[[Terms, Asker], Acquisition[OwnershipT]], terms: Terms) -> None:
         super().__init__(terms)
         self._driver = driver
         self._begin = begin
 
-    async def __aenter__(self) -> Owned:
+    async def __aenter__(self) -> OwnershipT:
         self._driver.require_own_run()
         self._note_entry()
         task = weak_task(self._driver.loop.task())

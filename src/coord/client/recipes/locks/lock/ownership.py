@@ -160,7 +160,7 @@ class Ownership(Held):
                 return
 
 
-Owned = TypeVar("Owned", bound=Ownership)
+OwnershipT = TypeVar("OwnershipT", bound=Ownership)
 
 
 class KeyWatchers(Unpicklable):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import reentry_error
-from coord.client.recipes.locks.lock.ownership import Owned, Ownership
+from coord.client.recipes.locks.lock.ownership import Ownership, OwnershipT
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.lock.steps import Contender
 from coord.errors import LockTaken
@@ -127,7 +127,9 @@ def _covers(held: Ownership, template: Contender) -> bool:
     )
 
 
-def reenter(outer: Ownership, kind: Callable[[LeaseHolder, Sequence[Contender]], Owned], terms: Terms) -> Owned:
+def reenter(
+    outer: Ownership, kind: Callable[[LeaseHolder, Sequence[Contender]], OwnershipT], terms: Terms
+) -> OwnershipT:
     """Return the lock object for a nested, reentrant block, which shares the keys of the lock `outer`.
 
     Raises `LockLost` if `outer` is already lost.

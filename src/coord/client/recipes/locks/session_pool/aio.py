@@ -15,7 +15,7 @@ from coord.client.recipes.locks.lease.aio import Holders, LeaseHolder
 from coord.client.recipes.locks.lease.claims import HELD_HERE, TAKES_TURNS
 from coord.client.recipes.locks.lease.keepalive import CLIENT_CLOSED, KeepAlive
 from coord.client.recipes.locks.lock.acquisition import Acquisition, Kind
-from coord.client.recipes.locks.lock.ownership import KeyWatchers, Owned
+from coord.client.recipes.locks.lock.ownership import KeyWatchers, OwnershipT
 from coord.client.recipes.locks.lock.state import Asker, Terms
 from coord.client.recipes.locks.session_pool.state import IDLE_CHECK_S, Blocks
 from coord.client.recipes.outages import PAUSE_S, report_wait
@@ -134,19 +134,19 @@ class SessionPool:
                         nursery.start_soon(pooled.opened.wait)
 
 
-class PooledAcquisition(Acquisition[Owned]):
+class PooledAcquisition(Acquisition[OwnershipT]):
     """Acquires a lock under a session of the client's pool.
 
     If the session is lost during the wait, the wait continues under a new session. A lock that is already held never
     moves to another session: it is lost.
     """
 
-    def __init__(self, pool: SessionPool, ttl_s: int, kind: Kind[Owned], terms: Terms, asker: Asker) -> None:
+    def __init__(self, pool: SessionPool, ttl_s: int, kind: Kind[OwnershipT], terms: Terms, asker: Asker) -> None:
         super().__init__(pool.driver, pool.key_watchers, pool.holders, kind, terms, asker)
         self._pool = pool
         self._ttl_s = ttl_s
 
-    async def _acquire(self) -> Owned:
+    async def _acquire(self) -> OwnershipT:
         driver = self._driver
         template = self.terms.templates[0]
         while True:

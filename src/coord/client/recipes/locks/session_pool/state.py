@@ -30,14 +30,14 @@ session without a new lease grant."""
 NO_LEASE: Final = LeaseDeadline(boot_time, LeaseId(0))
 """A placeholder lease for template contenders, which are created before a session is chosen."""
 
-Block = Acquisition[Any]
+AnyAcquisition = Acquisition[Any]
 
 
 @define(eq=False)
 class _Sharers:
-    numbers: dict[Block, int] = field(factory=dict)
-    waiting: OrderedDict[Block, Callable[[], object]] = field(factory=OrderedDict)
-    refused: OrderedDict[Block, Callable[[], object]] = field(factory=OrderedDict)
+    numbers: dict[AnyAcquisition, int] = field(factory=dict)
+    waiting: OrderedDict[AnyAcquisition, Callable[[], object]] = field(factory=OrderedDict)
+    refused: OrderedDict[AnyAcquisition, Callable[[], object]] = field(factory=OrderedDict)
     """The acquisitions that were assigned a session number, but whose lease grant the cluster rejected. Each maps to
     the callback that wakes it."""
 
@@ -51,11 +51,11 @@ class Blocks:
     def __bool__(self) -> bool:
         return bool(self._sharers)
 
-    def with_sessions(self, block: Block) -> list[Block]:
+    def with_sessions(self, block: AnyAcquisition) -> list[AnyAcquisition]:
         """Return the acquisitions that occupy the sessions for the lock that `block` is waiting for."""
         return list(self._sharers[block.terms.templates[0].prefix].numbers)
 
-    def session_number(self, block: Block, wake: Callable[[], object]) -> int | None:
+    def session_number(self, block: AnyAcquisition, wake: Callable[[], object]) -> int | None:
         """Assign a session number to an acquisition of a read lock or a semaphore, and return it.
 
         If no number is free, return None, and call `wake` when the caller should ask again. A semaphore gets no more
@@ -74,7 +74,7 @@ class Blocks:
                 sharers.waiting[block] = wake
         return sharers.numbers.get(block)
 
-    def pause_after_refusal_s(self, block: Block, opened: set[int], wake: Callable[[], object]) -> float:
+    def pause_after_refusal_s(self, block: AnyAcquisition, opened: set[int], wake: Callable[[], object]) -> float:
         """Handle a rejected lease grant for `block`, and return how long it should wait at most before it retries.
 
         If one of the `opened` sessions is not in use for this lock, assign it and return 0. Otherwise `wake` is called
@@ -90,7 +90,7 @@ class Blocks:
         # grants.
         return min(PAUSE_S * len(sharers.refused), IDLE_CHECK_S)
 
-    def remove(self, block: Block) -> None:
+    def remove(self, block: AnyAcquisition) -> None:
         """Forget an acquisition that has ended, and hand its session number to the next waiting acquisition."""
         prefix = block.terms.templates[0].prefix
         if (sharers := self._sharers.get(prefix)) is None:

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import cast
 
 from coord.client.recipes.locks.lock.aio import Lock, LockContext
-from coord.client.recipes.locks.lock.ownership import Owned
+from coord.client.recipes.locks.lock.ownership import OwnershipT
 from coord.client.recipes.runner.aio import run
 from coord.client.recipes.workers.work.steps import TimeLimitExceeded, Work
 from coord.runtime.current import weak_task
@@ -45,7 +45,7 @@ class HeldWork(Lock):
         self._has_finished = True
 
 
-class WorkContext(LockContext[Owned]):
+class WorkContext(LockContext[OwnershipT]):
     """Holds a queue item or a job run during an `async with` block, and records the block's outcome.
 
     The block exits without an exception only if the cluster has recorded the success.

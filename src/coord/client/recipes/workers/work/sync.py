@@ -9,7 +9,7 @@ from typing import cast
 from coord.client.clock import ends_at
 from coord.client.recipes.locks.lease.sync import BlockingLeaseHolder
 from coord.client.recipes.locks.lock.state import Terms
-from coord.client.recipes.locks.lock.sync import AcquirableLock, Owned
+from coord.client.recipes.locks.lock.sync import AcquirableLock, BlockingOwnershipT
 from coord.client.recipes.runner.bridge import run_steps
 from coord.client.recipes.runner.skipped_exit import watched_exit
 from coord.client.recipes.workers.work.steps import Work
@@ -18,10 +18,12 @@ from coord.client.sync import threads
 from coord.errors import CoordError
 
 
-class BlockingWorkContext(AcquirableLock[Owned]):
+class BlockingWorkContext(AcquirableLock[BlockingOwnershipT]):
     """Holds a queue item or a job run during a `with` block, and records the block's outcome."""
 
-    def __init__(self, session: BlockingLeaseHolder, kind: type[Owned], work: Work, wait: float | None) -> None:
+    def __init__(
+        self, session: BlockingLeaseHolder, kind: type[BlockingOwnershipT], work: Work, wait: float | None
+    ) -> None:
         super().__init__(session.driver, session._begin, kind, Terms([work], wait))
 
     @watched_exit
@@ -35,11 +37,11 @@ class BlockingWorkContext(AcquirableLock[Owned]):
             raise
         super().__exit__(kind, error, trace)
 
-    def acquire(self) -> Owned:
+    def acquire(self) -> BlockingOwnershipT:
         """Raise `TypeError`. Work needs a `with` block, because only its exit shows whether the work succeeded."""
         raise TypeError(f"hold the {self._terms.templates[0].name} by a `with` block, whose end records the outcome")
 
-    async def __aenter__(self) -> Owned:
+    async def __aenter__(self) -> BlockingOwnershipT:
         """Raise `TypeError`, because the inherited `__aexit__` would not record the outcome of the work."""
         raise TypeError(f"hold the {self._terms.templates[0].name} by a plain `with` block, or use coord.connect")
 
