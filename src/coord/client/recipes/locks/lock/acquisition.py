@@ -408,8 +408,12 @@ class Acquisition(ABC, Generic[OwnershipT]):
         session.check()
         # The cluster counts as responsive if it confirmed the delete in time. It also does if the round trip is so long
         # that a confirmation within `WITHDRAW_S` could not be expected.
-        answers = core.active is not None and (is_removed or 2 * core.round_trip_s > WITHDRAW_S)
-        if was_behind or owner or (answers and (has_waited or contender.taken is LockTimeout) and not contender.outage):
+        is_too_far_to_confirm = 2 * core.round_trip_s > WITHDRAW_S
+        is_responsive = core.active is not None and (is_removed or is_too_far_to_confirm) and not contender.outage
+        has_seen_rival = was_behind or bool(owner)
+        # For a queue, a plain `LockTimeout` means "no work is available", which needs no rival.
+        needs_no_rival = contender.taken is LockTimeout
+        if has_seen_rival or (is_responsive and (has_waited or needs_no_rival)):
             return self._timeout(contender.taken, contender.outage or owner)
         return self._timeout(LockUnreachable, contender.outage or why_unanswered(core))
 
