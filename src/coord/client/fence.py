@@ -85,6 +85,8 @@ class AllFences(NamedTuple):
 
 def all_fences(given: Fences) -> AllFences:
     """Normalize a `fence=` argument. Raises `TypeError` or `ValueError` if it is empty or contains a non-fence."""
+    if type(given) is AllFences:
+        return given
     found: list[KeyFence] = []
     checks = []
     counters: tuple[WriteCounter, ...] = ()

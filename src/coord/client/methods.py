@@ -186,7 +186,9 @@ class Methods:
         requests.check_ttl(ttl, bool(lease or ignore_lease))
         deadline = self._driver.now() + self._driver.seconds(timeout)
         lease = (await self.lease_grant(ttl, timeout=timeout)).id
-        request = requests.put(key, value, lease, prev_kv, ignore_value, False, fence)
+        # A job's run counts a write each time that its fence is resolved, and expects an acknowledgement for each. So
+        # this reuses the fences of the first request, which has only served to check the arguments.
+        request = requests.put(key, value, lease, prev_kv, ignore_value, False, request.fence)
         try:
             return await self._driver.send(request, deadline - self._driver.now())
         except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost) as error:

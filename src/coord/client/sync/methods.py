@@ -179,7 +179,7 @@ class BlockingMethods:
         requests.check_ttl(ttl, bool(lease or ignore_lease))
         deadline = self._driver.now() + self._driver.seconds(timeout)
         lease = self.lease_grant(ttl, timeout=timeout).id
-        request = requests.put(key, value, lease, prev_kv, ignore_value, False, fence)
+        request = requests.put(key, value, lease, prev_kv, ignore_value, False, request.fence)
         try:
             return self._driver.send(request, deadline - self._driver.now())
         except (InvalidArgument, PermissionDenied, FenceLost, OwnershipLost) as error:

@@ -405,6 +405,7 @@ async def nothing(client, run):
 
 async def writes(client, run):
     await client.put("k", b"", fence=run)
+    await client.put("k", b"", ttl=60, fence=run)
     await client.put_many({"k": b"", "l": b""}, fence=run)
     await client.txn(fence=[run, run])
     assert not run.is_lost
