@@ -101,12 +101,16 @@ def _function(title: str, function: Any, blocking: Any = None, note: str = "") -
     return f"{title}\n\n{fence(code, 'py')}\n\n{text}"
 
 
+def _as_comment(text: str) -> str:
+    return "".join(f"# {line}".rstrip() + "\n" for line in text.splitlines())
+
+
 def _class(name: str, kind: type, blocking: type | None = None) -> str:
     """Return a class with all that is public in it, and with what differs in its blocking twin."""
     parts = [f"### {name}", text_of(kind)]
     if blocking:
         parts.append(f"*`{blocking.__name__}`:* {_differences(text_of(kind), text_of(blocking)) or 'the same.'}")
-    if declared := ["".join(f"# {line}\n" for line in text.splitlines()) + code for code, text in fields(kind)]:
+    if declared := [_as_comment(text) + code for code, text in fields(kind)]:
         parts.append(fence("\n".join(declared), "py"))
     ours = members(kind)
     theirs = members(blocking) if blocking else {}
