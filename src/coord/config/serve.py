@@ -380,8 +380,8 @@ class ServeConfig:
     """True if `coord etcd` found an existing member in the data directory. As in etcd, the `--initial-…` flags then
     need not describe the cluster correctly."""
     is_etcd: bool = field(default=False, eq=False)
-    """True if the node was started by `coord etcd`. Readiness checks, certificate revocation lists and the data
-    directory then follow etcd's rules."""
+    """True if the node was started by `coord etcd`. Like etcd, it then tells systemd that it is ready only once it can
+    serve linearizable reads. It also follows etcd's rules for certificate revocation lists and the data directory."""
     force_new_cluster: bool = field(default=False, eq=False)
     etcd_wal_dir: str = field(default="", eq=False)
     """The value of etcd's `--wal-dir`. coord keeps no log there, and only looks into that directory to detect that a

@@ -67,7 +67,9 @@ def watch_imports(forbid: Callable[[set[str]], None], node: Callable[[], str], p
         if names_cluster and value != variables.get(name) and is_importing():
             forbid(endpoints_named_by({name: value}) - {node()})
             if node() and variables.get(name) == node():
-                return  # keep the test's node: only this variable protects subprocesses from the real cluster
+                # Ignore the assignment, so that the environment variable still points to the test's node. Subprocesses
+                # inherit the variable, and nothing else keeps them away from the developer's real cluster.
+                return
         set_variable(variables, name, value)
 
     patch(type(os.environ), "__setitem__", note_and_set)

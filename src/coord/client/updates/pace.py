@@ -22,8 +22,9 @@ BUSY_S: Final = 0.8
 
 A slow rival's call with the default timeout therefore gets at least two such chances."""
 REST_S: Final = 0.2
-"""The shortest pause of a busy client. A rival whose compare-and-set takes at most half this time is sure to
-succeed."""
+"""A client that updates one key nonstop pauses regularly, so that slower clients can write. It pauses at least this
+long, but never for more than a quarter of the call's timeout. That leaves another client time for a failed
+compare-and-set and its retry, if each takes at most half as long."""
 _REST_S_MAX: Final = 0.7
 _RIVALS: Final = 8
 """On a contended key, a pause is extended by the time of this many compare-and-set attempts.

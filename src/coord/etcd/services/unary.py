@@ -35,7 +35,8 @@ class UnaryCall:
     """Describes one unary gRPC method: its message types, and how to translate its requests and results.
 
     `request` converts etcd's request to coord's `Op` (for a write) or `Method`, with its arguments. `answer` converts
-    coord's result to the response's fields after the header. If `answer` is None, the response is empty.
+    coord's result to the response's fields after the header. If the response also depends on the request, `answer_to`
+    is used instead. If both are None, the response is empty, without even a header.
     """
 
     request_type: str

@@ -41,8 +41,8 @@ class LockNote(NamedTuple):
 
 
 LiveNotes = dict[int, tuple[dict[bytes, LockNote], int]]
-"""A cache for `LeaseTable.note`. It maps a lease to the notes of the keys that it still has, and their total size in
-bytes."""
+"""A cache that `LeaseTable.note` uses when it stores a `LockNote` (the details of one key in a lock's queue). It maps a
+lease id to the notes of that lease's remaining keys, and the total size of those notes in bytes."""
 
 
 class LeaseTable:

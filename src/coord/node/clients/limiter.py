@@ -316,9 +316,10 @@ class Limiter(Part):
         return self._admit(account, request)
 
     def keeps_lock_note(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> bool:
-        """Return True if the put of a lock contender is delayed here.
+        """If the rate limiter is delaying the put `request_id`, attach the lock's details to it, and return True.
 
-        In that case the kind of lock (`permits`, `is_election`) is stored with the put, and forwarded together with it.
+        The details (`permits`, `is_election`) are passed on with the put when the delay ends. On False, the caller must
+        pass them on itself.
         """
         if (request := self._find(sink, request_id)) is not None:
             request.lock_note = permits, is_election

@@ -1,4 +1,4 @@
-"""Stops this node when most other members permanently refuse its data directory (S1).
+"""Stops this node when most other voters permanently refuse its data directory (S1).
 
 A data directory that was wiped, cloned or restored will never be accepted. If the node kept running, it would only fill
 the logs, and look as if it might still come up.

@@ -301,7 +301,10 @@ class Peers:
         return [answer for answer in (await ask_each(urls, ask)).values() if answer is not None]
 
     async def dial_known(self, url: str) -> Link:
-        """Dial `url`, and return the link only if the peer has a known member's key. Raises `LinkFailed`."""
+        """Dial `url`, and return the link. Raises `LinkFailed`.
+
+        If the cluster requires registered keys, the peer must have a member's key or this host's own (S52).
+        """
         return await dial_known(self.network.dial, self.keyring, url)
 
     async def find_responder(self, member: int, claimants: tuple[Claimant, ...] = ()) -> Responder | None:

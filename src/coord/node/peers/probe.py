@@ -74,7 +74,10 @@ def is_address_probe(hello: Hello) -> bool:
 
 
 async def dial_known(dial: Dial, keyring: Keyring, url: str) -> Link:
-    """Dial `url`, and return the link only if the peer has a known member's key (S52). Raises `LinkFailed`."""
+    """Dial `url`, and return the link. Raises `LinkFailed`.
+
+    If the cluster requires registered keys, the peer must have a member's key or this host's own (S52).
+    """
     link = await dial(url)
     if not keyring.knows(link.key):
         link.close()

@@ -261,7 +261,7 @@ def _age_text(seconds: int) -> str:
 
 
 def _with_remedy(error: BaseException, directory: Path | None) -> str:
-    """Return the text of an error with a file in the backup `directory`, followed by advice on how to fix it."""
+    """Return the text of an error from writing or deleting backups in `directory`, with advice if a remedy is known."""
     text = str(error)
     cause = error.__cause__
     if isinstance(error, DiskFullError) and str(directory) in text:

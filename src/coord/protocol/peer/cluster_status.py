@@ -113,7 +113,11 @@ class ClusterStatus:
 
     @property
     def stopped_by(self) -> Replacement | None:
-        """The replacement record according to which this cluster must stop serving, or None if it may serve."""
+        """The record that orders this cluster to stop serving, or None.
+
+        A restore or a recovery makes a new cluster to replace an old one, and the record says which of the two must
+        stop.
+        """
         return next((one for one in self.replacements if one.stopped == self.cluster_id != 0), None)
 
     def shifted(self, by_ms: int) -> ClusterStatus:

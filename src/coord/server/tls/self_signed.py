@@ -42,7 +42,8 @@ def make_none(*_: object) -> NoReturn:
 class SelfSignedCertificate:
     """The certificate that a node issues for itself, and keeps in its data directory.
 
-    Renewals are signed by the same CA, so clients continue to trust them.
+    Renewals are signed by the same CA, so clients continue to trust them. Without `ca_key_file`, a new CA is made if
+    the old one is unreadable, or would expire before the new certificate.
     """
 
     config: ServeConfig

@@ -123,7 +123,10 @@ class Board:
 
     @property
     def is_stable(self) -> bool:
-        """True if all nodes follow the same leader and may vote, so that the cluster can survive the loss of a node."""
+        """True if every node answers, follows the same leader, has a revision and reports no errors.
+
+        A node that has just started reports an error until its vote counts.
+        """
         leader = self.leader
         return leader is not None and all(
             node.is_reachable and node.leader_id == leader.member_id and node.revision and not node.errors

@@ -70,8 +70,9 @@ class Rollout:
                         return
                     has_answered = True
                 except NotYetError as error:
-                    # A denial from the start means that an uninstallation has deleted the service account, so stop
-                    # waiting. Other errors, such as a busy or unreachable API server, are retried.
+                    # If the very first check is denied, assume that an uninstallation has deleted the service account,
+                    # and stop waiting. Later denials and other temporary errors, such as a busy or unreachable API
+                    # server, are retried.
                     if isinstance(error, DeniedError) and not has_answered:
                         raise
                 wait.pause()

@@ -120,7 +120,8 @@ class Leaving(Host):
 def _clear_data(data: Path, kept: Path | None) -> None:
     """Move the node's files into `kept`, or delete them if that is None.
 
-    The data directory itself stays, because it may be a mount point.
+    Its certificates are always deleted, because they include a private key. The data directory itself stays, because it
+    may be a mount point.
     """
     _delete(data / _CERTIFICATES)
     # Remove the identity file first. If this is interrupted, no node can then start on the partial data.
@@ -133,7 +134,10 @@ def _clear_data(data: Path, kept: Path | None) -> None:
 
 
 def remove_files(layout: Layout, members: Path, *more: Path) -> None:
-    """Delete the host's keys, profile and members file, then the files in `more`, and last the progress file."""
+    """Delete the host's keys, certificates, seeds file, members file and profile, and its copy of the CA.
+
+    Then delete the files in `more`, and last the progress file.
+    """
     host = HostFiles(members)
     own = (*host.existing(), members, layout.profile, layout.ca_key, layout.ca, *more, layout.progress)
     for path in own:

@@ -97,8 +97,9 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     known_s = known_until_s(logs, name, since_s) if finding.is_unwitnessed else inf
     yield Absence(name, since_s, min(ended_s, known_s, logs.coverage.whole_until(name, began_s)))
     proof = "is_unanswered" if finding.kind == "member_paused" else "is_refused"
-    # A witness would not notice the member's restart once it stalls itself, or once its dials fail in a different way.
-    # Record from when each witness is blind like that.
+    # Another node's failed dials prove that `name` is down only while they keep failing in the same way: refused, or
+    # unanswered if `name` is paused. The proof ends when that node stalls, or when a dial fails for another reason.
+    # `blind_s` holds that time for each node.
     blind_s: dict[str, float] = {}
     for event in reversed(logs.named(GONE, "peer.link.failed", *STALLS, since_s=began_s, until_s=ended_s + _DIAL_S)):
         node = event.node

@@ -176,8 +176,9 @@ class Versions:
         own = self.version_of(schedule, called_s)
         own = Version(schedule, own.since_s, schedule.next_start(called_s), own.has_run or has_run)
         others = self.others(schedule)
-        # When the list is full, evict the least recently used schedule, but never that of the last run. Callers with
-        # other schedules need that one to know that they must skip.
+        # A job remembers at most `_KEPT` schedules. To make room, forget the least recently used one, but never the one
+        # under which the job last ran. `is_over` needs that one to decide whether a caller with another schedule must
+        # skip its run.
         dropped = [one for one in others if one != self.of_last_run][-1:] if len(others) >= _KEPT else []
         return evolve(self, every=[own, *(one for one in others if one not in dropped)])
 
