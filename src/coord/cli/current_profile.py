@@ -68,12 +68,14 @@ def changes(saved: Profile, current: Profile) -> dict[str, str | Sequence[str]]:
     """
     is_same = not current.cacert
     with suppress(OSError):
-        # If the profile names a members file, `saved.cacert` may have been loaded from the host's own files rather than
-        # from the profile's text. The text could still be out of date, so it is always rewritten.
+        # Leave the profile's `cacert` alone if it already has the right CAs. That cannot be judged for a profile on a
+        # member's host (one with `members_file`): its loaded CAs may come from the node's files, while the profile's
+        # own text is out of date. So there it is always rewritten.
         is_same |= set(cas_of(saved)) == set(cas_of(current)) and not saved.members_file
     values = {"endpoints": current.endpoints} | ({} if is_same else {"cacert": current.cacert})
-    # With a members file, root's certificate and key may also have been loaded from the host, where a CA rotation
-    # replaces them. Write them into the profile's text, so that copies of the file on other machines work.
+    # For a profile on a member's host (one with `members_file`), root's certificate and key may have been loaded from
+    # the node's files, which a CA rotation replaces. Write them into the profile too, so that copies of it work on
+    # other machines.
     return values | ({"cert": saved.cert, "key": saved.key} if saved.members_file and "\n" in saved.key else {})
 
 

@@ -24,9 +24,9 @@ which would be mistaken for part of a pasted token unless they are removed first
 
 
 def read_token(words: Sequence[str], prompt: str) -> Token | None:
-    """Return the token in `words`, or that of standard input if there are none or only `-`. None means no text.
+    """Return the join token from the arguments `words`, or from standard input if they are empty or just `-`.
 
-    Raises `CommandError` if the text has no token.
+    Returns None if the input is blank. Raises `CommandError` if it is not blank and has no valid token.
     """
     if list(words) in ([], ["-"]):
         text = _ask(prompt) if sys.stdin.isatty() else _read_up_to_token(is_typed=False)

@@ -68,7 +68,10 @@ def public_status(settings: Settings, endpoint: str) -> PublicStatus | None:
 
 
 def get_page(settings: Settings, endpoint: str, path: str) -> tuple[int, str]:
-    """Return the status and the text of a page. Raises `OSError`, `HTTPException`, `ValueError`."""
+    """Send an HTTP GET for `path` to a node, and return the status code and the body.
+
+    Raises `OSError`, `HTTPException`, `ValueError`.
+    """
     where = parse_endpoint(endpoint)
     timeout_s = settings.command_timeout_s
     with closing(HTTPConnection(where.host, where.port)) as connection:

@@ -25,7 +25,7 @@ class Caller:
     member: str
     client: ConnectedClient
     others: str
-    """The names of the users that logged in from this client's address, separated by spaces."""
+    """The names of all existing users that logged in from the same address as this client, separated by spaces."""
 
     @property
     def description(self) -> str:
@@ -51,7 +51,8 @@ def recent_logins(settings: Settings, user: str = "") -> tuple[bool, list[Caller
         Caller(member, client, " ".join(sorted(users[client.address])))
         for member, answer in answers
         for client in answer.clients
-        # Leave out the connection that this command itself opened and closed a moment ago to list the members.
+        # Leave out this command's own earlier connection, with which it fetched the member list. It is recognized as a
+        # connection without a known user that has this program's name and was closed a moment ago.
         if client.connections or client.is_known or client.program != own or client.left_s > own_s
     ]
     return has_old, found

@@ -52,8 +52,8 @@ def _warn_if_refused(settings: Settings, profile: Profile, name: str) -> None:
     def ask(endpoint: str) -> str:
         if not _why_refused(trying, endpoint):
             return ""
-        # This command may just have enabled authentication, and the node may not have applied that yet. Make it catch
-        # up with a linearizable read, and then try again.
+        # The node refused the profile's TLS settings, but perhaps only because it has not yet applied this command's
+        # enabling of authentication. Make it catch up with a linearizable read, and then test again.
         with suppress(CommandError), evolve(settings, endpoints=(endpoint,)).client() as client:
             client.member_list()
         return _why_refused(trying, endpoint)
@@ -71,7 +71,9 @@ def _why_refused(settings: Settings, endpoint: str) -> str:
     try:
         status, text = get_page(settings, endpoint, "/version")
     except HANG_UPS:
-        return ""  # not a refusal: a node would send a TLS alert, while a proxy just hangs up if its member is down
+        # A connection that is simply closed does not count as a refusal of the TLS settings. A node would send a TLS
+        # alert, whereas a proxy just hangs up if its member is down.
+        return ""
     except ssl.SSLError as error:
         return f"the TLS handshake fails: {error.reason}"
     except (OSError, HTTPException, ValueError):

@@ -100,7 +100,9 @@ def exit_when_reader_closes() -> None:
 
 def _wait_for_end_of_reader() -> None:
     poll = select.poll()
-    poll.register(1, 0)  # POLLHUP and POLLERR are always reported
+    # Poll stdout with an empty event mask. POLLHUP and POLLERR are always reported, so the poll returns only when the
+    # reader has gone.
+    poll.register(1, 0)
     poll.poll()
     os._exit(128 + signal.SIGPIPE)
 

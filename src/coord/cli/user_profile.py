@@ -54,8 +54,8 @@ def add_user(
     has_role = name in client.role_list().names
     path = Path(file) if file and not is_printed(file) else None
     if path and path.exists() and not has_user:
-        # Neither reuse nor overwrite the file. It may belong to another cluster, or hold a leaked password that was the
-        # reason for deleting the user.
+        # The profile file exists but its user does not, so neither reuse nor overwrite the file. It may belong to
+        # another cluster, or hold a leaked password that was the reason for deleting the user.
         raise CommandError(f"{file} exists, but this cluster has no user {name}", hint=_KEEP_FILE)
     if saved := _saved(file, name, user.password) if path and path.exists() else None:
         _check_namespace(saved, user.namespace)

@@ -26,7 +26,7 @@ class Warnings(logging.Handler):
     """A log handler that prints the client library's log records to stderr as warnings."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Show one line, with the text of an error in place of its traceback."""
+        """Print a log record to stderr as a one-line warning, with an exception's message instead of its traceback."""
         cause = f": {record.exc_info[1]}" if record.exc_info else ""
         show_message(f"Warning: {record.getMessage()}{cause}")
 

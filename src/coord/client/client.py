@@ -123,7 +123,9 @@ class connect(EnteredAsync, AbstractAsyncContextManager["Client"]):  # noqa: N80
     async def __aenter__(self) -> Client:
         loop = current_loop()
         if self._forks != forks.count():
-            self._core.rotation.random.seed()  # S21: or forked siblings would pick the same lease ids
+            # S21: the process has forked, so reseed the random generator. Otherwise all children of one parent would
+            # pick the same lease ids.
+            self._core.rotation.random.seed()
         self._driver = Driver(self._core, self._timeout)
         self._serving = loop.scope(shield=True)
         self._nursery_manager = loop.nursery()
@@ -274,7 +276,9 @@ class Client(ClientLocks[LockContext[Lock]], Methods):
         opening = self._probe(endpoint, timeout)
         try:
             async with opening as probe:
-                with suppress(PermissionDenied):  # fine: permissions are only checked after the read
+                # A denied read still shows that the member is healthy, because permissions are checked only after the
+                # linearizable read has succeeded.
+                with suppress(PermissionDenied):
                     await probe.get("health")
                 error = r.describe_alarms((await probe.alarms()).alarms) or r.why_unhealthy(await probe.status())
         except CoordError as failure:

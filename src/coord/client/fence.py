@@ -94,8 +94,8 @@ def all_fences(given: Fences) -> AllFences:
     for one in cast("Sequence[Any]", given if is_list else [given]):
         if isinstance(one, str) and one.startswith(_TEXT_START):
             found += _parse(one)
-        # Accept a lock object that was never entered, which has only `_of_holder`. Accessing its `check` then raises an
-        # error that explains the mistake.
+        # Accept a lock or a leadership. One whose `with` block was never entered is recognized by `_of_holder`, so that
+        # accessing its `check` below raises an error that explains this mistake.
         elif hasattr(one, "check") or hasattr(one, "_of_holder"):
             checks.append(one.check)
             found += getattr(one, "_key_fences", None) or [KeyFence(one.key, one.fence)]

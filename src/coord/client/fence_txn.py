@@ -47,7 +47,10 @@ def result(fences: Sequence[KeyFence], code: int, wire: Any) -> Any:
 
 
 def error_of_put(fences: Sequence[KeyFence], wire: Any) -> FenceLost | None:
-    """Return the `FenceLost` error in the result of a put's wrapping transaction, or None if all fences held."""
+    """Return the `FenceLost` error if a put was refused because one of its locks was lost, and otherwise None.
+
+    `wire` is the result of the transaction that wrapped the put to check all its `fences`.
+    """
     try:
         result(fences, Op.PUT, wire)
     except FenceLost as error:

@@ -1,4 +1,4 @@
-"""The header of every response. Import it from `responses.py`."""
+"""Defines the `Header` class that every response carries. `responses.py` re-exports it."""
 
 from __future__ import annotations
 

@@ -186,8 +186,9 @@ class Methods:
         requests.check_ttl(ttl, bool(lease or ignore_lease))
         deadline = self._driver.now() + self._driver.seconds(timeout)
         lease = (await self.lease_grant(ttl, timeout=timeout)).id
-        # A job's run counts a write each time that its fence is resolved, and expects an acknowledgement for each. So
-        # this reuses the fences of the first request, which has only served to check the arguments.
+        # Rebuild the put with the new lease, passing the already converted `request.fence` instead of `fence`. If the
+        # fence is a job's run, each conversion counts as one write that must be acknowledged, so converting it twice
+        # would leave the run with a write that never succeeds.
         request = requests.put(key, value, lease, prev_kv, ignore_value, False, request.fence)
         try:
             return await self._driver.send(request, deadline - self._driver.now())
@@ -350,8 +351,8 @@ class Methods:
                     request = requests.compare_and_set(key, seen.mod_revision, value, fence)
                     response = await self._driver.send(request, left_s)
                 except AnswerGone:
-                    # S18: the compare failed and the request was retried, but the current value was too large for the
-                    # cluster to store with the answer. Read the key again.
+                    # S18: the compare-and-set failed, and its first answer was lost. The key's current value was too
+                    # large for the cluster to store for the retry's answer, so read the key again.
                     seen = turns.Seen.of(await self.get(key, timeout=self._time_left(update.deadline, turn.timeout)))
                     continue
                 if response.succeeded:
@@ -387,8 +388,8 @@ class Methods:
         try:
             return await self._driver.run_call(increment.run, increment.timeout)
         except ClientClosed as error:
-            # The blocking client's thread may end before it has reported the outcome of the shared write to each
-            # caller. If that write was sent, report the outcome as unknown.
+            # Concurrent increments share one write, and the blocking client's background thread may end before it has
+            # told each caller the result. If that write was sent, report the outcome as unknown.
             if increment.may_be_applied and not isinstance(error, OutcomeUnknown):
                 raise closed_before_answer() from None
             raise
@@ -869,8 +870,8 @@ class Methods:
     async def _page(self, first: bytes, options: RangeOptions, timeout: float | None) -> r.RangeResponse:
         seen = self._driver.core.revision
         if self._driver.core.has_pages and not options.get("count_only"):
-            # The request may still reach a node too old for `range-page`. Then fall back to a plain range, whose size
-            # is bounded only by its key limit.
+            # Although the last connected node supports paged reads, this request may reach an older one. Then fall back
+            # to a plain range read, whose size is bounded only by its key limit.
             with suppress(Unimplemented):
                 return await self._driver.send(requests.range_page(first, options, seen), timeout)
         return await self._driver.send(requests.range_(first, options, seen), timeout)

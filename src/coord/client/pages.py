@@ -99,7 +99,8 @@ class Cursor:
             except DeadlineExceeded:
                 if limit == 1 or not self.shrinks_on_timeout:
                     raise
-                # Retry with a single key, so that a cluster that is down costs only one more timeout.
+                # The page timed out, perhaps because it was too large. Retry with a single key instead of shrinking
+                # step by step, so that a cluster that is down costs only one more timeout.
                 self._keys = 1
                 self.page = max(limit // _SHRINK_FACTOR, 1)
         # Pin all later pages to the first page's revision. Otherwise concurrent writes could make a later page miss or
@@ -219,7 +220,7 @@ def pages(cursor: Cursor, fetch: Fetch) -> Iterator[RangeResponse]:
 
 @define(eq=False)
 class Pages:
-    """An asynchronous iterator over the pairs of an interval; it need not be closed."""
+    """An async iterator over the keys and values of a range, which it fetches page by page. It need not be closed."""
 
     cursor: Cursor
     fetch: FetchAsync

@@ -75,7 +75,7 @@ class Report(NamedTuple):
     by the human-readable formats, and `simple` prints them in aligned columns instead of separated by commas."""
 
     def objects(self) -> list[dict[str, Any]]:
-        """Return an object for each row."""
+        """Return the report's rows as dicts, for the machine-readable output formats."""
         names = [column.lower().replace(" ", "_") for column in self.columns]
         return [dict(zip(names, row, strict=True)) for row in self.rows] if self.items is None else self.items
 
@@ -84,10 +84,10 @@ class Printer(Protocol):
     """One output format. Each method returns the complete lines to print for one kind of response."""
 
     def put(self, response: r.PutResponse) -> bytes:
-        """Show a put."""
+        """Format the response to a put request."""
 
     def get(self, response: r.RangeResponse) -> bytes:
-        """Show a range."""
+        """Format the keys and values that a range request returned."""
 
     def get_pages(self, pages: Iterable[r.RangeResponse]) -> Iterator[bytes]:
         """Show a range that is read in pages.
@@ -96,7 +96,7 @@ class Printer(Protocol):
         """
 
     def delete(self, response: r.DeleteResponse) -> bytes:
-        """Show a delete."""
+        """Format the response to a delete request."""
 
     def txn(self, response: r.TxnResponse) -> bytes:
         """Show a transaction."""
@@ -159,7 +159,7 @@ class Printer(Protocol):
         """Show which instances of a service were added, changed or removed."""
 
     def report(self, report: Report) -> bytes:
-        """Show a report."""
+        """Format the result of a command that etcdctl lacks: table rows, with a summary or sentences."""
 
     def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
         """Show a change of users or roles, which `text` describes."""

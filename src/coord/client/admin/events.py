@@ -32,11 +32,14 @@ class EventsResponse:
 
     @property
     def last_seq(self) -> int:
-        """The `seq` of the last line, or 0 if there is none."""
+        """The sequence number of this page's last log line, after which the next page begins; 0 if it is empty."""
         return int(json.loads(self.lines[-1])["seq"]) if self.lines else 0
 
 
 def request(after_seq: int, boot: int) -> Request[EventsResponse]:
-    """Ask one node for a page of its events."""
+    """Build the request for a page of one node's log lines, those after the sequence number `after_seq`.
+
+    `boot` says which start of the node that number belongs to.
+    """
     arguments = [integer(after_seq), integer(boot)]
     return Request(False, Method.EVENTS, arguments, lambda header, wire: from_items(EventsResponse, header, *wire))

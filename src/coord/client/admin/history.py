@@ -95,7 +95,7 @@ def history(key: Key, revision: int, limit: int) -> Request[HistoryResponse]:
 
 
 def with_authors(page: HistoryResponse, found: AuthorsResponse) -> HistoryResponse:
-    """Return the page with the authors of its versions."""
+    """Return a copy of a page of a key's history, in which each version names the client that wrote it, if known."""
     versions = [evolve(version, author=found.authors.get(version.revision)) for version in page.versions]
     return evolve(page, versions=versions, silent={one.name: one.reason for one in found.silent})
 

@@ -63,8 +63,9 @@ def request(
     if bool(lock) + bool(service) + bool(key) > 1:
         raise ValueError("give only one of lock, service and key")
     arguments: list[Any] = [integer(limit), bool(with_evidence)]
-    # Send the optional arguments only when they are needed. Nodes before 0.5 reject a request with a name, and nodes
-    # before 0.8 reject one that says what kind of name it is.
+    # Send the name of the lock, service or key only if the caller filters by one, for compatibility. Nodes before 0.5
+    # reject a request with a name, and nodes before 0.8 reject the further argument that marks it as a service or a
+    # key.
     if name := lock or service or key:
         arguments.append(key_bytes(name))
     if service or key:

@@ -51,13 +51,15 @@ class LockRequest:
     mode: str
     """`read` or `write` in a read-write lock, and otherwise empty."""
     behind: bytes = b""
-    """For a waiter that is blocked only because etcd's locks wait for any older key below the name: that older key.
+    """The key that blocks this waiter, if it waits only because etcd's lock recipe waits for any older key under the
+    lock's prefix, such as a key of the lock `name/sub`.
 
-    It is empty for other waiters, and if the user may not read the key."""
+    It is empty for other waiters, and if the user may not read that key."""
     may_hold: bool = False
-    """True if this apparent waiter may in fact hold the lock, because it is unknown which kind of client it is.
+    """True if this client is listed as a waiter but may in fact hold the lock, depending on its library.
 
-    An etcd client would wait for the older key in `behind`, whereas a coord client ignores that key."""
+    An older, unrelated key (`behind`) lies under the lock's prefix. An etcd client waits for such a key and a coord
+    client ignores it, and the node does not know which kind this client is."""
 
 
 @frozen
@@ -126,13 +128,13 @@ def locks(prefix: Key, lease: int = 0) -> Request[LocksResponse]:
 
 
 def holder(name: Key) -> Request[LockRequest | None]:
-    """Ask for the oldest holder of exactly this name."""
+    """Build the request for who holds the lock with exactly this name. Of several holders, it yields the oldest."""
     exact = key_bytes(name)
 
     def oldest(header: Header, wire: Any) -> LockRequest | None:
-        # S25: the oldest contender is the holder, even if it is listed as a waiter. The node lists it that way if there
-        # is an older lock `name/sub` and the node guesses that it is an etcd client, which would wait for that lock.
-        # Either way, nobody else can take this lock.
+        # S25: report the client with the oldest key as the lock's holder, even if the node lists it as a waiter. The
+        # node does that if there is an older lock `name/sub` and it takes the client for an etcd client, which would
+        # wait for that lock. Either way, nobody else can take this lock.
         named = [lock for lock in _locks(header, wire).locks if lock.name == exact]
         contenders = [one for lock in named for one in (*lock.holders, *lock.waiters)]
         return min(contenders, key=lambda one: one.fence, default=None)

@@ -203,7 +203,7 @@ class ConnectedClient:
     """The user name that the client presented; empty if it presented none."""
     address: str
     program: str
-    """The `name` that the program passed to `connect`; `gRPC` or `JSON` for etcd's clients."""
+    """The client's name, as given to `connect` or by default. For etcd's clients, it is `gRPC` or `JSON`."""
     connections: int
     left_s: int
     is_known: bool

@@ -32,7 +32,7 @@ ANOTHER_TRY_S: Final = 0.5
 
 With less, the answer could come too late, and a definite refusal would turn into a write of unknown outcome."""
 REFUSALS_BEFORE_MOVING: Final = 2
-"""After this many refusals in a row, the client changes to another node."""
+"""After a node has refused this many calls in a row, for example for lack of a leader, the client switches nodes."""
 NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
 ALL_FOREIGN: Final = "every endpoint belongs to another cluster"
 _ALL_FOREIGN_ADVICE: Final = (
@@ -72,7 +72,7 @@ class Endpoint:
 
     @property
     def description(self) -> str:
-        """The endpoint with its address, for the log."""
+        """The endpoint as text for log messages, followed by its resolved IP address if it has one."""
         return str(self) if self.address is None else f"{self} at {self.address[0]}"
 
 
@@ -196,7 +196,9 @@ class Rotation:
     follows_members: bool = False
     """True if the client learns endpoints from the member list, so that two endpoints may lead to the same member."""
     lacks_profile: bool = False
-    """True if neither the program nor the environment has chosen a profile, or explicitly chosen to use none."""
+    """True if the client has no profile (a file with endpoints and credentials), and did not opt out with `profile=""`.
+
+    Errors about a missing login or certificate then suggest setting `COORD_PROFILE`."""
     _not_ready: dict[Endpoint, str] = field(factory=dict)
     _members: dict[Endpoint, int] = field(factory=dict)
     _next: int = 0

@@ -50,7 +50,7 @@ class Profile:
     namespace: str | None = field(default=None, kw_only=True)
     """The prefix for all keys, or None if it is not set. An empty string overrides the namespace in a profile file."""
     path: str = field(default="", eq=False)
-    """The file that it was read from, if any."""
+    """The path of the file that this profile was read from; empty if it did not come from a file."""
     requires_tls: bool = field(default=False, eq=False)
     """True if the file lists only `https://` endpoints.
 
@@ -118,7 +118,8 @@ def read_profile(path: str | os.PathLike[str]) -> Profile:
     if members_file := texts.pop("members-file"):
         from coord.helpers.members_file import read_members
 
-        # Ignore an unreadable members file, so that the profile still works when it is copied to another host.
+        # Add the client URLs from the member list that the local node keeps in a file. Ignore that file if it is
+        # unreadable, so that the profile still works when it is copied to another host.
         with suppress(ValueError):
             listed = [url for member in read_members(file.parent / members_file).values() for url in member.client_urls]
             endpoints = tuple(dict.fromkeys((*endpoints, *listed)))
@@ -141,9 +142,10 @@ def check_namespace(namespace: str) -> str:
 
 
 def _texts_of_host(members_file: Path, *, has_certificate: bool) -> dict[str, str]:
-    """Return the current CA, certificate and key that the node on this host keeps, as far as they are readable.
+    """Read the CA, and root's certificate and key, from the files of the node on this host.
 
-    They override the copies in the profile, which may be outdated.
+    Returns them as PEM texts by profile setting, without those that are unreadable. They override the copies in the
+    profile, which may be outdated.
     """
     from coord.helpers.host_files import HostFiles
 

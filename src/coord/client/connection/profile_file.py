@@ -79,7 +79,7 @@ class ProfileFile:
         return self._context or self.tls
 
     def reload(self) -> None:
-        """Read the file again."""
+        """Reread the profile file and adopt its settings. If it is missing or invalid, warn and keep the old ones."""
         if not self._written_ns:
             return  # not a regular file: a pipe can only be read once, and reopening it could block
         try:
@@ -163,7 +163,8 @@ def with_profile(
 
     Returns the endpoints, TLS settings, credentials and namespace to use, and the profile, if there is one.
     """
-    if isinstance(path, ProfileFile):  # a CLI command has already merged its flags with the profile
+    # A CLI command passes a `ProfileFile` instead of a path. Its flags are already merged in, so use it as it is.
+    if isinstance(path, ProfileFile):
         return path.endpoints.in_use, path.tls, path.credentials, path.profile.namespace or "", path
     if namespace is None:
         namespace = os.environ.get(NAMESPACE_VARIABLE, "").strip() or None

@@ -66,7 +66,8 @@ class ProfileTracker:
     open_spare: Callable[[Endpoint], Awaitable[bool]]
     on_endpoints: Callable[[], None]
     _spares: set[Endpoint] = field(factory=set)
-    """The learned endpoints that are not in use yet, and for which a `_try_spare` task is running."""
+    """The endpoints from the member list that the client does not use yet, and that a background task is
+    test-dialing."""
     _read_at: float = -inf
     _writes_at_outage: int | None = None
     _is_login_due: bool = False
@@ -81,7 +82,7 @@ class ProfileTracker:
         self.nursery.start_soon(self._poll)
 
     def reload(self) -> None:
-        """Read the profile again."""
+        """Reread the client's profile file, and apply changed credentials and endpoints to the running client."""
         core = self.driver.core
         file = self.file
         login = (core.credentials.user, core.credentials.password)
@@ -117,9 +118,9 @@ class ProfileTracker:
             self.reload()
             if (active := core.active) is None or active.hello is None:
                 continue
-            # Fetch the member list at once if the leader is a member that we do not know. The connected node may be the
-            # last of the old members, and about to be removed. Nodes too old to announce membership changes are polled
-            # every time.
+            # Fetch the member list if the leader is a member that this client does not know. The membership has then
+            # changed, and the connected node may be the last known member and about to be removed. Also fetch it at
+            # every poll if the node is too old to announce membership changes.
             if is_news() or numbers_of(active.hello.server_version) < _NOTICES_RELEASE:
                 self._list_members(active)
             if self._is_login_due and core.credentials.user:
@@ -165,7 +166,11 @@ class ProfileTracker:
         self._update_endpoints()
 
     def unreachable(self, endpoint: Endpoint) -> None:
-        """Record a failed dial. A learned endpoint whose addresses have all failed is taken out of the rotation."""
+        """Record a failed dial of `endpoint`.
+
+        If it was learned from the member list and all its addresses have failed, the client stops using it for
+        failover.
+        """
         rotation = self.driver.core.rotation
         if all(map(rotation.has_failed, rotation.targets_of(endpoint.given))):
             self.file.endpoints.note_try(endpoint, has_answered=False)
@@ -183,10 +188,10 @@ class ProfileTracker:
                 self.nursery.start_soon(self._try_spare, endpoint)
 
     async def _try_spare(self, endpoint: Endpoint) -> None:
-        """Dial a learned endpoint in the background until it answers, and then add it to the rotation.
+        """Dial an endpoint from the member list in the background until it answers, and then start using it.
 
-        A voter's endpoint is tried at growing intervals. Any endpoint is tried immediately when the client needs a
-        connection.
+        Only a voter's endpoint is tried regularly, at growing intervals. Any endpoint is tried immediately when the
+        client has no working connection.
         """
         driver = self.driver
         known = self.file.endpoints
@@ -214,7 +219,9 @@ class ProfileTracker:
     @property
     def is_patient(self) -> bool:
         """True if calls should keep waiting for a login: the password has not been rejected, or only recently."""
-        grace_s = LOGIN_GRACE_S if self.file.profile.path else 0.0  # no file, so no new password to wait for
+        # After a rejected password, calls wait for a new one to appear in the profile file. Without a file, they do not
+        # wait.
+        grace_s = LOGIN_GRACE_S if self.file.profile.path else 0.0
         return self._refusal is None or self.driver.now() < self._refusal.since + grace_s
 
     def log_in(self, connection: Connection) -> bool:
@@ -241,7 +248,10 @@ class ProfileTracker:
             self._refusal = None
 
     def why_not_log_in(self) -> ApiError | None:
-        """Reload the profile. If it is too early to retry a rejected password, return the last login error."""
+        """Return the last login error if it is too early to retry the rejected password, or None to allow a login.
+
+        The profile file is reread first, because it may have a new password.
+        """
         now = self.driver.now()
         if self._refusal is None or now >= self._read_at + _RELOAD_PAUSE_S:
             self.reload()
@@ -275,7 +285,9 @@ class ProfileTracker:
             self.note_login(arguments, error := _error_in(reply, connection))
             if error is None and reply[2] and arguments[0] == credentials.user:
                 credentials.token = reply[2]
-                self._list_members(connection)  # membership notices were missed while we were logged out
+                # Fetch the member list, because the client may have missed membership changes while its login was
+                # invalid.
+                self._list_members(connection)
 
         self._request(connection, Method.AUTHENTICATE, arguments, answered)
 

@@ -192,7 +192,10 @@ class Reconnector:
             self.nursery.start_soon(self._dial_readers)
 
     async def _dial_readers(self) -> None:
-        """Open connections for spreading reads to members that have none yet, then pause before the next round."""
+        """Connect to the members that have no connection yet, so that they can take reads off a busy leader.
+
+        It then pauses, which limits how often this is tried.
+        """
         driver = self.driver
         rotation = self.driver.core.rotation
         for endpoint in rotation.random.sample(rotation.targets, len(rotation.targets)):
@@ -214,8 +217,9 @@ class Reconnector:
         """
         driver = self.driver
         rotation = driver.core.rotation
-        # Wait a moment first. By then a short-lived command has exited, or a probe has shown that the current member is
-        # near and only its hello was slow.
+        # Wait a moment before dialing other members in search of a nearer one, as that may prove unnecessary. A
+        # short-lived command exits meanwhile, or a latency probe shows that the connected member is near and only its
+        # handshake was slow.
         await driver.loop.sleep(STAGGER_S)
         if driver.near_reads.wants_connection:
             reached = {one.member_id for one in driver.core.connections if not one.has_failed}
@@ -368,7 +372,9 @@ class Reconnector:
         try:
             with self.driver.loop.within(timeout):
                 await self._look_up(given)
-                return next(iter(rotation.targets_of(given)), None)  # the profile may have changed meanwhile
+                # Return the first resolved address. There is none if a reload of the profile has removed this endpoint
+                # during the DNS lookup.
+                return next(iter(rotation.targets_of(given)), None)
         except OSError as error:
             why = error.strerror or str(error)
             cause = ConnectionCause.UNREACHABLE
@@ -449,9 +455,9 @@ class Reconnector:
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
         if self._follow(hello, connection.endpoint):
-            # Our hello carried the old cluster id, so the node has refused this connection and we must dial again. On
-            # the next connection, writes under the old client id are refused, which makes the client register again
-            # (S17, S38).
+            # The client has just switched to a cluster that replaces its old one, as after a restore. Our handshake
+            # carried the old cluster id, so the node has refused this connection and we must dial again. On the next
+            # connection, writes under the old client id are refused, which makes the client register again (S17, S38).
             self.driver.abort_links()  # S49: no further write may reach the replaced cluster
             raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
         if core.cluster_id and hello.cluster_id != core.cluster_id:
@@ -482,7 +488,10 @@ class Reconnector:
         return True
 
     def _follow(self, hello: protocol.ServerHello, endpoint: Endpoint) -> bool:
-        """Switch to the cluster in a node's hello if it replaces ours, and return whether it did (S49)."""
+        """Switch to the node's cluster if it replaces this client's cluster, as after a restore (S49).
+
+        `hello` is the node's handshake message, which has its cluster id. Returns whether the client switched.
+        """
         core = self.driver.core
         tracker = self._tracker
         known = core.cluster_id
@@ -582,4 +591,5 @@ class Reconnector:
             except Unauthenticated:
                 core.credentials.token = ""
             except CoordError:
-                continue  # the old token will still be valid at the next attempt
+                # Ignore a failed refresh of the login token. The old token is still valid at the next attempt.
+                continue

@@ -68,7 +68,8 @@ class Call:
     """How long to wait for an answer before also trying another connection. It doubles with each such retry."""
     attempt_deadline: float = NEVER
     sequence: SequenceNumbers | None = None
-    """For a write that has been given a sequence `number`: the client registration that issued the number."""
+    """For a write that has a sequence `number` for deduplication: the series of numbers, with its client id, from which
+    that number was issued."""
     number: int = 0
     sends: int = 0
     """How many times the call was sent.
@@ -82,8 +83,8 @@ class Call:
     lock_wait: LockWait | None = None
     """Set only for a call that waits on the node until a lock is free.
 
-    For a put, it holds the wire's `put-wait` parameters without the leading position. For a `lock-wait` request, it is
-    an empty list."""
+    For a put that joins a lock's queue, it holds the kind of lock, the number of permits, and whether to try only once.
+    For a `lock-wait` request, it is an empty list."""
     on_error: Callable[[Exception], object] | None = None
     """For a call that no task waits for: a callback that receives the error if the call fails."""
     late_attempt: tuple[Connection, int] | None = None
@@ -166,7 +167,8 @@ class Subscription:
     """The error that ended the watch. It is raised to the consumer once the buffered batches have been read."""
     connection: Connection | None = None
     served_by: Connection | None = None
-    """The connection that most recently served the watch. Unlike `connection`, it stays set after a disconnect."""
+    """The connection on which this watch was most recently created. Unlike `connection`, it stays set after a
+    disconnect."""
     call: Call | None = None
     is_created: bool = False
     """True once a node has confirmed the watch."""
@@ -219,9 +221,10 @@ class Connection:
     sending_at: float = -NEVER
     """The last time at which the node reported that it is still receiving large messages from this client."""
     delivered_at: dict[int, float] = field(factory=dict)
-    """For each unanswered request that the node has received in full: roughly when its upload last made progress.
+    """By request id, roughly when the upload of each unanswered request finished. Its timeout restarts from then.
 
-    That is the time of the last `ReceivingNotice` that did not list the request yet."""
+    During a slow upload, the node sends `ReceivingNotice`s that list the requests it has received in full. This is the
+    time of the last notice that did not list the request yet."""
     round_trips_s: tuple[float, ...] = (0.0,)
     """The last few round-trip times to this node, measured with the hello and with probe requests."""
     seen_before: int = 0
@@ -242,15 +245,16 @@ class Connection:
 
     Otherwise it is considered cut off, and its calls, watches and lock waits move to another node."""
     spread_from: int = 0
-    """The number of open calls at which this node, a busy leader, wants the client to read from followers too.
+    """If this node is a busy leader: how many calls the client must have open before it sends reads to followers too.
 
-    It comes from the node's latest `LeaderNotice`. 0 means that reads should not be spread."""
+    The node announces the number in its `LeaderNotice`. 0 means that reads should not go to followers."""
     timed_read: tuple[int, float] | None = None
     """While reads are spread over the members: the id and the send time of the read whose latency is being measured."""
     read_s: float = 0.0
     """The moving average of this connection's read latency, in seconds."""
     rests_until: float = 0.0
-    """Until this time, no reads are diverted to this connection, because it was slow or returned an error."""
+    """Until this time, this follower is given none of the reads that are diverted from a busy leader, because it was
+    slow or returned an error."""
 
     @property
     def capacity(self) -> int:

@@ -184,8 +184,9 @@ class ClientCore:
         LOG.debug(SENT_AGAIN, call.refusal or "its watch has moved")
         _shorten(call, due)
         if call.is_register:
-            # The registration inherits its timeout from the first write that needed it, which may have had little time
-            # left. Other writes wait for the registration too, so give each retry more time.
+            # This call registers the client, to get the id that its writes need. It inherited its timeout from the
+            # first such write, which may have had little time left. Other writes wait for it too, so give each retry
+            # more time.
             call.timeout_ms = max(call.timeout_ms, min(2 * call.timeout_ms, REQUEST_TIMEOUT_MS_DEFAULT))
         heapq.heappush(self._backing_off, (due, call.id, call))
         self.next_due = min(self.next_due, due)
@@ -228,9 +229,9 @@ class ClientCore:
         return frame
 
     def take_spread_frames(self, now: float) -> tuple[Connection, list[bytes]] | None:
-        """Assign the reads in the outbox to a follower, and return its connection and the frames to send.
+        """Divert the queued reads from a busy leader to a follower, and return its connection and the messages to send.
 
-        Returns None if there are no such reads, or if this batch should go to the leader as usual.
+        Returns None if no queued read may be diverted, or if this batch should go to the leader as usual.
         """
         if self.spreading is None or not (reads := list(filter(may_spread, self.outbox))):
             return None
@@ -313,8 +314,9 @@ class ClientCore:
             # A call that is too large, or cannot be encoded, must not fail the others in its frame.
             if len(calls) == 1:
                 connection.pending.pop(calls[0].id, None)
-                # S19: this node's size limit may be lower than that of a node which accepted an earlier attempt, so the
-                # write may still be applied.
+                # Fail the call that is too large or cannot be encoded. If an earlier attempt went unanswered, report
+                # the outcome as unknown: it may have reached a node with a higher size limit, and may still be applied
+                # (S19).
                 self._finish(calls[0], refused_in_doubt(error) if calls[0].is_in_doubt else error)
                 return []
         middle = len(calls) // 2
@@ -340,7 +342,7 @@ class ClientCore:
         elif call.on_error is not None and error is not None:
             call.on_error(error)
 
-    # -- contenders that wait on a node
+    # -- calls that wait on a node until a lock is free
 
     def _queue(self, connection: Connection, call: Call, frame: protocol.Frame, reply: Any) -> None:
         """Keep a call open after the node has replied that it is queued for a lock.
@@ -349,8 +351,8 @@ class ClientCore:
         """
         call.reply = reply
         call.frame = frame
-        # S18: release the write's sequence number now. The wait may be long, and an open number would keep the window
-        # from advancing and so block later writes.
+        # S18: the call now only waits for the lock, so release its deduplication sequence number. The wait may be long,
+        # and later writes may run only a limited distance ahead of the oldest unreleased number.
         call.close_number()
         call.deadline = call.attempt_deadline = NEVER
         connection.queued[call.id] = call
@@ -363,7 +365,7 @@ class ClientCore:
             self.wakes.append(call.waiter)
 
     def _end_waits(self, connection: Connection) -> None:
-        """End all lock waits on a connection and wake their callers, which then send a new wait request."""
+        """End all calls that wait for a lock on this connection, and wake their callers, which then ask again."""
         for call in tuple(connection.queued.values()):
             self._withdraw(call)
             self._end_wait(call)
@@ -473,7 +475,10 @@ class ClientCore:
         call.id = self.next_id()
 
     def retry_unanswered(self, now: float) -> None:
-        """Retry the calls that are stuck on silent connections right away, as when a new connection has opened."""
+        """Make the calls that wait on unresponsive connections due for a retry now, instead of at their own time.
+
+        This is called when a better connection may be available, for example because a new one has opened.
+        """
         for call in self._open_calls():
             if call.connection is not None and call.connection.is_silent and call.attempt_deadline != NEVER:
                 call.attempt_deadline = self.next_due = now
@@ -487,8 +492,9 @@ class ClientCore:
         if call is None:
             return None
         call.late_attempt = None
-        # Ignore a late error, because the newer attempt may still succeed (S19). Also ignore a late "queued for the
-        # lock" reply: the call waits on the connection of its newer attempt.
+        # This reply is for an earlier attempt of a call that has since been sent to another node. Ignore it if it is an
+        # error, because the newer attempt may still succeed (S19). Also ignore it if it says "queued for the lock": the
+        # call waits on the connection of its newer attempt.
         if call.is_done or (len(reply) > 3 and reply[3] is not None) or _is_queued(call, reply):
             return None
         self._withdraw(call)
@@ -497,7 +503,10 @@ class ClientCore:
         return call
 
     def _drop_late_attempt(self, call: Call) -> Connection:
-        """Stop waiting for the earlier attempt of a call, and return its connection."""
+        """Stop accepting an answer to the slow earlier attempt of a retried call, and return that attempt's connection.
+
+        Unless the call is a write, the attempt is also cancelled on its node.
+        """
         assert call.late_attempt is not None
         (connection, number), call.late_attempt = call.late_attempt, None
         del connection.late[number]
@@ -545,9 +554,10 @@ class ClientCore:
             self.next_due = min(self.next_due, deadline)
 
     def _leave(self, connection: Connection) -> None:
-        """Move the watches and lock waits of a connection that does not answer."""
-        # S45: stay if a message is still arriving. The probe's answer may be stuck behind a large watch event, whose
-        # transfer would restart from the beginning after every move.
+        """Give up on an unresponsive connection, and move its watches and its waits for locks to another node."""
+        # S45: keep using the connection while a message is still arriving on it. The node may only seem unresponsive
+        # because its answer is stuck behind a large watch event, whose transfer would start over on every new
+        # connection.
         if not connection.is_receiving():
             connection.is_silent = True
             connection.mark_failed()
@@ -582,7 +592,7 @@ class ClientCore:
     # -- connections
 
     def opened(self, connection: Connection) -> None:
-        """Add a connection whose hello has arrived."""
+        """Start tracking a new connection, after the node has answered the handshake."""
         if connection.hello is not None:
             connection.frame_bytes_max = protocol.frame_bytes_max(connection.hello.max_request_bytes)
         connection.seen_before = max(self.revision, self.watches.progress_revision)
@@ -614,8 +624,8 @@ class ClientCore:
         """End all open calls, because the nodes reject this client's credentials or certificate."""
         self.refusal = error
         for call in list(self._open_calls()):
-            # Remove the call from its connection first. An older connection may still deliver an answer, which would
-            # wake the caller a second time.
+            # Remove the call from its connection before failing it. A connection that was opened before the login was
+            # rejected may still deliver an answer, which would wake the caller a second time.
             self._withdraw(call)
             # S19: a write that was sent before the rejection may still be applied, so report its outcome as unknown.
             self._finish(call, refused_in_doubt(error) if call.may_be_applied else error)
@@ -685,8 +695,12 @@ class ClientCore:
         firsts = {"found_first": hello.first_revision, "known_first": self.first_revision}
         if not replaces(hello.cluster_id, choices, self.cluster_id, self.choices, **firsts):
             return False
-        self.revision = 0  # S29: reset, or reads could wait for a revision that the new cluster lacks
-        self.watches.progress_revision = 0  # S57: reset, or the next answer would look like a rollback
+        # S29: forget the highest revision seen in the replaced cluster. Otherwise serializable reads could wait for a
+        # revision that the new cluster has not reached.
+        self.revision = 0
+        # S57: also forget the revision of the watches' last progress notification. Otherwise the new cluster's lower
+        # revisions would be mistaken for a rollback.
+        self.watches.progress_revision = 0
         self.cluster_id = hello.cluster_id
         self.choices = choices
         self.first_revision = hello.first_revision
@@ -696,14 +710,17 @@ class ClientCore:
 
     def _note_cluster(self, found: int) -> None:
         if not found:
-            return  # id 0: the node has not joined a cluster yet, and refuses requests that need one
+            # Cluster id 0 means that the node has not joined a cluster yet. That is safe to ignore, because such a node
+            # refuses all requests that need a cluster.
+            return
         if self.cluster_id:
             raise other_cluster(self.cluster_id, found)
         self.cluster_id = found
 
     def _note_leader(self, leader_id: int, term: int, now: float, *, is_news: bool = False) -> None:
-        # Ignore this report if another connection has seen a higher term: it may come from a deposed leader. Compare
-        # only with open connections and not with a remembered term, because a restore resets the terms.
+        # Ignore a node's report of who leads if another connection has seen a higher Raft term, because it may name a
+        # deposed leader. Compare only with open connections and not with a remembered term, because a restore resets
+        # the terms.
         if any(connection.raft_term > term for connection in self.connections):
             return
         is_news |= 0 < self._leader_term < term
@@ -782,7 +799,9 @@ class ClientCore:
         show(rollbacks.WARNING % (seen, connection.endpoint, revision))
         if connection.hello is not None and knows(connection.hello, Method.REVISION_SEEN):
             connection.control_requests.append((self.next_id(), int(Method.REVISION_SEEN), 0, (seen, revision)))
-        self.revision = 0  # S29: reset, or serializable reads would wait for revisions that were lost
+        # S29: the cluster was rolled back, so forget the highest revision that the client has seen. Otherwise
+        # serializable reads would wait for revisions that were lost.
+        self.revision = 0
         for one in self.connections:
             one.seen_before = 0
         self.sequencer.forget_id()
@@ -815,8 +834,8 @@ class ClientCore:
         if not is_error:
             connection.refusals = 0
         if call is None:
-            # Nobody waits for this reply. Either the caller gave up, or (id 0) the node reports that it could not parse
-            # a message.
+            # No call waits for this reply. Usually its caller gave up, and the reply is dropped. But an error with
+            # request id 0 means that the node could not parse one of our messages.
             if reply[0] == 0 and is_error:
                 raise ProtocolViolation(f"the node could not read a request: {reply[3][1]}")
             return 0
@@ -837,8 +856,9 @@ class ClientCore:
         elif call.subscription.connection is connection and result + 1 >= call.subscription.state.start_revision:
             self.watches.progressed(call.subscription, result)
         else:
-            # This progress answer cannot be used, so ask again. Either the watch has moved to another connection (S30),
-            # or the member has not yet reached the watch's start revision (S40).
+            # The answer to a watch's progress request cannot be used, so send the request again. Either the watch has
+            # moved to another connection meanwhile (S30), or the member has not yet reached the watch's start revision
+            # (S40).
             self.retry_later(call, now)
             return False
         return True
@@ -848,17 +868,21 @@ class ClientCore:
         if isinstance(error, Behind):
             self._check_for_rollback(connection)
             if self.watches.rollbacks and call.code in KEY_READS and is_serializable(call):
-                limit_seen(call, self.revision)  # S57: the read may ask for a revision lost in a rollback
+                # S57: a serializable read makes its node wait for the highest revision that the client had seen. That
+                # revision may have been lost in a cluster rollback, so lower it to the client's current one.
+                limit_seen(call, self.revision)
         if call.is_spread and call.sends == 1 and connection is not self.active:
-            # The read was diverted to a follower, which may lag or run an older release. Do not report its error: retry
-            # on the active connection, and divert no reads to this follower for a while.
+            # This read failed on a follower, to which it was diverted from a busy leader. The follower may lag or run
+            # an older release, so do not report its error. Retry on the active connection, and divert no reads to this
+            # follower for a while.
             if needs_login(error):
                 connection.mark_failed()
             connection.rests_until = now + _REST_AFTER_ERROR_S
             self._send_again(call, now, error.text)
             return
         if needs_login(error) and call.code != _AUTHENTICATE and self._log_in_again(connection, call):
-            # The node rejected the call without executing it, so it is safe to retry after the new login.
+            # The node rejected the call as unauthenticated, without executing it. So it is safe to retry once the
+            # client has logged in again.
             call.refusal = error
             self.retry_later(call, now)
             return

@@ -49,7 +49,7 @@ class Sequencer:
         return bool(self.waiting) and self.sequence.capacity > 0 and not self._must_wait(self.waiting[0])
 
     def take(self, capacity: int) -> list[Call]:
-        """Return up to `capacity` writes to send now, each with its number."""
+        """Assign sequence numbers to up to `capacity` waiting writes, and return those writes for sending."""
         waiting = self.waiting
         sequence = self.sequence
         taken: list[Call] = []
@@ -82,8 +82,8 @@ class Sequencer:
         A write that times out while waiting for the registration reports this error.
         """
         refusal = self._registration.refusal if self._registration is not None else None
-        # Do not pass on `OutcomeUnknown`. It refers to the registration, whereas the waiting write was never sent and
-        # so was certainly not applied.
+        # An `OutcomeUnknown` from the client's registration must not become the error of a write that waited for it.
+        # That write was never sent, so it was certainly not applied.
         return None if isinstance(refusal, OutcomeUnknown) else refusal
 
     def registered(self, client_id: int) -> None:
@@ -129,11 +129,11 @@ class Sequencer:
             self.waiting = deque(call for call in self.waiting if not call.is_done)
 
     def _must_wait(self, call: Call) -> bool:
-        """Return whether a call is a delete that must be held back because an abandoned write could still overtake it.
+        """Return whether a call is a delete that must wait, because an earlier write could still be applied after it.
 
-        The cluster only rules out an abandoned write once the client's lowest open sequence number has passed it, which
-        an older open write prevents. Without the wait, the abandoned put of a lock key could be applied after the
-        delete that cleans it up, and the key would hold the lock for nobody (S26).
+        That earlier write is one whose caller gave up without an answer. The cluster only rules it out once all writes
+        with lower sequence numbers have finished too. Without the wait, the abandoned put of a lock key could be
+        applied after the delete that cleans it up, and the key would hold the lock for nobody (S26).
         """
         return self.sequence.given_up > self.sequence.low and not call.is_done and _only_deletes(call)
 

@@ -135,13 +135,14 @@ def _import_part(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
 
 
 def _key_list(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
-    # By default, start just after the bare prefix. A key that equals the namespace would be the empty key within it.
+    # Add the namespace to the listing's prefix and start key. Without a start key, begin just after the key that equals
+    # the namespace itself, because that would appear to the client as an empty key.
     return [space.prefix + arguments[0], space.prefix + (arguments[1] or _FIRST_KEY), *arguments[2:]]
 
 
 def _incidents(space: Namespace, arguments: Sequence[Any]) -> list[Any]:
-    # Add the prefix to the name of the lock, service or key that the request asks about. It is not stripped from the
-    # answer, which consists of sentences that mention keys with their prefix.
+    # Add the namespace prefix to the lock, service or key by which an incidents request filters. The prefix is not
+    # stripped from the answer, because the keys there are embedded in sentences.
     return [*arguments[:2], *(space.prefix + lock for lock in arguments[2:3]), *arguments[3:]]
 
 
@@ -279,8 +280,8 @@ WITHOUT_KEYS: Final = frozenset(
         *(Op.QUOTA_SET, Method.QUOTA_LIST),
         *(Op.USER_LIMIT, Method.LIMIT_USE, Method.MEMBER_LIMIT_USE, Method.USER_LEASES),
         *(Method.CLIENT_CLOSE, Method.MEMBER_CLIENT_CLOSE, Method.USER_DETAILS),
-        # The report of a lost session is not sent as a normal call, and `LossReports` adds the namespace to its keys
-        # itself.
+        # The request that reports a lost session contains keys, but it is not sent as a normal call. Its sender,
+        # `LossReports`, adds the namespace prefix itself.
         Method.SESSION_LOST,
         Method.BACKUP_REPORT,
         # These requests concern the whole cluster. Keys in a backup or in a log line keep their namespace prefix.

@@ -79,8 +79,8 @@ def _note_answer(connection: Connection, sent_at: float, revision: int, _: Frame
     # only reads would otherwise get its stale data forever.
     connection.is_behind = reply[1] < revision
     connection.probed_revision = reply[1]
-    # Discard the sample if a large message was arriving meanwhile. The answer was queued behind it, so its delay does
-    # not reflect the distance.
+    # Record the probe's round-trip time, unless a large message was arriving meanwhile. The probe's answer was then
+    # queued behind that message, so its delay does not reflect the distance to the node.
     if connection.partial_at < sent_at:
         connection.round_trips_s = (*connection.round_trips_s, connection.heard_at - sent_at)[-_SAMPLES:]
 

@@ -38,9 +38,9 @@ def prolong_arriving(connection: Connection, now: float) -> None:
         return
     calls = connection.pending | connection.late
     first = calls.get(first_reply_id(connection.partial_start) or 0)
-    # Can we tell why the arriving message is large? We can if it holds watch events, or starts with the answer to a
-    # bulk read or to a call that has already ended. Otherwise, any call's answer could be the large one, so none of
-    # them is retried elsewhere.
+    # Decide whether we know why the message that is slowly arriving is large. We do if it holds watch events, or starts
+    # with the answer to a bulk read or to a call that has already ended. Otherwise any pending call's answer could be
+    # the large one, so none of them is retried on another node.
     is_explained = first is None or _is_bulk_read(first)
     for call in filter(_may_return_values, calls.values()):
         _prolong(call, connection.partial_at, stays=not is_explained or _is_bulk_read(call))
@@ -66,8 +66,9 @@ def prolong_sending(connection: Connection, unsent: Iterable[Call]) -> None:
     for number, call in (connection.pending | connection.late).items():
         moved_at = connection.delivered_at.get(number, connection.sending_at)
         _prolong(call, moved_at, stays=call.frame_bytes > LONG_FRAME_BYTES)
-    # Unsent calls only get more time while some call is on its first attempt. If retries counted as progress, each
-    # successive window of writes would get a fresh timeout during an outage.
+    # Extend the deadlines of the calls that are queued behind an upload only while some pending call is on its first
+    # attempt. If uploading retries counted as progress too, each successive batch of writes would get a fresh timeout
+    # during an outage.
     if any(call.sends == 1 for call in connection.pending.values()):
         for call in unsent:
             _prolong(call, connection.sending_at, stays=False)
@@ -82,8 +83,8 @@ def _prolong(call: Call, moved_at: float, *, stays: bool) -> None:
     # (S26).
     if call.is_shielded or call.code in _SMALL_CALLS or call.attempts + call.lost_links >= _FAILURES_MAX:
         return
-    # If the new deadline is earlier than the current one, the transfer happened before this call was made and does not
-    # concern it.
+    # Restart the call's timeout from the last data transfer, but never shorten it. An earlier deadline would mean that
+    # the transfer happened before this call was made.
     if (deadline := moved_at + call.timeout) >= call.deadline:
         call.deadline = deadline
         if stays:

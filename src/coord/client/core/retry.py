@@ -51,10 +51,10 @@ _REFUSING: Final = frozenset(
     (ConnectionCause.CERTIFICATE_REFUSED, ConnectionCause.CERTIFICATE_REQUIRED, ConnectionCause.FORBIDDEN)
 )
 _RELEASE_WITH_ALL_ARGUMENTS: Final = "0.2"
-"""The release to name if a node answers `Unimplemented` to a call that the first release already had.
+"""The oldest release that an error message suggests upgrading to, when a node answers `Unimplemented`.
 
-Such a call can only fail that way because of an argument that was added later, and this release added the last of
-those."""
+A request type from the first release can only fail that way because of an argument that was added later, and all such
+arguments exist since this release."""
 
 
 class EndpointUnusable(ProtocolViolation):
@@ -69,7 +69,7 @@ class Verdict(Enum):
     """What an error means for its call."""
 
     FINAL = "final"
-    """The error is the result of the call."""
+    """The call is not retried, and its caller gets the error."""
     RETRY = "retry"
     """The call should be retried, because this attempt had no effect or its outcome is unknown."""
     CLIENT_EXPIRED = "client expired"

@@ -28,9 +28,12 @@ _MEMBER_LIST: Final = int(Method.MEMBER_LIST)
 def is_fresh_and_linearizable(call: Call) -> bool:
     """Return whether the answer to this call must reflect everything that was committed before the call was sent."""
     if call.is_write:
-        return call.sends == 1  # S20: a retried write may get the stored answer of its first attempt
-    # Lease keep-alives are deliberately not included. A leader renews leases even while it cannot apply entries, so
-    # their revision may be stale (S54).
+        # S20: a write's answer is current only if the write was sent once. A retry may get the stored answer of the
+        # first attempt, with an old revision.
+        return call.sends == 1
+    # Apart from writes, only linearizable key reads and member lists are sure to report the current revision. Lease
+    # keep-alives are not: a leader renews leases even while it cannot apply entries, so their revision may be stale
+    # (S54).
     if call.code in KEY_READS:
         return not is_serializable(call)
     return call.code == _MEMBER_LIST and any(call.arguments)

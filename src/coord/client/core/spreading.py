@@ -90,7 +90,10 @@ class Spreading:
         return chosen
 
     def heard(self, connection: Connection, now: float) -> None:
-        """Update a connection's average latency once its timed read has ended. A slow one gets no reads for a while."""
+        """Update a connection's average read latency, if the one read that is being timed on it has been answered.
+
+        If the member turns out to be slow, no reads are diverted to it for a while.
+        """
         if connection.timed_read is None or connection.timed_read[0] in connection.pending:
             return
         took_s = now - connection.timed_read[1]

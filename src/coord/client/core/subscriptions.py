@@ -31,25 +31,25 @@ _CANCEL_CALL: Final = int(Method.CANCEL)
 
 
 class Core(Protocol):
-    """What the watches need from the client's core."""
+    """The part of the client's state machine, `ClientCore`, that the code for watches uses."""
 
     wakes: list[Any]
     counters: Counters
     log_in: Callable[[Connection], bool] | None
 
     def next_id(self) -> int:
-        """Return an unused id."""
+        """Return a number that this client has not used yet as a request id or a watch id."""
 
     def submit(self, call: Call) -> None:
-        """Send a call."""
+        """Queue a call, such as the creation of a watch, to be sent to a node."""
 
     def retry_later(self, call: Call, now: float) -> None:
-        """Send a call after a pause."""
+        """Queue a call to be sent after a backoff, such as the recreation of a watch that its node has cancelled."""
 
 
 @define(eq=False)
 class Subscriptions:
-    """The watches of a client; `core` sends their calls."""
+    """Creates, cancels and resumes all watches of one client. It sends the requests for that through `core`."""
 
     core: Core
     progress_revision: int = 0
@@ -74,8 +74,8 @@ class Subscriptions:
                 # otherwise create the watch after it has processed the watch's cancellation.
                 connection.control_requests.append((self.core.next_id(), _CANCEL_CALL, 0, (call.id,)))
         if connection is not None:
-            # The cancellation is sent after the create request, so it also ends a watch that the node has not confirmed
-            # yet.
+            # Forget the watch, and ask its node to cancel it. This works even if the node has not confirmed the watch
+            # yet, because the cancel request is sent after the create request.
             connection.subscriptions.pop(subscription.state.watch_id, None)
             connection.control_requests.append((self.core.next_id(), _CANCEL, 0, (subscription.state.watch_id,)))
         subscription.connection = subscription.call = None
@@ -195,8 +195,9 @@ class Subscriptions:
             if compact_revision > 0:
                 self.fail(subscription, compacted(compact_revision))
             elif kind_of(reason) in _RESUMABLE:
-                # S30: do not fail the watch. Mark this connection as failed and recreate the watch, on another
-                # connection if there is one.
+                # S30: the node cancelled the watch because it has no leader or is stopping, which must not end the
+                # watch for its consumer. Mark this connection as failed and recreate the watch, on another connection
+                # if there is one.
                 connection.refusals = max(connection.refusals + 1, REFUSALS_BEFORE_MOVING)
                 self.core.counters.watches_resumed += 1
                 self.core.retry_later(self._create(subscription), now)

@@ -52,7 +52,7 @@ _Read = Callable[[Request[Any]], Steps[Any]]
 
 @frozen(order=True)
 class Entry:
-    """A queue or a job."""
+    """The name and the kind of one work queue or job in the cluster's catalog of them."""
 
     name: bytes
     kind: str
@@ -96,8 +96,9 @@ def declare_queue(prefix: bytes, user: str, ask: _Read) -> Steps[bool]:
     name would wait forever for any key under the prefix.
     """
     below = prefix + _QUEUE_MARKER
-    # First look for an existing marker under the prefix. Otherwise a user who logs in by certificate, and may only
-    # write under the prefix, would try the outer marker and be refused every time.
+    # The marker key that declares a queue lies either under the queue's prefix or next to it. Look under the prefix
+    # first. Otherwise a user who logs in by certificate, and may only write there, would try the other place and be
+    # refused every time.
     with suppress(PermissionDenied):
         if (yield from ask(_count(below))).count:
             return True
@@ -115,7 +116,7 @@ def declare_job(prefix: bytes, ask: _Read, fence: Fence | None = None) -> Steps[
 
 
 def index_job(name: str, user: str, ask: _Read) -> Steps[None]:
-    """Add a job to the index key range of release 0.4, so that its `coord runs` command finds the job too."""
+    """Write a key for a job under `once/`, where the `coord runs` command of release 0.4 looks for jobs."""
     if (yield from _may_use(user, key := JOB_INDEX + name.encode(), ask)):
         yield from _declare([key], ask)
 
@@ -132,7 +133,9 @@ def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
 
     This is checked in advance, because a denied request would make the node log a warning.
     """
-    with suppress(PermissionDenied, FailedPrecondition):  # the user's roles may change during the check
+    # If the user or its roles cannot be read, for example because they change during this check, assume that the key
+    # may be used.
+    with suppress(PermissionDenied, FailedPrecondition):
         if user and (yield from ask(requests.auth_status())).enabled:
             roles = (yield from ask(requests.names(Method.USER_GET, user))).names
             if "root" in roles:
@@ -148,17 +151,18 @@ def _may_use(user: str, key: bytes, ask: _Read) -> Steps[bool]:
 
 
 def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -> Steps[bool]:
-    """Create the first of `markers` that the user has permission for, unless it exists already.
+    """Declare a queue or job by creating an empty key: the first of `markers` that the user has permission for.
 
-    A failure is not an error, because queues and jobs work without a marker. Returns False if a retry may soon succeed.
+    An existing key is left alone. A failure is not an error, because the key only serves to list the queue or job.
+    Returns False if a retry may soon succeed.
     """
     for key in markers:
         with suppress(PermissionDenied):
             if (yield from ask(_count(key))).count:
                 return True
             try:
-                # Call the cluster directly instead of through `ask`, which might keep retrying until a full store has
-                # space again.
+                # Create the key with a single call. The caller's function `ask` is not used, because it might keep
+                # retrying until a full store has space again.
                 yield from call(requests.txn([create_revision(key) == 0], [op.put(key)], [], fence=fence))
             except (Unavailable, DeadlineExceeded, ConnectionFailed, ResourceExhausted) as error:
                 return isinstance(error, ResourceExhausted) and error.kind in (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED)
@@ -169,8 +173,8 @@ def _declare(markers: Iterable[bytes], ask: _Read, fence: Fence | None = None) -
 def _markers() -> Steps[list[tuple[bytes, Entry, int]]]:
     found = []
     start = b""
-    # A node too old to search for keys predates jobs and the `revert` command, so finding no markers there is
-    # acceptable.
+    # Search all keys for those that declare a queue or a job. A node that is too old for key searches predates jobs and
+    # the `revert` command, so it is acceptable to find nothing there.
     with suppress(Unimplemented):
         while True:
             page = (yield from call(listings.key_list(b"", start, _PAGE, MARKER, False))).answer

@@ -29,8 +29,8 @@ class JobStatus:
         """Return True if a run should have begun by now."""
         if self.due is None or not self.runs:
             return False
-        # A client of release 0.4 records its run, but does not update `due`. So postpone the deadline by however much
-        # later the latest run began than the run that wrote `due`.
+        # Each run should store the job's next deadline (`due`), but clients of release 0.4 do not. So if the latest run
+        # began later than the run that stored the deadline, postpone the deadline by the difference.
         return now_ms > self.due.overdue_ms + max(0, self.runs[0].began_ms - self.due.written_ms)
 
 

@@ -77,10 +77,10 @@ def counts_at(prefix: bytes, now_s: float) -> Steps[QueueCounts]:
 
 
 def _read_with_waiting(prefix: bytes, gets: list[Operation]) -> Steps[list[RangeResponse]]:
-    """Run `gets` in one transaction with reads of the oldest key in each key range that holds waiting items.
+    """Run the reads `gets`, and in the same transaction find the queue's oldest waiting items.
 
-    If such an oldest key is not an item of this queue, it would hide the age of the real items, so the read is repeated
-    without that key.
+    Returns the results of `gets`, followed by the oldest key of each key range that holds waiting items. If such a key
+    is not an item of this queue, it hides the real items, so the transaction is repeated with that key excluded.
     """
     foreign: set[bytes] = set()
     for _ in range(_FOREIGN_READS_MAX):

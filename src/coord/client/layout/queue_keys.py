@@ -32,7 +32,9 @@ SET_ASIDE: Final = b"set-aside/"
 FIRST: Final = b"0"
 DELAYED: Final = b"ffff"
 END: Final = b"ffffg"
-"""The upper bound of item ids, which sort between `FIRST` and this. The ids of delayed items start at `DELAYED`."""
+"""The exclusive upper bound of the ids of a queue's items, for range reads. `FIRST` is the lower bound.
+
+The ids of delayed items come last, from `DELAYED` on."""
 
 DELAY_S_MAX: Final = 30 * 86_400
 ERROR_BYTES_MAX: Final = 300
@@ -52,11 +54,15 @@ _TICKS_PER_S: Final = 2**16
 
 @frozen
 class Record:
-    """The retry state that is stored next to an item once it has been claimed, delayed or set aside (S50)."""
+    """The retry state of a queue item, such as its number of attempts and its last error (S50).
+
+    It is stored in a key of its own once a worker has taken the item, or the item was delayed or set aside.
+    """
 
     first_id: str
-    """The item's original id. Delaying an item changes its id, so the key of the item's owner is named after this
-    one."""
+    """The id that the queue item had when it was first put. Delaying an item gives it a new id.
+
+    The key that shows which worker holds the item is named after this original id."""
     attempts: int = 0
     error: str = ""
     """The error with which the last attempt to process the item failed; empty if there was none."""
@@ -65,16 +71,17 @@ class Record:
 
     It is set when the item is claimed, and cleared when the worker reports a failure."""
     version: int = 0
-    """The key version of the held item that this record accounts for.
+    """The version of the item's key at the time when a worker last took the item and wrote this retry record.
 
-    A worker of release 0.4 rewrites the item but not the record, so each higher version counts as one more attempt."""
+    A worker of release 0.4 rewrites the item's key but not the record, so each later version counts as one more
+    attempt."""
     delay_s: float = 0.0
     stops: int = 0
     """How many times in a row a worker has handed the item back unfinished, without reporting a failure."""
     overruns: int = 0
-    """How many times work on this item has outlasted the grace period of a stopping worker.
+    """How many times a worker that was shutting down did not finish this item within its grace period.
 
-    Release 0.5 does not write this field, and drops it when it rewrites the record."""
+    Release 0.5 does not know this field, and drops it when it rewrites the item's retry state."""
 
     def encode(self) -> bytes:
         """Return the record as JSON."""
@@ -83,9 +90,9 @@ class Record:
 
 
 def record_of(item_id: bytes, *stored: KeyValue) -> Record:
-    """Decode an item's record from the first of `stored`.
+    """Decode a queue item's retry state (attempts, last error) from the first key in `stored`.
 
-    If it is missing or damaged, return a fresh record, so that a bad record never blocks the queue.
+    If that is missing or damaged, return the state of a new item, so that bad data never blocks the queue.
     """
     new = Record(item_id.decode())
     try:
@@ -98,7 +105,7 @@ def record_of(item_id: bytes, *stored: KeyValue) -> Record:
 
 
 def is_id(text: bytes) -> bool:
-    """Return whether `text` has the form of an id."""
+    """Return whether `text` has the form of a queue item's id: 16 lowercase hex digits."""
     return _ID.fullmatch(text) is not None
 
 
@@ -111,7 +118,7 @@ def is_item(kv: KeyValue, prefix: bytes) -> bool:
 
 
 def id_of(kv: KeyValue) -> bytes:
-    """Return the id of an item or of its record."""
+    """Return the queue item id with which a key ends. The key is that of the item or of its retry state."""
     return kv.key[-_ID_DIGITS:]
 
 
@@ -124,7 +131,7 @@ def timed_id(time_us: int) -> bytes:
 
 
 def put_time_s(item_id: bytes) -> float | None:
-    """Return the time in a `timed_id`, or None for another id."""
+    """Return the Unix time at which a queue item was put, as encoded in its id, or None if the id has no such time."""
     return int(item_id[: -len(_TIMED)], 16) / 1e6 if item_id.endswith(_TIMED) else None
 
 
@@ -134,35 +141,36 @@ def delayed_id(due_s: float, later_ticks: int = 0) -> bytes:
 
 
 def due_time_s(item_id: bytes) -> float:
-    """Return the time in a `delayed_id`."""
+    """Return the Unix time at which a delayed queue item becomes due, as encoded in its id."""
     return int(item_id[len(DELAYED) :], 16) / _TICKS_PER_S
 
 
 def is_unused(prefix: bytes, item_id: bytes, but: bytes = b"") -> list[Compare]:
-    """Return the compares that check that no waiting, held or set-aside item has this id, ignoring the key `but`.
+    """Return the compares that check that no item of the queue has this id, ignoring the key `but`.
 
-    All three places are checked, because a worker of release 0.4 moves an item without checking what it overwrites.
+    An item's key depends on whether it is waiting, held by a worker, or set aside after failing. All three keys are
+    checked, because a worker of release 0.4 moves an item without checking what it overwrites.
     """
     keys = (prefix + place + item_id for place in (b"", HELD_ITEM, SET_ASIDE))
     return [create_revision(key) == 0 for key in keys if key != but]
 
 
 def put_with_record(prefix: bytes, item_id: bytes, value: bytes, record: Record) -> list[Operation]:
-    """Return the operations that store an item together with its record, as when it is delayed or set aside."""
+    """Return the two puts that store a queue item and its retry state, as when it is delayed or set aside."""
     return [op.put(prefix + item_id, value), op.put(prefix + RECORDS + item_id, record.encode())]
 
 
 def delete_with_record(prefix: bytes, key: bytes) -> list[Operation]:
-    """Return the operations that delete the item at `key` and its record, whether or not the item is held."""
+    """Return the deletes for the queue item at `key` and its retry state, whether or not a worker holds it."""
     item_id = key[-_ID_DIGITS:]
     place = HELD_RECORD if key == prefix + HELD_ITEM + item_id else RECORDS
     return [op.delete(key), op.delete(prefix + place + item_id)]
 
 
 def waiting_intervals(prefix: bytes, passed: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return the key ranges that hold a queue's waiting items, split so that they exclude the keys in `passed`.
+    """Return the key ranges that hold a queue's waiting items, with gaps for the keys to skip, `passed`.
 
-    If a passed key is not an item id, all keys with the same non-id beginning are excluded too. For example, the keys
+    If a key to skip is not an item id, the gap also covers all keys that begin in the same way. For example, the keys
     of the queue `mail/bulk` sort among the ids of the queue `mail`, and there may be a million of them.
     """
     found: list[tuple[bytes, bytes]] = []
@@ -201,10 +209,11 @@ def oldest_of(pages: list[RangeResponse], limit: int) -> list[KeyValue]:
 
 
 def returned_of(prefix: bytes, held: RangeResponse, owners: RangeResponse) -> list[KeyValue]:
-    """Return the claimed items whose worker is gone, so that they can be taken again, the oldest first.
+    """Return the queue items whose worker is gone, so that others can take them, the oldest first.
 
-    A claim writes the item and its owner's key in the same revision, so the two are matched by revision. A worker of
-    release 0.4 leaves no other link between them.
+    A worker takes an item by writing it (`held`) and a key under its own lease (`owners`) in one revision. An item is
+    abandoned if no such key has its revision. They are matched by revision, because a worker of release 0.4 leaves no
+    other link between them.
     """
     fences = {kv.create_revision for kv in owners.kvs if kv.lease}
     found = [kv for kv in held.kvs if is_item(kv, prefix + HELD_ITEM) and kv.mod_revision not in fences]

@@ -33,7 +33,7 @@ class RunRecord:
     id: str
     """The id that the caller gave this run, or for a periodic job the start of its period."""
     client: str
-    """The name of the client that ran it."""
+    """The name of the client that executed this run of the job."""
     fence: int
     began_ms: int
     """When the run began, as Unix time on the clock of the client that ran it."""
@@ -54,13 +54,13 @@ class Due:
     schedule: str
     """The job's schedule as text, such as `every 3600s` or `cron 0 3 * * *`."""
     next_ms: int
-    """The start of the next period."""
+    """When the job's next period begins, and so its next run is due, in Unix milliseconds."""
     overdue_ms: int
-    """The job is overdue if no run has begun by then."""
+    """The Unix time, in milliseconds, after which the job counts as overdue if no further run has begun."""
     written_ms: int
-    """The `began_ms` of the run that wrote this record.
+    """When the run that stored this schedule began, in Unix milliseconds.
 
-    Any newer run was made by a client of release 0.4, which does not update the record."""
+    If the job has a newer run, it was made by a client of release 0.4, which does not update the stored schedule."""
     zone: str = ""
     """The name of the schedule's time zone. It is empty in records written by release 0.5."""
 
@@ -70,7 +70,7 @@ class Due:
 
 
 def decode_due(found: Sequence[KeyValue]) -> Due | None:
-    """Return what the key `SCHEDULE` holds, or None if it is missing or holds something else."""
+    """Decode when a job is next due from its `schedule` key, or return None if the key is missing or malformed."""
     with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
         row = json.loads(found[0].value)
         times_ms = int(row["next_ms"]), int(row["overdue_ms"]), int(row["written_ms"])

@@ -45,8 +45,8 @@ def _mirror(line: Parsed, settings: Settings) -> None:
         raise bad_arguments(f"--max-txn-ops={line.number('max-txn-ops')}", "it takes 2 or more")
     here = _source_settings(line)
     there = settings_with("dest-", line, settings)
-    # Namespaces are refused for two reasons: the mirror's checkpoint key lies outside any namespace, and the range that
-    # --replace overwrites must be exactly the one that the command line shows.
+    # Neither side of a mirror may use a namespace (an implicit key prefix). The key in which the mirror records its
+    # progress lies outside any namespace, and `--replace` must overwrite exactly the range that the command line shows.
     here.refuse_namespace("a mirror copies whole keys", f"give --namespace= and --prefix={here.namespace}")
     there.refuse_namespace("a mirror copies whole keys", "give a --dest-profile without one, and --dest-prefix")
     source = cluster_of("source", line.words[0], here)
@@ -76,9 +76,10 @@ def _source_settings(line: Parsed) -> Settings:
 
 
 def resolve_batch_in(target: Settings, lease: int) -> None:
-    """Resolve an interrupted import batch, identified by `lease`: await it if committed, or else discard it.
+    """Settle the batch of keys that an interrupted `coord import` left in the mirror's target cluster.
 
-    Only `coord import` leaves such a batch, so the target is coord and not etcd, and coord's own client can be used.
+    `lease` identifies the batch. If it was committed, this waits until it is applied. Otherwise it is discarded. Only a
+    coord cluster can have such a batch, so the target is not etcd, and coord's own client can be used.
     """
     with target.client(exactly_once=True) as client, batch_errors():
         resolve_batch(client, lease)

@@ -75,8 +75,9 @@ def _revision_before(client: BlockingClient, line: Parsed) -> int:
     if moment.revision:
         return moment.revision - 1
     show_message(understood("since", moment.time_ms, time.time_ns() // 1_000_000))
-    # `--since` was parsed to the end of its second, but the store dates all writes of a second by the first one. So
-    # look up the revision just before that second begins, which includes the whole second in the listing.
+    # Look up the revision one millisecond before the second that `--since` names, so that the listing includes that
+    # whole second. The parsed time is the end of the second, whereas the store gives all writes within a second the
+    # time of the first of them.
     return client.revision_at(moment.time_ms // 1000 * 1000 - 1).low
 
 

@@ -27,8 +27,8 @@ def _plan(client: BlockingClient, line: Parsed, prefix: bytes) -> Plan:
     known = spared(client, line)
     while True:
         plan = make_plan(client, prefix, target, known, is_one_key=line.on("one-key"))
-        # A queue or a job may have been created after they were listed and before the plan was made. List them again,
-        # and make a new plan if this one would change any of their keys.
+        # A revert must not touch the keys of work queues and jobs. One may have been created since they were last
+        # listed, so list them again, and redo the revert's plan if it would change any of their keys.
         known = spared(client, line)
         if not any(map(known.owner_of, plan.changes)):
             return plan

@@ -51,9 +51,10 @@ class Plan:
             (self.leased if is_left else self.changes)[change.key] = change
 
     def advance(self, client: BlockingClient, revision: int = 0) -> bytes | None:
-        """Check the writes since the plan was made, up to `revision` (0 for the newest), and move `seen` forward.
+        """Check whether this revert plan is still valid after the writes up to `revision` (0 for the newest).
 
-        Returns the first key whose write invalidates the plan, or None if the plan is still valid.
+        Returns the first key whose write invalidates the plan, or None if there is none. `seen`, the revision up to
+        which the plan has been checked, moves forward.
         """
         if self.is_one_key:
             is_same = _content(client.get(self.prefix)) == _content(self.changes[self.prefix].before)

@@ -108,9 +108,10 @@ def _same_value(change: KeyChange) -> list[Compare]:
 
 
 def _report_late_write(client: BlockingClient, plan: Plan, revision: int) -> None:
-    """Warn if a key outside the plan was written just before the revert, which its compares could not detect.
+    """Warn if another client changed a key after the revert was planned, so that the key was not reverted.
 
-    The revert has already been committed, so an error here is only a warning and must not fail the command.
+    The revert's transaction compares only the keys that it changes, and cannot detect writes to others. It has already
+    been committed at `revision`, so an error in this check only gives a warning.
     """
     try:
         if key := plan.advance(client, revision - 1):

@@ -54,7 +54,8 @@ def revision_of(client: BlockingClient, line: Parsed, flag: str) -> int:
     show_message(understood(flag, moment.time_ms, int(time.time() * 1000)))
     found = client.revision_at(moment.time_ms)
     if moment.text.strip().lower() == "now":
-        return found.header.revision  # the newest revision, even if the clocks disagree
+        # The time "now" always means the newest revision, even if this host's clock differs from the cluster's.
+        return found.header.revision
     if found.high < found.compact_revision:
         raise _compacted(moment.text, found.compact_revision)
     if found.low != found.high:

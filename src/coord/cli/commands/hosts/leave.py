@@ -29,8 +29,9 @@ def _leave(line: Parsed, settings: Settings) -> None:
         if progress is None and layout.settings.exists():
             hint = "run 'coord member remove NAME' on another member, and disable this node's service"
             raise CommandError(f"{layout.settings} is not from 'coord init' or 'coord join'", hint=hint)
-        # `init` and `join` write the CA before the settings. So a settings file without a CA was not written by them,
-        # and must be kept, unless an interrupted `leave` has already deleted the CA.
+        # Treat the node's config file as ours to remove only if the CA file exists too, because `coord init` and `coord
+        # join` write the CA first. The exception is an interrupted `coord leave`, which may already have deleted the
+        # CA.
         if progress is not None and layout.settings.exists() and (progress.command == LEAVE or layout.ca.exists()):
             host = setup.host_of(line, Leaving, read_file(str(layout.settings)))
             if host.systemd and not line.on("force"):

@@ -78,8 +78,9 @@ def _remove(line: Parsed, settings: Settings) -> None:
     with settings.client() as client:
         members = client.member_list().members
         ids = [member_id(members, word) for word in line.words]
-        # Query this before the removal. If this host's own member is removed, the command's certificate may no longer
-        # be accepted afterwards.
+        # Find out whether the cluster accepts any certificate from its CA, in which case the removed host keeps its
+        # access and the user is warned. Ask before the removal: if this host's own member is removed, the command's
+        # certificate may be refused afterwards.
         stays_open = requires_keys(client) is False
         response = client.member_remove(*ids)
     show(printer.member_remove(ids, response))

@@ -142,7 +142,7 @@ def layout_of(line: Parsed) -> Layout:
 
 
 def _has_settings(layout: Layout) -> bool:
-    """Return True if an earlier run has written the settings."""
+    """Return True if an earlier `coord init` or `coord join` has written this host's config, CA and progress files."""
     return all(map(Path.exists, (layout.progress, layout.ca, layout.settings)))
 
 
@@ -184,9 +184,10 @@ def existing_host(line: Parsed, kind: type[Kind]) -> Kind:
 
 
 def host_of(line: Parsed, kind: type[Kind], text: str) -> Kind:
-    """Return an instance of `kind` for this host, with `text` as the content of its settings file.
+    """Build the object of class `kind` that manages this host's node, from the `text` of the node's config file.
 
-    Unlike `existing_host`, this only checks that the directory is not a copy of another node's directory.
+    Unlike `existing_host`, this does not require that a node is set up already. It only refuses a directory that is a
+    copy of another node's directory.
     """
     layout = layout_of(line)
     systemd = None if "dir" in line.given else SYSTEMD

@@ -84,10 +84,11 @@ def _once(line: Parsed, settings: Settings) -> None:
 
 @contextmanager
 def _time_limit(run: BlockingRun, limit_s: float | None) -> Iterator[Callable[[int], None]]:
-    """Fail the run once `limit_s` has passed. The guardian process then kills the command, as for a lost lock.
+    """Enforce `--time-limit`: fail the job's run once `limit_s` has passed.
 
-    Yields a callback that cancels the timer, to be called when the command exits. Processes that the command leaves
-    behind have their own timeouts, and do not count against this limit.
+    The helper process that supervises the user's command then kills it, as it does when the lock is lost. Yields a
+    callback that cancels the timer, to be called when the command exits. Processes that the command leaves behind have
+    their own timeouts, and do not count against this limit.
     """
     if limit_s is None:
         yield lambda _: None

@@ -63,7 +63,7 @@ def _perf(line: Parsed, settings: Settings) -> None:
 
 
 def _run_load(settings: Settings, rate: int, callers: int, prefix: str, duration_s: float) -> Report:
-    """Run the load, with ten callers to a connection."""
+    """Run the load test: `callers` concurrent tasks, ten per client, together make `rate` puts per second."""
     # Imported lazily, so that other client commands do not pay for loading Trio.
     import trio
 

@@ -79,7 +79,8 @@ def _addresses(endpoint: str, timeout_s: float) -> list[str]:
             return []
         lookup = look_up(where.host, where.port, may_block=True)
     except (OSError, ValueError):
-        # Ignore the error here: the later request to this endpoint will report it.
+        # The endpoint is malformed, or its DNS lookup could not be started. Return no addresses: the command queries
+        # the endpoint anyway, and reports the error then.
         return []
     select.select([lookup], [], [], timeout_s)
     found = {numeric(row)[0] for row in lookup.result} if isinstance(lookup.result, list) else set()

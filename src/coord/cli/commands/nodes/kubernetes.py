@@ -119,8 +119,9 @@ def _run_job(name: str, line: Parsed, settings: Settings) -> None:
     release = _release(line)
     config = _check_settings(release, line.given.get("settings", {}))
     if line.given.get("teams") and not config.client_cert_optional:
-        # Warn based on the settings alone. The profiles are saved before the members run with the new settings, so a
-        # test connection could not show that they will be refused.
+        # The chart's `teams` get client profiles without a certificate, which nodes that require one will refuse. This
+        # warning is based on the settings and not on a test connection, because the profiles are saved before the
+        # members run with the new settings.
         show_message("Warning: the teams' profiles have no certificate, and would be refused: set client-cert-optional")
     # The chart passes these values as environment variables, because `helm upgrade --reuse-values` may keep the 0.6
     # image, which would reject unknown flags.

@@ -53,7 +53,10 @@ def _apply(line: Parsed, settings: Settings) -> None:
 
 
 def _make(changes: list[Change], settings: Settings, printer: Printer) -> None:
-    """Make the changes, and print those that were made, also if one fails."""
+    """Carry out the changes that `coord apply` has planned, in order, and print those that succeeded.
+
+    The first failure raises `CommandError`, and the changes made before it are still printed.
+    """
     made: list[Change] = []
     try:
         with settings.client(exactly_once=True) as client:

@@ -53,7 +53,9 @@ def _register(line: Parsed, settings: Settings) -> None:
         if key_status(client) is None:
             raise CommandError(_NOT_FROM_INIT, hint="other clusters accept each certificate of their CA")
         for member in client.member_list().members:
-            if member.key == key:  # if registered for a user, it would stay valid after the member's removal
+            # Refuse to register a member's public key for a user. The key would then stay valid after that member has
+            # been removed.
+            if member.key == key:
                 raise CommandError(f"this is the key of the member {member.name}", hint="it counts until its removal")
         try:
             return set_user_key(client, user, key, is_registered=True)
@@ -108,7 +110,7 @@ def _require(line: Parsed, settings: Settings) -> None:
 
 
 def _ask(settings: Settings, member: Member) -> KeyStatus:
-    """Ask one member for its key status.
+    """Ask one member which public key it uses, and whether it accepts only certificates with registered keys.
 
     Raises `CommandError` if it does not answer, or if it would be locked out once only registered keys are accepted.
     """

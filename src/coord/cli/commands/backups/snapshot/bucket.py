@@ -38,7 +38,7 @@ def storage_of(url: BucketUrl, silence_s: float = 0) -> Storage:
 
 
 def list_hint(folder: str) -> str:
-    """Return the hint that tells how to find another backup."""
+    """Return a hint for an error message, with the command that lists the backups in `folder`."""
     return f"to choose from the backups there, run: coord snapshot list {shlex.quote(folder)}"
 
 
@@ -82,7 +82,8 @@ class Stored:
             try:
                 return cls(storage, storage.version(url.beside(chosen.name)))
             except MissingError as error:
-                # Another host may have saved a newer backup and removed this one since the folder was listed.
+                # The backup that we chose from the folder's listing is gone. Another host may have saved a newer one
+                # and deleted the old one meanwhile, so list the folder again.
                 if (later := _choose(storage, url, at_least=chosen)) == chosen:
                     error.hint = ""
                     raise

@@ -91,7 +91,8 @@ def _fetch(settings: Settings, serializable: bool, on_begin: OnBegin | None) -> 
                 continue
             wait = Wait()
             offset += len(answer.piece)
-            if size > offset + 1 and time.monotonic() >= show_at:  # skip until the node has a real size estimate
+            # Update the download's progress line, but only once the node has an estimate of the backup's total size.
+            if size > offset + 1 and time.monotonic() >= show_at:
                 show_at = time.monotonic() + _SHOW_S
                 show_progress(f"{human_bytes(offset)} of about {human_bytes(size)}")
             yield answer.piece
@@ -201,8 +202,8 @@ def _open_part(part: Path) -> int:
         except BaseException:
             os.close(descriptor)
             raise
-        # Between our open and our lock, another save finished and renamed the file. The descriptor now refers to its
-        # finished backup, so close it and start again.
+        # The file that we locked is no longer at the temporary path: between our open and our lock, another `snapshot
+        # save` finished and renamed it. The descriptor refers to that finished backup, so close it and start again.
         os.close(descriptor)
 
 

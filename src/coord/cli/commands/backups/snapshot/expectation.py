@@ -69,13 +69,17 @@ def _report_to_all_members(settings: Settings) -> list[str]:
             members = client.member_list().members
     except CommandError as error:
         return [error.text]
-    # A member that has never started has no endpoint, and no report either.
+    # A member that has never started has no client URL, so it gets None and is skipped. It holds no earlier backup
+    # report that would need to be replaced.
     endpoints = [next(endpoints_of(member), None) for member in members]
     return [failure for one in endpoints if one and (failure := _send(settings, one.text, NEVER))]
 
 
 def _send(settings: Settings, endpoint: str, interval_s: int) -> str:
-    """Return why the endpoint did not take the report, or an empty string if it did."""
+    """Tell the node at `endpoint` that a backup was saved, and that the next one is due within `interval_s`.
+
+    Returns the reason if that failed, and otherwise an empty string.
+    """
     try:
         with evolve(settings, endpoints=(endpoint,)).client() as client:
             for_commands.send(client, requests.backup_report(interval_s))

@@ -50,7 +50,8 @@ def backup_of(line: Parsed) -> Backup:
     if isinstance(file, Stored):
         return Backup(sha256(f"{file} {file.version.e_tag}".encode()).hexdigest(), check, restore)
     if file == PIPE or Path(file).is_fifo():
-        return Backup(PIPE, lambda: None, restore)  # a pipe can be read only once, so skip the separate check
+        # A pipe can be read only once, so the step that verifies the backup before the restore does nothing.
+        return Backup(PIPE, lambda: None, restore)
     with Path(file).open("rb") as opened:
         return Backup(file_digest(opened, "sha256").hexdigest(), check, restore)
 

@@ -49,7 +49,8 @@ def _list(line: Parsed, settings: Settings) -> None:
 def _sizes_in(directory: Path) -> dict[str, int]:
     sizes = {}
     for path in directory.iterdir():
-        with suppress(FileNotFoundError):  # a node may remove an old backup at any moment
+        # Skip a file that has vanished since the directory was listed: a node may delete an old backup at any time.
+        with suppress(FileNotFoundError):
             if S_ISREG((found := path.stat()).st_mode):
                 sizes[path.name] = found.st_size
     return sizes

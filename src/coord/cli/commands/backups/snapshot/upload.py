@@ -31,8 +31,9 @@ def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tupl
     target = url
 
     def choose_name(client: BlockingClient) -> None:
-        # The object's name contains the cluster id and the revision, and is needed before the upload starts. The backup
-        # has those only near its end, so ask the sending node for them.
+        # A backup's name in the bucket contains the cluster id and the revision, and is needed before the upload
+        # starts. The backup's data has these two values only near its end, so take them from the status of the node
+        # that sends it.
         nonlocal target
         header = client.status().header
         target = url.beside(name_for(header.cluster_id, header.revision, datetime.now(UTC)))

@@ -148,8 +148,8 @@ def _change(settings: Settings, wanted: int, release: str = "") -> None:
             show_message(f"{what} dropped; after the next upgrade, run: {command}")
         view = _wait_for_version(client, version)
         if wanted:
-            # Check again, because clients could still write oversized values between the first check and the lowering
-            # of the version.
+            # Search once more for values that are too large for the older release. Clients could still write such
+            # values between the first search and the lowering of the cluster version.
             _refuse_large_values(settings, view, version, version)
         elif REGISTERED_KEYS.is_on(version) and keys.requires_keys(client) is False:
             show_message(keys.STAYS_OPEN)
@@ -173,9 +173,9 @@ def _dropped(client: BlockingClient, version: int, current: int) -> list[tuple[s
 
 
 def _refuse_during_rotation(client: BlockingClient) -> None:
-    """Raise `CommandError` if a CA rotation is in progress.
+    """Raise `CommandError` if a CA rotation is in progress, because the cluster version must not be lowered then.
 
-    Lowering the version would drop the registered keys, and without them the rotation could never be finished.
+    A lower version drops the cluster's list of accepted public keys, without which the rotation cannot be finished.
     """
     if rotation.settled(client, PROPAGATION_TIMEOUT_S).phase is not Phase.DONE:
         text = "the CA is being replaced, and a lower version cannot finish that"
@@ -183,13 +183,13 @@ def _refuse_during_rotation(client: BlockingClient) -> None:
 
 
 def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
-    """Search the cluster's data for values that are too large for `release`, and return a finding or None.
+    """Search the cluster's data for values that are too large for `release`, and describe the problem if there are any.
 
-    The search is skipped if all members already run a release before 0.3.
+    Returns None if there are none. The search is skipped if all members already run a release before 0.3.
     """
     newer = [found.member for found, status in view.answers if LARGE_WRITES.is_on(status.known_version)]
-    # The search reads a backup, which a 0.1 node cannot send. The configured endpoints may all run 0.1, so add those of
-    # the members that run a newer release.
+    # The search for oversized values streams a backup, which a node of release 0.1 cannot send. The configured
+    # endpoints may all run 0.1, so add those of the members that run a newer release.
     endpoints = (*settings.endpoints, *(url for member in newer for url in over_tcp(member.client_urls)))
     return find_large_values(evolve(settings, endpoints=endpoints), release) if newer else None
 
@@ -211,8 +211,9 @@ def _set(client: BlockingClient, wanted: int, current: int) -> int:
                 return version
             if timeout_s > CHANGE_TIMEOUT_S:
                 raise CommandError(error.text, hint=_MORE) from error
-            # The first timeout is short, so that the client soon moves away from a hung node. Later ones grow, because
-            # a large store takes long to compare.
+            # Double the timeout for the next request to change the cluster version. The first timeout is short, so that
+            # the client soon leaves a hung node. But the members compare their data before the version rises, which
+            # takes long for a large store.
             timeout_s *= 2
         except ApiError as error:
             raise CommandError(describe_error(error)[0], hint=_MORE) from error

@@ -47,7 +47,10 @@ class _LargeValues:
 
 
 def find_large_values(settings: Settings, release: str) -> Finding | None:
-    """Return the finding about the values that `release` may refuse, or None if the cluster has none."""
+    """Scan a backup of the cluster for values that are too large for the older `release`.
+
+    Returns the problem and its remedy for the user, or None if there are no such values.
+    """
     found = _LargeValues()
     scan_snapshot(reader_of(fetch(settings, serializable=False)), "the cluster's data", found)
     if not found.count:

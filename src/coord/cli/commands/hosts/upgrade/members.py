@@ -48,13 +48,13 @@ class MemberStatus:
 
 @frozen
 class ClusterView:
-    """All members of a cluster."""
+    """What `coord upgrade` knows about a cluster: each member, with its status if it answered."""
 
     members: Sequence[MemberStatus]
 
     @property
     def answers(self) -> list[tuple[MemberStatus, StatusResponse]]:
-        """The members that answer, and their statuses."""
+        """The members that answered the status request, each paired with its response."""
         return [(found, found.status) for found in self.members if found.status is not None]
 
     @property
@@ -110,7 +110,9 @@ def _members(client: BlockingClient) -> list[Member]:
         if client.status().leader_id:
             return client.member_list().members
     except (Unavailable, DeadlineExceeded):
-        pass  # The node has just lost its leader, so fall back to its local member list.
+        # The linearizable member list is unavailable, for example because the node has just lost its leader. Fall back
+        # to the node's local list.
+        pass
     return client.member_list(linearizable=False).members
 
 
@@ -132,7 +134,8 @@ def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
     missing = {}
     for found, status in view.answers:
         now: StatusResponse | str = status
-        # Start a new timer for each member, because on a slow network a single request can use up all of it.
+        # Give each member its own `LAG_S` to catch up. On a slow network, a single status request could use up a time
+        # limit that all members shared.
         wait = Wait(LAG_S)
         while isinstance(now, str) or now.raft_applied_index < committed:
             if wait.is_over:

@@ -149,7 +149,7 @@ def findings(
     hashes: Mapping[int, HashKVResponse | str],
     alarms: Sequence[Alarm],
 ) -> list[Finding]:
-    """Return every problem that blocks upgrading the next node: those of single members first, then the others."""
+    """Return every problem that makes it unsafe to upgrade the next node, each with its remedy."""
     found = [
         finding for member in view.members for finding in _member_findings(member, view, lags.get(member.member.id, 0))
     ]
@@ -184,7 +184,9 @@ def _member_findings(found: MemberStatus, view: ClusterView, lacking: int) -> It
         yield Finding(
             found.name, f"is refused by the others, since it runs coord {status.version}", f"install coord {release}"
         )
-        return  # Any other problem of this member is a consequence of being refused.
+        # The other members refuse this member because its release is too old. Its further problems, such as lag, follow
+        # from that, so they are not reported.
+        return
     if lacking:
         yield Finding(found.name, f"lacks {lacking} entries of the log", "wait until it has caught up")
     if found.member.becomes_voter:

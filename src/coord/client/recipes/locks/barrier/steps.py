@@ -94,8 +94,8 @@ class Party:
             revision, present, last_round = yield from self._read(self.lease_deadline.check)
             self.lease_deadline.check()
             self.create_revision = self.create_revision or present.get(self.key, 0)
-            # S20: if the put was retried, its response may be a replay of the first attempt's, and the key may have
-            # been deleted since. So only the read above shows whether this party is still present.
+            # Check that this participant's key still exists. Only the read above can show that (S20): if the put was
+            # retried, its response may be a replay of the first attempt's, and the key may have been deleted since.
             if not self.create_revision or present.get(self.key) != self.create_revision:
                 raise SessionLost(f"{self.name} cannot be entered: the key of this party was deleted while it waited")
             gathered = _decode_round(self.prefix, last_round)
@@ -112,7 +112,10 @@ class Party:
                 yield AwaitChange(self.prefix, revision + 1, prefix_end(self.prefix))
 
     def leave(self) -> Steps[None]:
-        """Delete this party's key without waiting for the other parties, and clean up the round if it is over."""
+        """Leave the double barrier: delete this participant's key, without waiting for the others.
+
+        The last participant to leave also deletes the key that lists the group that entered together.
+        """
         if (yield from remove_key(self.key, self.lease_deadline.lease)):
             _, present, last_round = yield from self._read()
             yield from self._delete_ended_round(present, last_round)
@@ -127,7 +130,7 @@ class Party:
         yield from self._delete_ended_round(present, last_round)
 
     def _delete_ended_round(self, present: dict[bytes, int], last_round: KeyValue | None) -> Steps[None]:
-        """Delete the `round` key if none of the parties that it lists is still present."""
+        """Delete the key that lists the participants who entered the barrier together, once all of them have left."""
         if last_round is not None and not _is_any_present(_decode_round(self.prefix, last_round), present):
             is_same = mod_revision(last_round.key) == last_round.mod_revision
             yield from read_with_retry(requests.txn([is_same], [op.delete(last_round.key)], []))
@@ -158,7 +161,8 @@ def _is_any_present(gathered: dict[bytes, int], present: dict[bytes, int]) -> bo
 
 
 def _decode_round(prefix: bytes, kv: KeyValue | None) -> dict[bytes, int]:
-    # A value that is not a JSON object is treated as a round without parties, so the next round overwrites it.
+    # The `round` key lists the participants who entered the barrier together. If its value is not a JSON object, treat
+    # the list as empty, so that the next group overwrites it.
     with suppress(ValueError, AttributeError, RecursionError):
         return (
             {} if kv is None else {prefix + lease.encode(): created for lease, created in json.loads(kv.value).items()}

@@ -29,8 +29,8 @@ class BlockingLeadership(BlockingOwnership):
             return run_steps(self._driver, self._contender.proclaim(value))
         except FenceLost:
             self.end("its key was deleted")
-            # S24: raise `LeadershipLost` instead of `FenceLost`. If the lease was lost before the key was found
-            # deleted, the error reports that earlier reason.
+            # S24: the leadership was just marked as lost, so this raises `LeadershipLost` in place of `FenceLost`. If
+            # the lease had been lost before, the error gives that reason instead of the deleted key.
             self.check()
             raise
 

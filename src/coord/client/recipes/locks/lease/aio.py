@@ -198,12 +198,12 @@ class LeaseHolder(LeaseState):
         self._claims.wake_all()
 
     async def claim(self, claimant: Claimant, shared: object, deadline: float = math.inf, task: object = None) -> None:
-        """Reserve the claimant's key within this session until `leave` is called. This sends no request.
+        """Reserve the key of a lock or barrier (`claimant`) for one task of this session, until `leave` is called.
 
-        The claim belongs to the current task, or to `task` if given, which identifies a thread of a blocking client. If
-        another task has the key, or its delete is still pending (S26), this waits. Raises `LockTimeout` at the
-        deadline, and `ValueError` if this task has already claimed the key, or another task did with a different
-        `shared` object.
+        This is local, and sends no request. The reservation belongs to the current task, or to `task` if given, which
+        identifies a thread of a blocking client. If another task has the key, or its delete is still pending (S26),
+        this waits. Raises `LockTimeout` at the deadline, and `ValueError` if this task has already reserved the key, or
+        another task did with a different `shared` object.
         """
         self.driver.require_own_run()
         claim = Claim(claimant, shared, task or weak_task(self._loop.task()))
@@ -230,7 +230,7 @@ class LeaseHolder(LeaseState):
             raise
 
     async def leave(self, claimant: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
-        """Delete the claimant's key, and return whether the cluster confirmed that in time.
+        """Delete the key of a lock or barrier (`claimant`), and return whether the cluster confirmed that in time.
 
         If it did not, the delete is retried in the background (S26). `when_sent` is called right after the request is
         sent, if a request is needed.
@@ -245,7 +245,8 @@ class LeaseHolder(LeaseState):
         if is_removed:
             self._report_if_lost()
         for claimant in claimants:
-            # Mark the key as being deleted. From now on, any new claim waits for it instead of being refused.
+            # Mark the key as being deleted. A task of this session that now asks for the same key waits for the delete,
+            # instead of getting an error because the key is in use.
             self._claims.leave(claimant, pending_delete=True)
         try:
             if not is_removed:
@@ -262,16 +263,17 @@ class LeaseHolder(LeaseState):
         return is_removed
 
     def unclaim(self, claimant: Claimant) -> None:
-        """Drop the claim at once, so that the next task can use the key.
+        """End a task's local reservation of a lock or barrier key, so that the session's next task can use the key.
 
-        The caller must delete the key if it exists.
+        This sends no request, so the caller must delete the key if it exists.
         """
         self._claims.leave(claimant)
 
     def _release_in_background(self, claimant: Claimant, delete: Request[None]) -> None:
-        """Send the fenced delete of a key without waiting for the response, and drop the claim on the key.
+        """Release a lock without waiting: send the delete of its key, and let the session's next task use the key.
 
-        A background task is started only if the delete fails and has to be retried.
+        The delete is fenced, so it cannot remove a newer key of the same name. A background task is started only if it
+        fails and has to be retried.
         """
 
         def on_error(error: Exception) -> None:
@@ -283,9 +285,9 @@ class LeaseHolder(LeaseState):
         self.unclaim(claimant)
 
     async def _retry_delete(self, claimant: Claimant) -> None:
-        """Keep retrying a delete that failed or timed out, and then drop the claim on the key.
+        """Keep retrying the delete of a lock or barrier key, after the first attempt failed or timed out.
 
-        Until then, no other task of the session can use that key.
+        No other task of the session can use that key until this has finished.
         """
         await self._retry(claimant.leave)
         self._claims.leave(claimant)
