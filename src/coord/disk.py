@@ -261,11 +261,14 @@ class RealFile:
             raise disk_error("truncate", self.path, error) from error
 
     def is_open_elsewhere(self) -> bool | None:
-        """Test this by taking a write lease, which Linux grants only if the file is not open elsewhere."""
+        """Return whether the file is open through another descriptor, or None if that is unknown.
+
+        The test briefly takes a write lease (`F_SETLEASE`), which Linux grants only if the file is not open elsewhere.
+        """
         if sys.platform == "linux":
             try:
-                # If another process opens the file while we hold the lease, the kernel signals us. The default signal,
-                # SIGIO, would kill this process, so ask for SIGURG, which is ignored.
+                # If another process opens the file while this one holds the Linux file lease (`F_SETLEASE`), the kernel
+                # signals this process. The default signal, SIGIO, would kill it, so ask for SIGURG, which is ignored.
                 fcntl.fcntl(self._descriptor, fcntl.F_SETSIG, signal.SIGURG)
                 fcntl.fcntl(self._descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
                 fcntl.fcntl(self._descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
@@ -374,7 +377,7 @@ class ReadOnlyDisk(RealDisk):
     """Opens and locks existing files without write permission, for example on a read-only mount."""
 
     def open(self, path: Path) -> RealFile:
-        """See `Disk`. The file can only be read."""
+        """Open an existing file for reading only."""
         return self._open("open", path, _READ_FLAGS)
 
     def lock(self, path: Path, command: str = "") -> RealLock:
@@ -398,7 +401,7 @@ class RealLock:
         self._descriptor = descriptor
 
     def release(self) -> None:
-        """See `Lock`. Releasing it again does nothing."""
+        """Release the file lock by closing its descriptor. Releasing it again does nothing."""
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)

@@ -49,7 +49,7 @@ class Kind(StrEnum):
     """
 
     OTHER = ""
-    # Errors about the request itself.
+    # This group of kinds is for errors about the request itself, such as an invalid argument.
     EMPTY_KEY = "key is not provided"
     KEY_NOT_FOUND = "key not found"
     LEASE_PROVIDED = "lease is provided"
@@ -65,7 +65,7 @@ class Kind(StrEnum):
     LEASE_EXISTS = "lease already exists"
     LEASE_TTL_TOO_LARGE = "too large lease TTL"
     BAD_LEASE_ID = "bad lease id"
-    # Errors about the state of the cluster.
+    # This group of kinds is for errors about the state of the cluster, such as a full store or a missing leader.
     NO_SPACE = "database space exceeded"
     QUOTA_EXCEEDED = "quota exceeded"
     TOO_MANY_REQUESTS = "too many requests"
@@ -82,7 +82,7 @@ class Kind(StrEnum):
     ALARM = "alarm"
     BACKUP_FAILED = "backup failed"
     CLIENT_CERTIFICATE = "client certificate"
-    # Errors about membership changes and leader transfers.
+    # This group of kinds is for errors about membership changes and leader transfers.
     TRANSFER_TIMED_OUT = "request timed out, leader transfer took too long"
     BAD_TRANSFEREE = "bad leader transferee"
     MEMBER_NOT_FOUND = "member not found"
@@ -93,7 +93,7 @@ class Kind(StrEnum):
     TOO_FEW_STARTED = "re-configuration failed due to not enough started members"
     NOT_A_LEARNER = "can only promote a learner member"
     LEARNER_NOT_READY = "can only promote a learner member which is in sync with leader"
-    # Errors about authentication, users and roles.
+    # This group of kinds is for errors about authentication, users and roles.
     NO_LOGIN = "user name is empty"
     WRONG_PASSWORD = "authentication failed, invalid user ID or password"
     LOGIN_ENDED = "invalid auth token"

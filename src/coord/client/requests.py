@@ -66,7 +66,10 @@ _PUT_WITH_LEASE: Final = b"\x82" + uint(Op.PUT) + b"\x84"
 
 @define
 class Request(Generic[Answer]):
-    """What to send, and how to parse the answer. `code` is an `Op` for a write, and otherwise a `Method`."""
+    """A request to a node: what to send, and how to parse the response.
+
+    `code` is the operation's number on the wire, from the enum `Op` for a write, and otherwise from `Method`.
+    """
 
     is_write: bool
     code: int
@@ -386,7 +389,7 @@ def contend(
 
 
 def current_of(response: r.TxnResponse) -> KeyValue | None:
-    """Return the pair that a failed `compare_and_set` has read."""
+    """Return the key's current key-value pair from the response of a failed `compare_and_set`, or None if absent."""
     found = response.responses[0]
     assert isinstance(found, r.RangeResponse)
     return found.kvs[0] if found.kvs else None
@@ -529,7 +532,7 @@ def hash_kv(revision: int) -> Request[r.HashKVResponse]:
 
 
 def snapshot(backup: int, offset: int, serializable: bool) -> Request[r.SnapshotResponse]:
-    """Begin a backup, or return a chunk of it."""
+    """Build the request that begins a backup if `backup` is 0, or else fetches that backup's chunk at `offset`."""
     arguments: list[Any] = [backup, offset, True] if serializable else [backup, offset]
     return Request(
         False, Method.SNAPSHOT, arguments, lambda header, wire: from_items(r.SnapshotResponse, header, *wire)
@@ -558,7 +561,8 @@ def auth_change(op: Op, *arguments: Any) -> Request[r.AuthResponse]:
 
 def password_hash(password: str) -> str:
     """Return the hash of a password, so that no node gets the password itself; empty for no password."""
-    from coord.protocol.passwords import SALT_BYTES, hash_password  # late: bcrypt is rarely needed
+    # Imported lazily, because it loads bcrypt, which few programs need.
+    from coord.protocol.passwords import SALT_BYTES, hash_password
 
     return hash_password(password, os.urandom(SALT_BYTES)) if password else ""
 

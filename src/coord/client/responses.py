@@ -155,7 +155,8 @@ else:
     _admin = LazyModule("coord.client.admin.responses")
 
     def __getattr__(name: str) -> Any:
-        if name == "__all__":  # for `import *`
+        # Compute `__all__` on demand, so that `import *` from this module also gets the lazily loaded admin responses.
+        if name == "__all__":
             return [one for one in {**globals(), **_admin.__getattr__("__dict__")} if not one.startswith("_")]
         if name.startswith("_") or not hasattr(_admin, name):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -55,14 +55,14 @@ class AwaitChange:
 
 @frozen
 class Pause:
-    """Wait before another try."""
+    """A step that makes a recipe sleep for `seconds`, usually before it retries a request."""
 
     seconds: float
 
 
 @define
 class Reply(Generic[Answer]):
-    """The answer to a `CallCluster`."""
+    """The result that a recipe gets for a request that it yielded; `answer` is the parsed response."""
 
     answer: Answer
     was_sent_once: bool

@@ -154,8 +154,8 @@ def nested(when: Sequence[Compare], then: Sequence[Operation], orelse: Sequence[
     except (TypeError, AttributeError):
         check_parts(when, then, orelse)
         raise
-    # The enclosing transaction is one more level. A node cannot decode a deeper one, and would refuse everything in the
-    # same frame.
+    # The comparison is `>=` because the transaction that will contain this one adds another level. A node cannot decode
+    # deeper nesting, and would refuse all requests that were sent in the same network message.
     if depth >= TXN_DEPTH_MAX:
         raise ValueError(f"transactions nest at most {TXN_DEPTH_MAX} deep")
     return Operation(Op.TXN, arguments, depth)

@@ -43,7 +43,7 @@ class Url:
 
     @property
     def is_loopback(self) -> bool:
-        """True if only this machine reaches it."""
+        """True if the URL's host is `localhost` or a loopback address, which only this machine can reach."""
         address = _address(self.host)
         return self.host == "localhost" if address is None else address.is_loopback
 
@@ -55,7 +55,7 @@ class Url:
 
     @property
     def is_bindable(self) -> bool:
-        """True if it can be listened on without a DNS lookup."""
+        """True if the URL's host is `localhost` or an IP address, so that listening on it needs no DNS lookup."""
         return self.host == "localhost" or _address(self.host) is not None
 
 

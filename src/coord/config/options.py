@@ -41,7 +41,7 @@ class Option:
 
     @property
     def variable(self) -> str:
-        """The environment variable that sets it."""
+        """The name of the environment variable that sets this option, such as `COORD_DATA_DIR`."""
         return ENVIRONMENT_PREFIX + self.name.replace("-", "_").upper()
 
 
@@ -67,7 +67,7 @@ def optional_path(group: str, metavar: str, text: str) -> Any:
 
 
 def optional_list(group: str, metavar: str, parse: Callable[[str], tuple[Any, ...]], text: str) -> Any:
-    """Declare a list that is empty unless it is given."""
+    """Declare an option of `coord serve` whose value is a list, which is empty by default."""
     return option(group, metavar, "none", parse, text, value=())
 
 

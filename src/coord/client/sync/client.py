@@ -245,7 +245,9 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
         probe = self._probe(endpoint, timeout)
         try:
             with probe:
-                with suppress(PermissionDenied):  # fine: permissions are only checked after the read
+                # A denied read still shows that the member is healthy, because the node checks permissions only after
+                # it has confirmed the linearizable read.
+                with suppress(PermissionDenied):
                     probe.get("health")
                 error = r.describe_alarms(probe.alarms().alarms) or r.why_unhealthy(probe.status())
         except CoordError as failure:

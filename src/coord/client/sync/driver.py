@@ -155,7 +155,7 @@ class BlockingDriver(Unpicklable):
                     self.core = portal.core
         return portal
 
-    # ---- for callers
+    # ---- methods that the program's threads call to make requests
 
     now = staticmethod(time.monotonic)
 

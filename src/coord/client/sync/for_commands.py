@@ -67,7 +67,11 @@ def run_steps(client: BlockingClient, steps: Steps[Outcome]) -> Outcome:
 def find_authors(
     client: BlockingClient, search: AuthorSearch, writes: Sequence[tuple[bytes, int]]
 ) -> dict[int, Author]:
-    """Look up who made `writes`. If the node is too old for that, record it in `search.silent` and return nothing."""
+    """Look up which clients made `writes`, each given as a key and the revision that wrote it.
+
+    If the node is too old for this request, return an empty dict, and list the node in `search.silent`, among the
+    members that gave no answer.
+    """
     from coord.client.admin.authors import of_older_node
 
     try:

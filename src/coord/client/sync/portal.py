@@ -65,7 +65,7 @@ class _Waiter:
         self.error: BaseException | None = None
 
     def end(self, outcome: object, error: BaseException | None) -> None:
-        """Wake the thread."""
+        """Store the result or the error of a call, and wake the program's thread that is blocked waiting for it."""
         self.outcome, self.error = outcome, error
         self.has_ended.release()
 
@@ -289,7 +289,7 @@ class Portal:
             self.driver.abort_links()
         self._scheduler.close()
 
-    # ---- in the thread
+    # ---- methods that run on the client's background thread
 
     def poll(self, call: Callable[[], object]) -> None:
         """Call a function every `POLL_S` until `stop_polling`. All such functions share one timer."""

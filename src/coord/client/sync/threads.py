@@ -61,7 +61,8 @@ def start(work: Callable[..., object], *arguments: object, name: str | None = No
         try:
             thread.start()
         except RuntimeError:
-            # The real thread could not be started, so do the work in this helper thread instead.
+            # This code runs in a short-lived helper thread, whose job is to start the thread for `work`. If that start
+            # fails, run `work` in the helper thread instead.
             _starting.discard(thread)
             work(*arguments)
         finally:

@@ -162,8 +162,9 @@ class Increment:
         try:
             await driver.wait_until(self.has_ended.is_set, self.has_ended.wait, self.timeout)
             if self.outcome is None and self is batch.most_patient:
-                # The shared request in flight has this increment's deadline, so it is about to time out too. Wait for
-                # its error, which is more informative than a generic timeout.
+                # This increment has timed out. But the request in flight, which several increments share, uses this
+                # one's deadline, so it is about to time out too. Wait for its error, which is more informative than a
+                # generic timeout.
                 await self.has_ended.wait()
         finally:
             batch.remove(self)
@@ -195,7 +196,10 @@ class _Batch:
     def add(self, increment: Increment) -> None:
         self.waiting[increment] = None
         if self.turn is not None and increment.timeout < self.turn.timeout:
-            self.turn.timeout = increment.timeout  # a shorter timeout may shorten the fairness pause
+            # The batch of increments waits for its turn at the key with the shortest timeout among them. A pause that
+            # lets other clients write is limited to a fraction of that timeout, so wake the batch to recompute its
+            # wait.
+            self.turn.timeout = increment.timeout
             self.turn.wake()
 
     def remove(self, increment: Increment) -> None:
@@ -238,7 +242,9 @@ class _Batch:
                 except Exception as error:
                     for increment in increments:
                         increment.may_be_applied &= isinstance(error, OutcomeUnknown)
-                        self._end(increment, copy(error))  # a copy, as each caller adds its own traceback
+                        # Fail each increment with its own copy of the error, because each caller adds its own traceback
+                        # when it raises the error.
+                        self._end(increment, copy(error))
                     return
                 finally:
                     self.most_patient = None
@@ -267,7 +273,9 @@ class _Batch:
             return seen
         value = b"%d" % next(reversed(numbers.values()))
         request = requests.compare_and_set(self.key, seen.mod_revision, value)
-        request.attempt_timeout_s = attempt_timeout_s(turn.timeout)  # fail over in time for the shortest timeout
+        # Several increments share this write. If the node does not answer, try another node early enough for the
+        # increment with the shortest timeout.
+        request.attempt_timeout_s = attempt_timeout_s(turn.timeout)
         turn.tries += 1
         for increment in numbers:
             increment.may_be_applied = True
@@ -275,7 +283,9 @@ class _Batch:
         # cluster's stored answer says whether it did (S18). If the outcome stays unknown, the numbers are never handed
         # out, and no new write is made for these increments.
         response: TxnResponse | None = None
-        with suppress(AnswerGone):  # only a failed compare has an answer too large to store
+        # `AnswerGone` means that a retried write's first response was too large for the cluster to keep. Only a failed
+        # compare, which returns the key's value, has such a response, so treat it as one.
+        with suppress(AnswerGone):
             response = await self.driver.send(request, self._timeout_for(list(numbers)))
         if response is None or not response.succeeded:
             for increment in numbers:
@@ -295,7 +305,10 @@ class _Batch:
         return [increment for increment in increments if increment in self.waiting]
 
     def _timeout_for(self, increments: list[Increment]) -> float:
-        """Return the timeout for a shared request: the longest one left, so that no caller is cut short by another."""
+        """Return the timeout for a request that `increments` share: the longest time that any of them has left.
+
+        That way no caller is cut short by another caller's shorter timeout.
+        """
         self.most_patient = max(increments, key=lambda increment: increment.deadline)
         return _rounded(self.most_patient.deadline - _call_time(self.driver))
 

@@ -18,18 +18,21 @@ from typing import Final
 from attrs import define, field
 
 BUSY_S: Final = 0.8
-"""A busy client pauses at intervals of one to two times this value.
+"""A client that updates a key nonstop pauses at intervals of one to two times this many seconds, so that slower clients
+can write.
 
-A slow rival's call with the default timeout therefore gets at least two such chances."""
+A slow client's update with the default timeout therefore gets at least two such chances."""
 REST_S: Final = 0.2
 """A client that updates one key nonstop pauses regularly, so that slower clients can write. It pauses at least this
 long, but never for more than a quarter of the call's timeout. That leaves another client time for a failed
 compare-and-set and its retry, if each takes at most half as long."""
 _REST_S_MAX: Final = 0.7
 _RIVALS: Final = 8
-"""On a contended key, a pause is extended by the time of this many compare-and-set attempts.
+"""If several clients compete for a key, the pause that lets slower clients write is extended by the time of this many
+compare-and-set attempts.
 
-At the start of a pause, each busy rival still finishes its current call, which takes one attempt each."""
+At the start of a pause, each of the other busy clients still finishes its current update, which takes one attempt
+each."""
 _CREDIT_S_MAX: Final = 0.25
 _REVISION_BITS: Final = 64
 

@@ -29,14 +29,14 @@ _WAIT_SHARE_MAX: Final = 0.25
 
 
 class Seen(NamedTuple):
-    """The state of a key. An absent key has no value, and revision 0."""
+    """A key's value and mod revision, as last read or written. An absent key has the value None, and revision 0."""
 
     value: bytes | None
     mod_revision: int
 
     @staticmethod
     def of(pair: KeyValue | None) -> Seen:
-        """Return the state that a read has found."""
+        """Return the value and mod revision of the pair that a read has found; `pair` is None for an absent key."""
         return Seen(None, 0) if pair is None else Seen(pair.value, pair.mod_revision)
 
 
@@ -52,7 +52,8 @@ class Turn:
     number: int = 0
     """This turn's ticket number, counting all turns that have ever joined the key's queue."""
     joined_before: int = 0
-    """The highest ticket `number` that had been issued in the key's queue when this turn began."""
+    """The `number` of the last caller that had joined the key's queue when this caller's turn began. The calls up to
+    that one started before this caller's write, so they may use the written value instead of reading the key."""
     began: float = math.inf
     tries: int = 0
     revision: int = 0
@@ -74,27 +75,30 @@ class Line:
     waiting: OrderedDict[Turn, None] = field(factory=OrderedDict)
     joined: int = 0
     written: Seen | None = None
-    """The value and revision that the previous turn wrote; None if it wrote nothing, or they were discarded."""
+    """The value and revision that the previous caller in this queue wrote, cached to save the next caller a read. It is
+    None if that caller wrote nothing, or the cached value was discarded."""
     written_for: int = 0
-    """Turns with a ticket `number` up to this one were already queued before the write in `written` was sent."""
+    """The callers whose queue `number` is at most this were already waiting when the cached write, `written`, was sent.
+    For them, its value is as good as a fresh read of the key."""
 
     @property
     def first(self) -> Turn | None:
-        """The caller that is next."""
+        """The waiting caller that gets the next turn to update the key, or None if nobody is waiting."""
         return next(iter(self.waiting), None)
 
     def due(self, turn: Turn) -> float:
-        """Return the earliest time at which a waiting turn may begin.
+        """Return the earliest time at which the waiting caller `turn` may start to update the key.
 
-        It is infinite unless the turn is first in line.
+        It is infinite unless that caller is first in the key's queue.
         """
         if turn is not self.first:
             return math.inf
         rested = self.pace.rest_from + min(self.pace.rest_s, turn.timeout * _WAIT_SHARE_MAX)
         if self.holder is None:
             return rested
-        # Limit the wait by the current holder's timeout too. The waiter may be a nested update inside the holder's own
-        # `change` function, which must finish before the holder times out.
+        # A waiting update may go ahead if the one that has the turn at the key (`holder`) takes too long. Limit that
+        # wait by the holder's timeout too. The waiter may be a nested update inside the holder's own `change` function,
+        # which must finish before the holder times out.
         turn_s = min(TURN_S, min(turn.timeout, self.holder.timeout) * _WAIT_SHARE_MAX)
         return max(rested, self.holder.began + turn_s)
 
@@ -123,9 +127,9 @@ class Line:
         return None if self.pace.is_contended(now) else self.written
 
     def known_to(self, turn: Turn, now: float) -> Seen | None:
-        """Return the cached state of the key if it is as good as a fresh read for this turn, and otherwise None.
+        """Return this client's last write to the key if the caller `turn` can use it instead of a read, or else None.
 
-        It is if the write that produced it was sent after this turn's call had started.
+        It is as good as a fresh read if the write was sent after that caller's `update` had started.
         """
         return self.guess(now) if turn.number <= self.written_for else None
 
@@ -138,7 +142,7 @@ class Lines:
     idle: OrderedDict[bytes, Line] = field(factory=OrderedDict)
 
     def join(self, turn: Turn, now: float) -> Line:
-        """Put a turn at the end of the line for its key."""
+        """Add an update call to the end of the queue for its key, and return that queue."""
         self._end_overdue_turn(now)
         line = self.active.get(turn.key)
         if line is None:

@@ -83,7 +83,8 @@ def how_to_move(config: ServeConfig) -> list[str]:
 
 def has_member(data_dir: str) -> bool:
     """Return whether a data directory already holds a member's data, of either coord or etcd."""
-    # `lexists` returns False instead of raising if the directory belongs to another user. The node reports that problem
-    # later, when it opens the directory.
+    # Any of these paths shows that a member has used the directory. They are tested with `lexists`, which returns False
+    # instead of raising if the directory belongs to another user. The node reports that problem later, when it opens
+    # the directory.
     signs = ("identity", MEMBER_DATA / "identity", "member/snap")
     return any(os.path.lexists(Path(data_dir, name)) for name in signs)

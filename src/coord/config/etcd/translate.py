@@ -56,8 +56,8 @@ def load_etcd(
     settings.setdefault("data-dir", _default(f"{settings['name'].text}.etcd"))
     is_restart = has_member(settings["data-dir"].text)
     unused = [name for name in given.settings if name in WITHOUT_EFFECT or name in ("feature-gates", "auth-token")]
-    # An invalid URL raises ValueError in these steps. Ignore that here, because `config_of` then reports the URL
-    # together with where it was set.
+    # The functions that adjust the TLS and URL settings raise `ValueError` for an invalid URL. Ignore that here,
+    # because `config_of` then reports the URL together with where it was set.
     with suppress(ValueError):
         unused += _choose_peer_tls(settings)
         _advertise(settings)

@@ -108,7 +108,10 @@ class Entered(Generic[Value]):
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None
             if is_abandoned():
-                self.is_abandoned = lambda: True  # stay True even after the task is garbage collected
+                # The task that entered the block can never exit it, because its event loop was closed. Fix that answer
+                # now: the original check refers to the task weakly, and would turn False once the task is garbage
+                # collected.
+                self.is_abandoned = lambda: True
                 report(None if self._open is None else self._open[1])
                 if (caller := task()) is not None:
                     loop.forget(caller)
@@ -162,7 +165,9 @@ class Entered(Generic[Value]):
 
     async def leave_async(self) -> None:
         """Exit the context manager without blocking the calling task's event loop, even if that task is cancelled."""
-        self.leave_soon()  # schedule the exit first, in case the caller's event loop stops during the wait
+        # Schedule the exit on the client's thread before awaiting it. That way it still happens if the caller's event
+        # loop stops during the wait.
+        self.leave_soon()
         if not self._is_gone:
             with current_loop().scope(shield=True), suppress(ClientClosed):
                 await self.portal.run_async(self._leave, True)
@@ -203,8 +208,9 @@ class Entered(Generic[Value]):
 
     async def _leave(self, has_failed: bool) -> None:
         async with self._turn:
-            # Check for a closed event loop first. The garbage collector may exit an abandoned block before the next
-            # poll, and the problem should still be reported.
+            # Before exiting, check whether the event loop of the task that entered the block was closed. The garbage
+            # collector may exit such an abandoned block before the next periodic check, and the abandonment should
+            # still be reported.
             self._check_event_loop()
             self.portal.stop_polling(self._check_event_loop)
             self._check_task = None

@@ -19,7 +19,9 @@ from types import FrameType, MethodType
 from typing import Final, TypeVar, cast
 
 Method = TypeVar("Method", bound=Callable[..., None])
-_LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")  # Python 3.14 uses LOAD_SPECIAL
+# The opcode with which a `with` statement looks up `__exit__`. It is `LOAD_SPECIAL` in Python 3.14, and `BEFORE_WITH`
+# in earlier versions.
+_LOOKUP_BY_WITH: Final = opmap.get("BEFORE_WITH") or opmap.get("LOAD_SPECIAL")
 _latest: Final = threading.local()
 """Thread-local state. Its `statement` attribute is a weak reference to the `Statement` of the `with` statement that
 this thread is about to enter."""
@@ -46,9 +48,9 @@ class Statement(partial[None]):
         frame = self.frame
 
         def end(_: object) -> None:
-            # Clean up only if the frame that runs the `with` statement dropped it. When a suspended generator is
-            # garbage collected, this callback fires before the rest of its block has run, and the normal exit is still
-            # to come.
+            # This callback fires when the `with` statement's `__exit__` object is freed. Clean up only if the frame
+            # that runs the statement freed it. When a suspended generator is garbage collected, the callback fires
+            # before the rest of its block has run, and the normal exit is still to come.
             if sys._getframe().f_back is frame:
                 clean_up()
 
@@ -64,8 +66,9 @@ class _Exit:
             return self._method
         frame = sys._getframe(1)
         if frame.f_code.co_code[frame.f_lasti] != _LOOKUP_BY_WITH:
-            # The lookup does not come from a `with` statement. Other code may drop the method while the block is still
-            # running, so its lifetime means nothing.
+            # `__exit__` is being looked up by other code than a `with` statement, so return an ordinary bound method.
+            # Such code may drop the method while the block is still running, so its being freed would not show that the
+            # block has ended.
             return MethodType(self._method, manager)
         statement = Statement(self._method, manager)
         statement.frame = frame

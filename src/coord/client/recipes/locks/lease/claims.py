@@ -20,8 +20,8 @@ from coord.client.steps import CallCluster, Steps, call
 from coord.errors import PermissionDenied
 
 TAKES_TURNS: Final = object()
-"""A sentinel for `Claim.shared`. Claims that use it always wait for each other, even if they come from different lock
-objects. Exclusive locks use it."""
+"""The value of `Claim.shared` for exclusive locks. Tasks of one session that want the same exclusive lock always queue
+up for it, even if they use different lock objects."""
 HELD_HERE: Final = "another task or thread of this process holds or awaits it"
 
 
@@ -34,18 +34,25 @@ class Claimant(Protocol):
 
     @property
     def name(self) -> str:
-        """The kind and the name, as messages show them, such as `lock 'report'`."""
+        """What is being acquired, as error messages show it, such as `lock 'report'`."""
 
     @property
     def advice(self) -> str:
-        """The advice in the error message when two tasks of a session ask for the key through different objects."""
+        """The advice for the error that a task gets if it asks for a key that it cannot share within its session.
+
+        That happens, for example, when two tasks try to hold the same read lock through separate lock objects.
+        """
 
     def leave(self) -> Steps[object]:
         """Return the steps that delete the claimant's key from the store."""
 
 
 def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool]:
-    """Delete a claimant's key and return True, or return False if the user lacks permission and the key is absent."""
+    """Delete the key of a lock contender or a similar user of the session's lease, and return True.
+
+    If permission is denied, return False if the key is not attached to `lease`, so that there was nothing to delete.
+    Otherwise raise the `PermissionDenied`.
+    """
     try:
         yield CallCluster(requests.delete_key(key, fence))
     except PermissionDenied:
@@ -59,7 +66,10 @@ def remove_key(key: bytes, lease: int, fence: Fence | None = None) -> Steps[bool
 
 
 def remove_keys(claimants: Sequence[Claimant]) -> Steps[object]:
-    """Return the steps that delete the key of one claimant, or the keys of several locks in a single write."""
+    """Return the steps that delete the store keys of `claimants`, such as lock contenders, in a single write.
+
+    A single claimant supplies its own steps, through its `leave`.
+    """
     if len(claimants) == 1:
         return claimants[0].leave()
     return call(requests.delete_keys([claimant.key for claimant in claimants]))
@@ -82,10 +92,11 @@ class Claim:
 
     claimant: Claimant
     shared: object
-    """Identifies the lock object that the task entered, or is `TAKES_TURNS`. A claim waits behind another only if both
-    have the same value here, and is refused otherwise."""
+    """Identifies the lock object that the task entered, or is the sentinel `TAKES_TURNS` for an exclusive lock. A task
+    may queue behind another task for the same key of the session only if both have the same value here. Otherwise it
+    gets a `ValueError`."""
     task: object
-    """The task or thread that made this claim."""
+    """The task or thread that is using the session's key, or is waiting to use it."""
     wake: Callable[[], object] = _nobody_waits
     """Called to wake the waiting task when this claim may have reached the front of the queue, or the session is
     lost."""
@@ -95,7 +106,7 @@ class Claim:
 
 @define(eq=False)
 class Claims:
-    """The claims of a session: a FIFO queue for each key, in which the first claim has the use of the key.
+    """Local FIFO queues that let only one task at a time use each key of a session, such as its key for a lock.
 
     Joining and leaving never scan a queue, because thousands of tasks may join at once and must not stall the event
     loop.
@@ -105,15 +116,16 @@ class Claims:
     """The queue of claims for each key. Each queue is indexed by `id(claimant)`, so that leaving it is fast."""
     _by_task: dict[tuple[bytes, object], Claim] = field(factory=dict)
     on_empty: Callable[[], object] = _nobody_waits
-    """Called when the last claim of the whole session has been removed."""
+    """Called when no task is using or waiting for any of the session's keys any more."""
 
     def __bool__(self) -> bool:
         return bool(self._queues)
 
     def join(self, claim: Claim) -> bool:
-        """Add a claim to the queue for its key, and return whether it is first and so can use the key at once.
+        """Queue a task for one of the session's keys, and return whether it is first and so can use the key at once.
 
-        Raises `ValueError` if the same task already has a claim on the key, or if the claim ahead has another `shared`.
+        Raises `ValueError` if the same task already uses or awaits the key. It also does if the task ahead entered a
+        different lock object, unless the lock is exclusive (see `Claim.shared`).
         """
         claimant = claim.claimant
         queue = self._queues.get(claimant.key) or OrderedDict()
@@ -143,12 +155,15 @@ class Claims:
         return next(iter(queue.values())) if queue else None
 
     def claimants(self) -> list[Claimant]:
-        """Return the claimants that are currently using their keys, without waiters and keys that are being deleted."""
+        """Return the objects, such as lock contenders, that currently have the use of one of the session's keys.
+
+        Those that are queued behind another task, or whose key is being deleted, are left out.
+        """
         firsts = (next(iter(queue.values())) for queue in self._queues.values())
         return [claim.claimant for claim in firsts if not claim.is_pending_delete]
 
     def has_turn(self, claim: Claim) -> bool:
-        """Return whether a claim is the first in its queue."""
+        """Return whether the task of `claim` is first among the session's tasks that want the same key."""
         return self.first(claim.claimant.key) is claim
 
     def has_key(self, claimant: Claimant) -> bool:
@@ -165,7 +180,7 @@ class Claims:
         return first is not None and first.is_pending_delete
 
     def is_being_freed(self, key: bytes) -> bool:
-        """Return whether `key` is being deleted and no task is waiting, so that a new claim would be next in line."""
+        """Return whether `key` is being deleted and no task is waiting for it, so that a newcomer would get it next."""
         return self.has_pending_delete(key) and len(self._queues[key]) == 1
 
     def leave(self, claimant: Claimant, *, pending_delete: bool = False) -> None:
@@ -192,14 +207,14 @@ class Claims:
                 self.on_empty()
 
     def wake_all(self) -> None:
-        """Wake all waiting claims, because the session is lost."""
+        """Wake all tasks that are queued for any of the session's keys, because the session is lost."""
         for queue in tuple(self._queues.values()):
             for claim in tuple(queue.values()):
                 claim.wake()
 
 
 def claim_timeout_cause(claims: Claims, claimant: Claimant) -> str:
-    """Return the reason, for an error message, why the claimant did not reach the front of the queue in time."""
+    """Return a text that explains why a task timed out in its session's local queue for the key of `claimant`."""
     return "the key of an earlier try is not removed yet" if claims.has_pending_delete(claimant.key) else HELD_HERE
 
 

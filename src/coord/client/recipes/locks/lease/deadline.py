@@ -99,8 +99,8 @@ class LeaseDeadline:
         cause, text = self._diagnose_stalls()
         if not self.refusal:
             return cause, text
-        # A rejection takes precedence over a stall as the cause. Without the stall, the further renewals would have
-        # been rejected too.
+        # If the cluster rejected a lease renewal and this process also stalled, report the rejection as the cause. The
+        # renewals that the stall prevented would have been rejected too.
         return LossCause.REFUSED, f"{text}{'; and' if text else ', because'} its renewals were refused: {self.refusal}"
 
     def _diagnose_stalls(self) -> tuple[LossCause, str]:

@@ -31,8 +31,8 @@ CLIENT_CLOSED: Final = "the client was closed"
 BATCH_DIVISOR: Final = 12
 """When one lease is due for renewal, others that are due within TTL / BATCH_DIVISOR are renewed in the same request."""
 STALL_DIVISOR: Final = 5
-"""A stall of the renewal task is logged if it lasts at least TTL / STALL_DIVISOR. A stall three times that long can
-lose the lease."""
+"""If the task that renews leases cannot run for at least TTL / STALL_DIVISOR, as in a blocked event loop, that stall is
+logged. A stall three times that long can lose the lease."""
 LEASES_PER_REQUEST: Final = 1_000
 RETRY_S_MIN: Final = 0.05
 """The minimum pause before a failed renewal is retried, so that immediate failures do not cause a busy loop."""

@@ -25,19 +25,21 @@ from coord.runtime import forks
 from coord.runtime.loop import Nursery
 
 REPORTS_MAX: Final = 256
-"""At most this many undelivered reports are kept. Beyond that, the oldest are dropped."""
+"""A client keeps at most this many reports of lost sessions that it has not yet delivered to the cluster. Beyond that,
+the oldest are dropped."""
 RESEND_S: Final = 0.5
-"""If a report gets no response for this many seconds, it is also sent to another member. A closing client waits twice
-this long."""
+"""If the report of a lost session gets no response for this many seconds, it is also sent to another member. That is
+half the time for which an exiting program waits for its reports."""
 _BACKLOGS: Final[dict[threading.Event, int]] = {}
-"""One entry for each blocking client that has undelivered reports. The key is an event that is set once they are
-delivered. The value is the process's fork count, so that a forked child does not wait for its parent's reports."""
+"""One entry for each blocking client that has undelivered reports of lost sessions. The key is an event that is set
+once they are delivered. The value is the process's fork count, so that a forked child does not wait for its parent's
+reports."""
 
 
 @atexit.register
 def _await_backlogs() -> None:
-    # A program often exits on `LockLost` without closing its client. Delay the exit briefly so that the reports get
-    # out, because the client may have to reconnect first.
+    # A program often exits on `LockLost` without closing its client. Delay the exit briefly so that the reports of why
+    # its sessions were lost reach the cluster, because the client may have to reconnect first.
     deadline = time.monotonic() + CLEANUP_TIMEOUT_S_MIN
     for is_empty, fork_count in _BACKLOGS.copy().items():
         if fork_count == forks.count():
@@ -58,7 +60,7 @@ class _Report:
         self.keys = keys
         self.sent_at = -math.inf
         self.awaited: list[Connection] = []
-        """The connections on which this report was sent, and that have not responded yet."""
+        """The connections on which this report of a lost session was sent, and that have not responded yet."""
 
     def arguments(self) -> list[Any]:
         lost = self.lease_deadline
@@ -93,8 +95,8 @@ class LossReports:
         if self._has_thread and self._is_empty is None:
             self._is_empty = threading.Event()
             _BACKLOGS[self._is_empty] = forks.count()
-        # Send the report now and not from the background task, so that it goes out before the lease revocation, which
-        # is all that a closing client waits for.
+        # Send the report of the lost session now and not from the background task. That way it goes out before the
+        # lease is revoked, which is all that a closing client waits for.
         self._send(report)
         if not self._is_running:
             self._is_running = True
@@ -120,8 +122,8 @@ class LossReports:
         if driver.is_closed or driver.now() < report.sent_at + RESEND_S:
             return
         usable = [one for one in core.connections if not one.is_leaving]
-        # Use only nodes that support this request. An older node would count the unknown request against the user's
-        # limits, and might log a warning about that.
+        # Send the report of a lost session only to nodes that support that request. An older node would count the
+        # unknown request against the user's limits, and might log a warning about that.
         able = [one for one in usable if one.hello is not None and knows(one.hello, Method.SESSION_LOST)]
         if untried := [one for one in able if one not in report.awaited]:
             chosen = min(untried, key=lambda one: (one.is_degraded, one is not core.active))

@@ -234,8 +234,9 @@ class Acquisition(ABC, Generic[OwnershipT]):
         await let_generators_close(self._driver.loop)
         holdings = holdings_of(self._holders, self.asker, self.terms)
         for acquired in (one.held for one in holdings if one.asker.is_acquire):
-            # A lock taken by `acquire()` may have been handed to another thread, which will release it. So queue under
-            # a new identity, to wait like any other thread instead of being refused as the holder.
+            # The caller itself took this lock earlier with `acquire()`, but may have handed it to another thread, which
+            # will release it. So join the session's local queue under a new identity, to wait like any other thread
+            # instead of being refused as the current holder.
             self._claims_as = self
             await acquired._confirm(WITHDRAW_S)
         return block_to_reenter(holdings, self.asker, self.terms)
@@ -324,8 +325,9 @@ class Acquisition(ABC, Generic[OwnershipT]):
         if session._claims.join_if_free(others, self._claims_as):
             if await run(driver, enter_if_free(owned._contenders, self._tries_once)):
                 return True
-            # The names must now be taken one by one. Give up the claims on the later names first: a claim blocks the
-            # session's other tasks, so holding one out of order could cause a deadlock.
+            # Not all names of the lock were free, so they must be taken one by one. First give up the local
+            # reservations of the later names. A reservation blocks the session's other tasks, so holding one out of
+            # order could cause a deadlock.
             for contender in others:
                 session.unclaim(contender)
         for contender in owned._contenders:
@@ -406,12 +408,14 @@ class Acquisition(ABC, Generic[OwnershipT]):
         owner = None if question is None else await question.answer()
         session._require_open_client()
         session.check()
-        # The cluster counts as responsive if it confirmed the delete in time. It also does if the round trip is so long
-        # that a confirmation within `WITHDRAW_S` could not be expected.
+        # After a wait for a lock has timed out, the cluster counts as responsive if it confirmed the delete of the
+        # waiter's key in time. It also does if the round trip is so long that a confirmation within `WITHDRAW_S` could
+        # not be expected.
         is_too_far_to_confirm = 2 * core.round_trip_s > WITHDRAW_S
         is_responsive = core.active is not None and (is_removed or is_too_far_to_confirm) and not contender.outage
         has_seen_rival = was_behind or bool(owner)
-        # For a queue, a plain `LockTimeout` means "no work is available", which needs no rival.
+        # A wait for a queue item times out with a plain `LockTimeout`, which means "no work is available". Unlike
+        # `LockTaken`, that error needs no evidence that another contender was ahead.
         needs_no_rival = contender.taken is LockTimeout
         if has_seen_rival or (is_responsive and (has_waited or needs_no_rival)):
             return self._timeout(contender.taken, contender.outage or owner)
@@ -429,8 +433,8 @@ class Acquisition(ABC, Generic[OwnershipT]):
         def withdraws() -> bool:
             return is_leaving and not ahead.is_owner and session._claims.first(self._contender.key) is first
 
-        # If no other task was ever ahead, the caller was only waiting for the delete of its own earlier key. Then the
-        # cluster caused the timeout, and not contention.
+        # If no other local task was ever ahead in the wait for this lock, the caller was only waiting for the delete of
+        # its own earlier key. Then a slow cluster caused the timeout, and not contention.
         is_stuck = ahead.outage is not None or not self._has_waited_here
         return await self._timeout_behind_waiter(session.nursery, cause, withdraws, is_stuck=is_stuck)
 
@@ -446,8 +450,9 @@ class Acquisition(ABC, Generic[OwnershipT]):
         bystander = self._contender.clone(LeaseDeadline(boot_time, LeaseId(0)))
         ends_at = self._driver.now() + WITHDRAW_S
         owner = await OwnerQuestion(self._driver, nursery, bystander, self._tries_once).answer()
-        # The task ahead has given up too, and is deleting its key. That write takes longer than the read above, so give
-        # it a moment before concluding that the cluster is unresponsive.
+        # Nobody holds the lock, but the local task ahead of this one has given up too, and is still deleting its key.
+        # That write takes longer than the read that looked up the holder, so give it a moment before concluding that
+        # the cluster is unresponsive.
         while owner == "" and withdraws() and self._driver.now() < ends_at:
             await self._driver.loop.sleep(WITHDRAW_S / 30)
         if owner or (owner is not None and not is_stuck and not withdraws()):

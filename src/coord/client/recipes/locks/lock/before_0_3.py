@@ -77,9 +77,10 @@ class WaitByWatches:
         if reply is not None and reply.answer.succeeded and reply.was_sent_once:
             return own.create_revision
         if reply is not None and not reply.answer.succeeded and not self._tries_once:
-            # Even a replayed response is good enough to choose which key to watch, because the watch starts right after
-            # its revision. It cannot prove that nobody is ahead, because unrelated keys under the prefix may have used
-            # up the read's limit.
+            # The response to the put lists the contenders ahead. Even if it is the stored response of an earlier
+            # attempt, it is good enough to choose which key to watch, because the watch starts right after its
+            # revision. It cannot prove that nobody is ahead, because unrelated keys under the prefix may have used up
+            # the read's limit.
             ahead = self._ahead_in(reply.answer)
             if len(ahead) >= own.permits:
                 yield self._change_to_await(ahead, reply.answer.header.revision + 1)
@@ -109,10 +110,10 @@ class WaitByWatches:
         try:
             reply = yield from own.put(request, self._tries_once)
         except AnswerGone as error:
-            # The write was retried, and the cluster had not kept its response, because the lock's name is longer than a
-            # kilobyte. The key's create revision is therefore unknown, and 0 makes `_read_ahead` look it up. S26: after
-            # a background release, an older key may be about to be deleted. Then accept only a key that was created at
-            # this write's revision.
+            # The put of the contender's key was retried, and the cluster had not kept its first response, because the
+            # lock's name is longer than a kilobyte. The key's create revision is therefore unknown, and 0 makes
+            # `_read_ahead` look it up. S26: if an earlier lock was released in the background, its key may still exist
+            # and be about to be deleted. Then accept only a key that was created at this put's revision.
             own.create_revision = error.details[0] if own.lease_deadline.has_released_early else 0
             return None
         put = reply.answer.responses[-1]
@@ -121,7 +122,7 @@ class WaitByWatches:
         return reply
 
     def _ahead_in(self, queued: TxnResponse) -> list[KeyValue]:
-        """Return the contenders that were ahead according to the answer to `_enqueue`, nearest first."""
+        """Return the lock's older contenders, nearest first, from the response to the put of this contender's key."""
         pages = [one for one in queued.responses if isinstance(one, RangeResponse)]
         return self._nearest(
             [

@@ -42,6 +42,7 @@ def handles_failure(lock: object) -> bool:
 
 
 def _mark(lock: object) -> tuple[int, int, int]:
-    # The mark consists of numbers, so that the exception can still be pickled. The lock's `id` cannot be reused,
-    # because the exception's traceback keeps the lock alive.
+    # This tuple is stored on the exception of a failed `acquire()`, to say which thread failed on which lock. It
+    # consists of numbers, so that the exception can still be pickled. The lock's `id` cannot be reused, because the
+    # exception's traceback keeps the lock alive.
     return os.getpid(), threading.get_ident(), id(lock)

@@ -51,9 +51,10 @@ def enter_if_free(contenders: Sequence[Contender], tries_once: bool) -> Steps[bo
             return False
         intervals = [interval_of(one.prefix + side) for side in (b"", READ, WRITE)]
         if len(intervals) * len(contenders) > MAX_TXN_OPS_DEFAULT:
-            # Three compares per name would exceed the limit on a transaction's operations, so check `name/read/` and
-            # `name/write/` as one range. An unrelated key between them, such as `name/state`, then makes the lock look
-            # taken, which only costs the fast path.
+            # Three compares per lock name would exceed the limit on a transaction's operations, so check that
+            # `name/read/` and `name/write/` are empty with a single range. An unrelated key between them, such as
+            # `name/state`, then makes the lock look taken. That is harmless: the caller falls back to taking the locks
+            # one by one.
             intervals[1:] = [(intervals[1][0], intervals[2][1])]
         are_free += [create_revision(start, range_end=end) == 0 for start, end in intervals]
     puts = [op.put(one.key, one.value, lease=first.lease_deadline.lease) for one in contenders]

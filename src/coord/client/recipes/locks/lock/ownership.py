@@ -144,8 +144,8 @@ class Ownership(Held):
                     nursery.start_soon(self._watch, contender)
 
     async def _watch(self, contender: Contender) -> None:
-        # Check before the first watch too. If the lock was released before this task started, there was no scope to
-        # cancel yet, and nothing else would stop the task.
+        # Check that the lock is still held before the first watch of its key too. If it was released before this task
+        # started, the release found no cancel scope to cancel, and nothing else would stop the task.
         while not self._is_over:
             try:
                 why = await run(self._session.driver, contender.watch_key())

@@ -79,9 +79,9 @@ def remove_holder(holders: Holders, asker: Asker, held: Ownership) -> None:
 
 
 def holdings_of(holders: Holders, asker: Asker, terms: Terms) -> list[Holding]:
-    """Return the locks that conflict with the requested names, and are held by the asker's own task or thread.
+    """Return the locks that the requesting task or thread (`asker`) already holds, and that block those in `terms`.
 
-    Waiting for such a lock could deadlock, because its holder cannot run while the asker waits.
+    Waiting for such a lock could deadlock, because the task cannot release it while it waits.
     """
     return [
         Holding(other, held)

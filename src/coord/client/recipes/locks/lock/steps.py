@@ -85,7 +85,7 @@ class Contender:
 
     lease_deadline: LeaseDeadline
     name: str
-    """The kind and the name, as messages show them, such as `lock 'report'`."""
+    """What is being acquired, as error messages show it, such as `lock 'report'`."""
     prefix: bytes
     kind: int
     """A `LockKind` value, which tells the node whether this is a plain lock, a reader, a writer or a candidate."""
@@ -193,8 +193,9 @@ class Contender:
         """Wait until the holder's key is deleted, re-created or loses its lease, and return the reason (S25)."""
         since = self.create_revision + 1
         while True:
-            # Watch for puts as well as deletes. A put can detach the lease from the key of a queue claim, and below
-            # cluster version 6 from any contender's key.
+            # Watch the holder's key for puts as well as deletes, because a put can detach the key from its lease. The
+            # cluster allows that for the key of a worker that holds a queue item, and below cluster version 6 for the
+            # key of any lock.
             yield AwaitChange(self.owner_key, since)
             read = requests.range_(self.owner_key, {"keys_only": True}, 0)
             found = (yield from call_with_lease(self.lease_deadline, read)).answer
@@ -303,7 +304,7 @@ class Contender:
         is_old = create_revision(self.key) < revision + 1
         yield from self.send(requests.txn([is_old], [op.delete(self.key)], []), tries_once)
 
-    # -- requests that `WaitByWatches` and subclasses use too
+    # -- helpers that send requests, also used by subclasses and by the fallback for old nodes (`WaitByWatches`)
 
     def read_contenders(
         self, options: RangeOptions, needed: int, *, keys_only: bool, tries_once: bool = True

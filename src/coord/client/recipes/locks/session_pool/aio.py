@@ -69,7 +69,8 @@ class SessionPool:
         self.nursery = nursery
         self._sessions: dict[SessionKey, Pooled] = {}
         self._kept: SessionKey | None = None
-        """The key of the only session that stays open when idle: the most recently requested one with number 0."""
+        """Identifies the only pooled session that stays open when idle. It is the most recently requested one with
+        number 0, the number that exclusive locks use. Higher numbers serve concurrent readers and semaphore holders."""
         self._lost: dict[LeaseHolder, None] = {}
         """The sessions that are lost, and whose leases have not been revoked yet."""
 
@@ -179,8 +180,9 @@ class PooledAcquisition(Acquisition[OwnershipT]):
             self._raise_if_refused()
             return None
         if isinstance(pooled.error, ConnectionFailed) and pooled.error.may_pass:
-            # An earlier caller may have started this grant, and its error message would state how long that caller
-            # waited. Raise a new error with this caller's waiting time.
+            # The lease grant of the pooled session could not connect. An earlier caller may have started that grant,
+            # and its error message would state how long that caller waited. Raise a new error with this caller's
+            # waiting time.
             raise self._no_endpoint_reached()
         if pooled.error is not None:
             raise pooled.error
@@ -196,8 +198,9 @@ class PooledAcquisition(Acquisition[OwnershipT]):
                 raise error
             report_wait(template.name, error, self._last_error)
         elif self._last_error is None:
-            # The pooled session may have been lost long before this call. So the first loss is always retried with a
-            # new session, even with `wait=0`.
+            # The pooled session may have been lost long before this lock was requested. So after the first
+            # `SessionLost` or `LockLost`, always retry with a new session, even if the time to wait is up, as with
+            # `wait=0`.
             is_late = False
         self._last_error = error
         if is_late:

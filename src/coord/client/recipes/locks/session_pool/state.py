@@ -38,8 +38,8 @@ class _Sharers:
     numbers: dict[AnyAcquisition, int] = field(factory=dict)
     waiting: OrderedDict[AnyAcquisition, Callable[[], object]] = field(factory=OrderedDict)
     refused: OrderedDict[AnyAcquisition, Callable[[], object]] = field(factory=OrderedDict)
-    """The acquisitions that were assigned a session number, but whose lease grant the cluster rejected. Each maps to
-    the callback that wakes it."""
+    """The acquisitions of this read lock or semaphore that were assigned a pooled session, but cannot use it because
+    the cluster rejected its lease grant. Each maps to the callback that wakes its task."""
 
 
 @define(eq=False)
@@ -52,7 +52,7 @@ class Blocks:
         return bool(self._sharers)
 
     def with_sessions(self, block: AnyAcquisition) -> list[AnyAcquisition]:
-        """Return the acquisitions that occupy the sessions for the lock that `block` is waiting for."""
+        """Return the acquisitions of the same read lock or semaphore as `block` that were assigned a pooled session."""
         return list(self._sharers[block.terms.templates[0].prefix].numbers)
 
     def session_number(self, block: AnyAcquisition, wake: Callable[[], object]) -> int | None:
@@ -75,23 +75,23 @@ class Blocks:
         return sharers.numbers.get(block)
 
     def pause_after_refusal_s(self, block: AnyAcquisition, opened: set[int], wake: Callable[[], object]) -> float:
-        """Handle a rejected lease grant for `block`, and return how long it should wait at most before it retries.
+        """Handle a rejected lease grant for the lock acquisition `block`, and return the longest pause before a retry.
 
-        If one of the `opened` sessions is not in use for this lock, assign it and return 0. Otherwise `wake` is called
-        when one becomes free. The client's own sessions may be what exhausted the user's lease limit, so they must be
-        reused.
+        `opened` has the numbers of the pooled sessions that already have a lease. If one of them is not in use for this
+        lock, assign it and return 0. Otherwise `wake` is called when one becomes free. The client's own sessions may be
+        what exhausted the user's lease limit, so they must be reused.
         """
         sharers = self._sharers[block.terms.templates[0].prefix]
         if unused := opened.difference(sharers.numbers.values()):
             sharers.numbers[block] = min(unused)
             return 0.0
         sharers.refused[block] = wake
-        # The pause grows with the number of rejected waiters, so that together they do not flood the cluster with
-        # grants.
+        # The pause before a retry grows with the number of tasks whose lease grant was rejected, so that together they
+        # do not flood the cluster with grant requests.
         return min(PAUSE_S * len(sharers.refused), IDLE_CHECK_S)
 
     def remove(self, block: AnyAcquisition) -> None:
-        """Forget an acquisition that has ended, and hand its session number to the next waiting acquisition."""
+        """Forget a finished acquisition of a read lock or semaphore, and pass its pooled session to a waiting one."""
         prefix = block.terms.templates[0].prefix
         if (sharers := self._sharers.get(prefix)) is None:
             return

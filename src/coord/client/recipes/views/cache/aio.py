@@ -97,8 +97,8 @@ class RangeCache:
         except ClientClosed:
             raise
         except Exception:
-            # Swallow the error, and start over with a new read on the next call. Stale data is better than none, and
-            # any error may be transient.
+            # Reading or watching the range has failed. Swallow the error, and start over with a new read on the next
+            # call. Stale data is better than none, and any error may be transient.
             if self._watch is None:
                 await self._driver.loop.sleep(RELIST_PAUSE_S)
             self.close_watch()

@@ -205,7 +205,8 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
                 if not desired_changed.is_set():
                     await run(session.driver, self._registrar.confirm())
             except Exception as error:
-                # Any error may be transient, so try again later.
+                # Writing or reading the instance's key has failed. Any error may be transient, so keep its text for
+                # `why_not`, and retry after a pause.
                 self._last_error = str(error) or repr(error)
                 self._notify()
                 await self._loop.sleep(PAUSE_S)

@@ -53,7 +53,7 @@ class HttpCheck:
 
     @property
     def request(self) -> bytes:
-        """The request to send."""
+        """The raw HTTP GET request that this health check sends."""
         lines = (
             f"GET {self.target} HTTP/1.1",
             f"Host: {_host_and_port(self.host, self.port)}",
@@ -226,7 +226,7 @@ async def _first_line(sock: socket.socket, check: HttpCheck) -> bytes:
 
 
 async def _send_request(sock: socket.socket, check: HttpCheck) -> Callable[[], Awaitable[bytes]]:
-    """Send the request, and return a function that receives the next part of the answer."""
+    """Send a health check's HTTP request, and return a function that receives the next bytes of the response."""
     if check.tls is None:
         await write_all(sock, check.request)
         return partial(_receive, sock)

@@ -121,7 +121,9 @@ def _as_class(found: Any, kind: type, inner: tuple[Any, ...]) -> Any:
 
 def _reason(error: Exception) -> str:
     """Return a one-line reason from the exception that a settings class's constructor raised."""
-    if callable(errors := getattr(error, "errors", None)):  # pydantic's `ValidationError`
+    # An error with an `errors` method is taken for pydantic's `ValidationError`. Report only the first problem that it
+    # lists.
+    if callable(errors := getattr(error, "errors", None)):
         first = errors()[0]
         return ": ".join((*map(str, first["loc"]), first["msg"]))
     # Use only the first argument, because the validators of attrs pass the field and the value as further ones.

@@ -31,10 +31,11 @@ class Skew:
 
     @property
     def repeats_early_runs(self) -> bool:
-        """True if this caller should repeat a run that was recorded as having run before its period began.
+        """True if this caller should run a period again if its recorded run was flagged as too early.
 
-        That requires that neither the caller's clock nor any member's is behind. While another member is down, a member
-        whose clock is behind can make a punctual run look early.
+        A run is flagged if, by the cluster's clocks, its period had not begun yet. The flag is trusted only if neither
+        the caller's clock nor any member's is behind. While another member is down, a member whose clock is behind can
+        make a punctual run look early.
         """
         return not (self.is_ahead_of_any or self.behind_s)
 

@@ -25,8 +25,9 @@ class Completion:
     watches_loss: bool = False
     is_complete: bool | None = None
     """Whether the work is known to have finished completely; None until the work function has returned."""
-    # These count the fenced writes that were sent and acknowledged. They are `itertools.count` objects, because the
-    # work may write from several threads, and `+=` could lose an increment.
+    # `_sent` and `_acknowledged` count the writes with the job run's fence that were sent, and that the cluster
+    # acknowledged. They are `itertools.count` objects, because the work may write from several threads, and `+=` could
+    # lose an increment.
     _sent: Iterator[int] = field(factory=count)
     _acknowledged: Iterator[int] = field(factory=count)
 
@@ -80,7 +81,9 @@ class HeldRun(Held):
 
         The cluster accepts those writes until this process releases or loses the run's lock.
         """
-        self._completion.is_doubtful = True  # this process cannot see whether the other's writes succeed
+        # Another process may now write with the exported fence, and this process cannot see whether those writes
+        # succeed. So the work can no longer be proven complete if the run's lock is lost.
+        self._completion.is_doubtful = True
         return super().export()
 
     def _note_return(self) -> None:

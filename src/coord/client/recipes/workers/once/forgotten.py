@@ -25,7 +25,8 @@ _DIGESTS_MAX: Final = 256
 key, so the keys must stay small."""
 
 Span = tuple[int, int]
-"""A range of periods whose marks were pruned: the end times of the first and the last period, in Unix seconds.
+"""A range of a job's periods whose run records were pruned: the end times of the first and the last period, in Unix
+seconds.
 
 End times are used because, by start times, a daily period that is still running would look older than the one-minute
 periods that another schedule has already pruned."""
@@ -49,9 +50,10 @@ def encode(spans: Sequence[Span]) -> bytes:
 
 
 def with_periods(spans: Sequence[Span], ends: Iterable[int]) -> list[Span]:
-    """Return `spans` extended by the periods that end at `ends`, merging the closest spans if there are too many.
+    """Add the pruned periods that end at the Unix times `ends` to the time ranges `spans`, and return the result.
 
-    The very first span starts at time 0, because 0.4 pruned marks without recording which.
+    If there are too many ranges, the two closest are merged. The very first range starts at time 0, because release 0.4
+    pruned run records without recording which.
     """
     joined = list(spans)
     for end in ends:
@@ -63,25 +65,29 @@ def with_periods(spans: Sequence[Span], ends: Iterable[int]) -> list[Span]:
 
 
 def has_period(spans: Sequence[Span], end: int, now_s: float) -> bool:
-    """Return whether the mark of the period that ends at `end` may have been pruned.
+    """Return whether the run record of the period that ends at `end` may have been pruned.
 
-    A span that starts after both `end` and `now_s` comes from a wrong date, and says nothing about earlier periods.
+    `spans` are the time ranges of the pruned periods. A span that starts after both `end` and `now_s` comes from a
+    wrong date, and says nothing about earlier periods.
     """
     return any(first <= max(end, now_s) and end <= last for first, last in spans)
 
 
 def key_of_id(run_id: bytes) -> bytes:
-    """Return the key, relative to the job's prefix, that stores the digest of `run_id` after its mark is pruned."""
+    """Return the key, relative to the job's prefix, that keeps a hash of `run_id` after its run record is pruned."""
     return _IDS + _digest(run_id).hex()[:3].encode()
 
 
 def with_id(found: Sequence[KeyValue], run_id: bytes) -> bytes:
-    """Return the value of the digest key `found` with the digest of `run_id` appended, dropping the oldest if full."""
+    """Append the hash of `run_id` to a stored list of the hashes of pruned run ids, and return the new value.
+
+    `found` is the result of reading the list's key. If the list is full, its oldest hash is dropped.
+    """
     return b"".join([*_digests_in(found), _digest(run_id)][-_DIGESTS_MAX:])
 
 
 def has_id(found: Sequence[KeyValue], run_id: bytes) -> bool:
-    """Return whether the digest key `found` contains the digest of `run_id`, meaning that its mark was pruned."""
+    """Return whether `run_id` has run before and its record was pruned, according to the list of hashes in `found`."""
     return _digest(run_id) in _digests_in(found)
 
 

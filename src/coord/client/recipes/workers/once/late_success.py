@@ -21,8 +21,8 @@ def record_late(caller: Caller) -> Steps[bool]:
     began = caller.completion.began
     if began is None or not caller.completion.is_complete:
         return False
-    # Every run, in every release, writes the list of runs when it starts. So if that key and the mark were last written
-    # when this run started, no other run has started since.
+    # Every run, in every release, writes the job's list of recent runs when it starts. So if that list and the record
+    # of this period or id (`job.mark`) were last written when this run started, no other run has started since.
     keys = (job.prefix + records.RUNS, job.mark)
     is_last = [mod_revision(key) > caller.create_revision for key in keys]
     is_last += [mod_revision(key) < began.revision + 1 for key in keys]
@@ -34,13 +34,14 @@ def record_late(caller: Caller) -> Steps[bool]:
     is_free = create_revision(job.prefix + records.LOCK, prefix=True) == 0
     writes = [*caller.outcome_writes(None), op.delete(caller.key)]
     while True:
-        # Give up if the cluster was restored. A backup from the middle of the run would pass all the compares above,
-        # although it may lack the run's later writes.
+        # Do not record the success if the cluster was restored since the run began. A backup from the middle of the run
+        # would pass all compares of the transaction, although it may lack the run's later writes.
         now = (yield from call(requests.range_(job.mark, {}, 0))).answer.header
         if now.cluster_id != began.cluster_id or now.revision < began.revision:
             return False
-        # The client could still switch to a restored cluster before it sends the write. S27: a restore compacts earlier
-        # revisions, so there this read fails the whole transaction with `OutOfRange`.
+        # The client could still switch to a restored cluster between the check for a restore and the write. So the
+        # write's transaction includes a read at the checked revision. S27: a restore compacts earlier revisions, so on
+        # a restored cluster that read fails the whole transaction with `OutOfRange`.
         same_cluster = op.get(job.mark, count_only=True, revision=now.revision)
         with suppress(OutOfRange):
             for lock in (is_own, is_free):

@@ -39,17 +39,19 @@ def is_by(mark: KeyValue, schedule: Schedule) -> bool:
 
 
 def is_by_older_release(mark: KeyValue, end_s: int) -> bool:
-    """Return whether `mark` was written by 0.5, which stores no schedule, for a period that ends at `end_s`.
+    """Return whether the run record in `mark` was written by release 0.5, for a period that ends at `end_s`.
 
-    The caller must already have validated the value with `decode`.
+    Such a record stores the period's end but no schedule. The caller must already have validated the value with
+    `decode`.
     """
     return any(_SCHEDULE not in row and row.get(_PERIOD_END) == end_s for row in json.loads(mark.value))
 
 
 def period_end_of(mark: KeyValue, schedule: Schedule) -> int:
-    """Return the Unix time at which the period of `mark` ends. Raises `ValueError` if the mark is malformed.
+    """Return the Unix time at which a period ends, given the key `mark` with the record of its last run.
 
-    Marks of 0.4 do not store the end, so for them it is computed from `schedule` and the start of the run.
+    Records of release 0.4 do not store the end, so for them it is computed from `schedule` and the start of the run.
+    Raises `ValueError` if the record is malformed.
     """
     (run,) = decode([mark])
     stored = json.loads(mark.value)[0].get(_PERIOD_END)

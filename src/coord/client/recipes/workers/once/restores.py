@@ -26,7 +26,10 @@ KEY: Final = b"restored"
 
 @frozen
 class Correction:
-    """What a job stores and uses in place of the cluster's restore time, if that time lay in the future."""
+    """A job's substitute for the time at which the cluster was restored, if a wrong clock put that in the future.
+
+    An at-most-once job refuses periods that began before a restore, so a future time would block it until then.
+    """
 
     stored_ms: int
     restored_ms: int
@@ -35,12 +38,12 @@ class Correction:
     """Periods that began up to this time are refused. It is in Unix milliseconds on the caller's clock."""
 
     def encode(self) -> bytes:
-        """Encode the correction as JSON, for storing in the job's key `KEY`."""
+        """Encode this corrected restore time as JSON, for storing in the key `restored` under the job's prefix."""
         return json.dumps(asdict(self), separators=(",", ":")).encode()
 
 
 def decode(found: Sequence[KeyValue]) -> Correction | None:
-    """Decode the `Correction` in the job's key `KEY`, or return None if the key is missing or malformed."""
+    """Decode the corrected restore time that a job has stored, or return None if its key is missing or malformed."""
     with suppress(IndexError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
         row = json.loads(found[0].value)
         return Correction(int(row["stored_ms"]), int(row["restored_ms"]), int(row["until_ms"]))
@@ -62,8 +65,9 @@ def unknown_until(
         # future, that is unknown, and 0 is returned.
         return now_s - (leader_ms - time_ms) / 1000 if time_ms <= leader_ms else 0
 
-    # Use the stored correction, unless it reaches beyond the start of the next period. Then it was written by a caller
-    # whose clock was far ahead, and would block the job as well.
+    # If the job has stored a corrected time for this restore of the cluster, use it, unless it reaches beyond the start
+    # of the next period. Then it was written by a caller whose clock was far ahead, and would block the job just like
+    # the restore time that it corrects.
     if noted is not None and noted.stored_ms == stored_ms and noted.until_ms / 1000 <= schedule.next_start(now_s):
         return max(noted.until_ms / 1000, by_age(noted.restored_ms)), None
     is_caller_behind = skew.is_certain and skew.behind_s > 0 and stored_ms <= leader_ms
@@ -71,7 +75,8 @@ def unknown_until(
         return max(stored_ms / 1000, by_age(stored_ms)), None
     until_s = now_s
     if stored_ms <= leader_ms:
-        # The restore is in the leader's past but in this caller's future, so this caller's clock may be behind. Other
-        # callers may then have run the next period before the restore, so refuse that period too.
+        # The cluster's restore time is in the past by the leader's clock but in the future by this caller's, so this
+        # caller's clock may be behind. Other callers may then have run the next period before the restore erased its
+        # record, so refuse to run that period too.
         until_s = min(stored_ms / 1000, schedule.next_start(by_age(stored_ms)))
     return until_s, Correction(stored_ms, min(stored_ms, leader_ms), int(until_s * 1000))

@@ -22,7 +22,8 @@ class Retries:
 
     _fence: int = 0
     _ended_s: float = 0.0
-    """The latest time, on this host's clock, at which the run with the token `_fence` can have ended."""
+    """The latest time, on this host's clock, at which the job's last unsuccessful run can have ended. The backoff
+    counts from this time. `_fence` is that run's fencing token, which identifies it."""
 
     def due_at_s(self, runs: Sequence[RunRecord], now_s: float) -> float:
         """Return the Unix time from which the job may be retried.
@@ -30,11 +31,14 @@ class Retries:
         `runs` are the runs of the current period that have ended, the newest first.
         """
         if len(runs) < 2:
-            return 0.0  # the first retry is immediate, so a takeover after a crash or deploy is fast
+            # The first retry of a failed job has no backoff, so that a takeover after a crash or a deploy is fast.
+            return 0.0
         last = runs[0]
         if last.fence != self._fence:
             self._fence = last.fence
             # A run that lost its lock has no recorded end, so its backoff starts now.
             self._ended_s = (last.began_ms + last.took_ms) / 1000 if last.status == FAILED else now_s
-        self._ended_s = min(self._ended_s, now_s)  # an end in the future, from a wrong clock, must not add delay
+        # A wrong clock may have recorded the end of the failed run in the future. Cap it at the current time, so that
+        # it does not lengthen the backoff.
+        self._ended_s = min(self._ended_s, now_s)
         return self._ended_s + min(2.0 ** (len(runs) - 1), _PAUSE_S_MAX)

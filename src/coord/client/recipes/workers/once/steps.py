@@ -206,10 +206,12 @@ class Caller(Work):
             yield from self._read_mark(skew, tries_once)
         if not (yield from super().enter(tries_once=tries_once, on_node=on_node)):
             return False
-        if abs(self.job.unix_time() - compared_s) > _SKEW_AGE_S_MAX:  # after a long wait or a clock step, measure again
+        # Measure this host's clock skew against the cluster again if the last measurement is outdated, because the wait
+        # for the job's lock was long or the clock was set meanwhile.
+        if abs(self.job.unix_time() - compared_s) > _SKEW_AGE_S_MAX:
             skew = yield from self._skew(tries_once)
-        # Read the stored schedules again under the lock. The first callers of a new job may arrive together from
-        # different time zones, and the first to get the lock decides the job's zone.
+        # Read the job's stored schedules again, now that this caller holds the job's lock. The first callers of a new
+        # job may arrive together from different time zones, and the first to get the lock decides the job's zone.
         yield from self._read_versions(tries_once)
         try:
             revision = yield from self._check_due(skew, tries_once)
@@ -224,8 +226,9 @@ class Caller(Work):
         Call this only while the work has not started.
         """
         if self.job.at_most_once:
-            # Delete the lock key together with the mark, so that a delayed fenced write cannot re-create the mark.
-            # Deletes succeed even when the store is full.
+            # Delete this caller's lock key in the same transaction as the run's record (`mark`). A delayed write of
+            # that record is fenced by the lock key, and so cannot re-create it afterwards. Deletes succeed even when
+            # the store is full.
             self.unrecorded = [op.delete(self.job.mark), op.delete(self.key)]
 
     def note_outcome(self, error: BaseException | None) -> None:
@@ -309,7 +312,7 @@ class Caller(Work):
             self._versions = self._versions.with_older(schedule, firing_s)
 
     def _check_due(self, skew: Skew, tries_once: bool) -> Steps[int]:
-        """Check that this period or id must be run, and return the mod revision of its mark, or 0 if it has none.
+        """Check that the job must run for this period or id, and return the mod revision of its run record, or 0.
 
         Raises `AlreadyDone` if there is nothing to run, and `RunFailed` if an at-most-once job may already have run.
         """
@@ -349,8 +352,9 @@ class Caller(Work):
             yield from self._ask(tries_once, requests.txn([], [op.put(key, correction.encode())], [], fence=self.guard))
         firing_s = start_of(job.id, schedule.zone)
         own = self._versions.version_of(schedule, job.called_s)
-        # During a deploy, the same work may have been done by an earlier firing of another schedule. So check whether
-        # any of those firings came before the restore too.
+        # While a deploy changes the job's schedule, this period's work may have been done by an earlier firing of
+        # another schedule. If that firing came before the cluster was restored, its record may be lost too. So check
+        # the matching firings of all other schedules as well.
         others = self._versions.others(schedule)
         theirs = (own.counterpart(firing_s, other, is_supervised=job.is_supervised) for other in others)
         if min([firing_s, *filter(None, theirs)]) <= until_s:
@@ -378,7 +382,8 @@ class Caller(Work):
         return last, found[0].mod_revision if found else 0
 
     def _has_succeeded(self, last: RunRecord, skew: Skew) -> bool:
-        # A run that happened before its period, on a host with a wrong date, does not count as the period's real run.
+        # A run that happened before its period began, on a host whose clock was ahead, does not count as that period's
+        # run. That holds only if the clocks now agree well enough to trust the run's `is_early` flag.
         is_void = last.is_early and skew.repeats_early_runs
         if last.status == SUCCEEDED and is_void and self.job.at_most_once:
             raise RunFailed(
@@ -417,8 +422,9 @@ class Caller(Work):
             elif period != job.id and (until_s := other.goes_first_until(theirs_s, own)) > job.unix_time():
                 waits_until_s = max(waits_until_s, until_s)
                 why = f"its schedule has changed to {other.schedule.title}, which begins with {period}"
-        # Wait for the new schedule's first firing only under a supervisor. It calls again later, and so can still run
-        # this period if the deploy is rolled back. A caller that cron started has no second chance.
+        # `why` is set if a deploy has changed the job's schedule, and the new schedule's first firing is about to do
+        # this period's work. Skip the period in its favour only under a supervisor, which calls again later, and so can
+        # still run the period if the deploy is rolled back. A caller that cron started has no second chance.
         if why and job.is_supervised:
             job.again_at_s = waits_until_s
             return why
@@ -484,10 +490,12 @@ class Caller(Work):
             due = Due(str(job.schedule), int(next_s * 1000), int(overdue_s * 1000), own.began_ms, zone)
             writes.append(op.put(job.prefix + records.SCHEDULE, due.encode()))
             writes.append(op.put(job.prefix + versions.KEY, known.encode()))
-        # Write only if the mark has not changed since it was read. Otherwise a delayed duplicate of this request could
-        # overwrite the record of the run's success.
+        # Record the start of the run only if the record of this period or id (`job.mark`) has not changed since it was
+        # read. Otherwise a delayed duplicate of this request could overwrite the record of the run's success.
         is_first = mod_revision(job.mark) < mark_revision + 1
-        self.withdraw()  # undo the start of the run if the caller is cancelled before the response
+        # Prepare the writes that undo the start of an at-most-once run, in case the caller is cancelled while the
+        # request that records the start is in flight. They are discarded once the response arrives.
+        self.withdraw()
         reply = yield from self.send(requests.txn([is_first], writes, [], fence=self.guard), tries_once)
         self.completion.began = reply.answer.header
         self.unrecorded = None
@@ -496,9 +504,9 @@ class Caller(Work):
     def _forget_periods(
         self, schedule: Schedule, has_mark: bool, skew: Skew, tries_once: bool
     ) -> Steps[list[Operation]]:
-        """Return the writes that prune the marks of old periods.
+        """Return the writes that delete the run records of the job's old periods, and remember them as pruned.
 
-        Raises `RunFailed` if this call's period is so old that its own mark may have been pruned already.
+        Raises `RunFailed` if this call's period is so old that its own record may have been pruned already.
         """
         job = self.job
         key = self.job.prefix + forgotten.PERIODS
@@ -510,15 +518,16 @@ class Caller(Work):
             with suppress(ValueError, OverflowError, OSError):
                 period = kv.key.removeprefix(job.marks).decode()
                 starts[kv.key], ends[kv.key] = start_of(period, schedule.zone), period_marks.period_end_of(kv, schedule)
-        # Estimate the cluster's time. If only one member disagrees with this clock, use the earlier of the two times,
-        # because that prunes fewer marks.
+        # Estimate the cluster's time by correcting this host's clock for its skew. If only one member disagrees with
+        # this clock, either may be wrong. Then use the earlier of the two times, because that prunes fewer run records.
         now_s = job.unix_time() - skew.ahead_s + skew.behind_s * skew.is_certain
         by_end = sorted(ends, key=ends.__getitem__)
         begun = [mark for mark in by_end if starts[mark] <= now_s]
         old = [mark for mark in begun[:-PERIODS_KEPT] if ends[mark] <= now_s]
         spans = forgotten.with_periods(forgotten.spans_in(stored.kvs), (ends[mark] for mark in old[:_DROPS_MAX]))
-        # Also treat the period as pruned if this clock is behind and the period is older than all kept marks. 0.4 did
-        # not record what it pruned, and to a clock that is behind, none of the existing marks looks old.
+        # Check whether the run record (`mark`) of this call's period is old enough to have been pruned. Assume so too
+        # if this host's clock is behind and the period is older than all kept records. Release 0.4 did not record what
+        # it pruned, and to a clock that is behind, none of the existing records looks old.
         is_old = job.mark in old or (skew.behind_s and job.mark in by_end[:-PERIODS_KEPT][:1])
         if not has_mark and (is_old or forgotten.has_period(spans, ends[job.mark], now_s)):
             why = f"this clock is {skew.behind_s:.0f} s behind the cluster's, so correct it"
@@ -537,9 +546,9 @@ class Caller(Work):
         return writes + [op.delete(mark) for mark in old[:_DROPS_MAX] if mark != job.mark]
 
     def _forget_id(self, tries_once: bool) -> Steps[list[Operation]]:
-        """Return the writes that prune the oldest id's mark, if the job has reached `IDS_KEPT` marks.
+        """Return the writes that prune the run record of the oldest id, if the job has reached `IDS_KEPT` ids.
 
-        Raises `RunFailed` if this call's id has run before, and its mark was pruned.
+        Raises `RunFailed` if the job has already run for this call's id, and that record was pruned.
         """
         job = self.job
         own = self.job.id.encode()
@@ -576,10 +585,10 @@ class Caller(Work):
 
 
 def _run_of_other(found: list[KeyValue], schedule: Schedule) -> RunRecord | None:
-    """Return the run record in the mark `found`, unless it is missing or was written under `schedule` itself.
+    """Return the run record in `found`, or None if there is none or it was written under `schedule` itself.
 
-    Marks are named by time, so schedules can share one: 09:00 in London is 11:00 in Athens. The mark for the other
-    schedule's firing may therefore belong to an earlier firing of `schedule`.
+    `found` is the key that was read for a firing of another schedule. These keys are named by time, so schedules can
+    share one: 09:00 in London is 11:00 in Athens. The record may therefore belong to an earlier firing of `schedule`.
     """
     last = next(iter(records.decode(found)), None)
     return None if last is None or period_marks.is_by(found[0], schedule) else last

@@ -67,29 +67,32 @@ class Version:
         for found_s in (firing_at(theirs, firing_s), theirs.next_start(firing_s)):
             old_s, new_s = (found_s, firing_s) if self._order > other._order else (firing_s, found_s)
             length_s = min(own.length_s(firing_s), theirs.length_s(found_s))
-            # Match only firings within half a period. Then each firing has at most one counterpart, and the relation is
-            # symmetric.
+            # Firings of the old and the new schedule count as the same work only if they are within half a period of
+            # each other. Then each firing matches at most one of the other schedule, and the relation is symmetric.
             is_nearest = -length_s / 2 < new_s - old_s <= length_s / 2
             is_far = may_be_two_lines and abs(new_s - old_s) >= length_s * _NEAR_PERIODS
-            # If the schedule changed between the old firing and the new one, they do not match: a changed schedule
-            # always starts with its next firing, whatever ran before the change.
+            # If the job's schedule was changed between the old schedule's firing and the new one's, the two do not
+            # count as the same work. A changed schedule always starts with its next firing, whatever ran before the
+            # change.
             spans_change = is_changed and old_s <= max(self.since_s, other.since_s) < new_s
             if is_nearest and not (is_far or spans_change or self.runs_beside(firing_s, other, found_s)):
                 return found_s
         return None
 
     def runs_beside(self, firing_s: float, other: Version, theirs_s: float) -> bool:
-        """Return whether this schedule and `other` run independently, instead of one replacing the other.
+        """Return whether a job runs on both this schedule and `other`, instead of one having replaced the other.
 
-        They do if one's period is at least twice as long, or if an older release has already run both.
+        It does if one schedule's period is at least twice as long as the other's, or if an older release of coord has
+        already run the job on both.
         """
         shorter_s, longer_s = sorted((self.schedule.length_s(firing_s), other.schedule.length_s(theirs_s)))
         return longer_s >= 2 * shorter_s or self.since_s == other.since_s == 0
 
     def goes_first_until(self, firing_s: float, other: Version) -> float:
-        """Return the Unix time until which the older schedule `other` should wait for this one to run `firing_s`.
+        """Return until when callers with the job's old schedule `other` should leave the work to this new schedule.
 
-        Only the very first firing of a new schedule gets this priority. In all other cases, return 0.
+        The result is a Unix time shortly after `firing_s`, if that is the new schedule's very first firing and it has
+        not run yet. In all other cases it is 0.
         """
         is_change = self._order > other._order and str(self.schedule) != str(other.schedule)
         if not is_change or self.has_run or firing_s != self.schedule.next_start(self.since_s):
@@ -141,9 +144,9 @@ class Versions:
         return next((one for one in alike if due and due.zone in ("", one.schedule.zone.name)), None)
 
     def is_over(self, own: Version, firing_s: float, called_s: float, now_s: float, *, is_supervised: bool) -> bool:
-        """Return whether to skip the firing at `firing_s` of `own`, because another schedule was in effect then.
+        """Return whether to skip the firing at `firing_s` of schedule `own`, because the job had another one then.
 
-        The caller must already have checked that the other schedule's matching firing has not succeeded.
+        The caller must already have checked that the other schedule's firing for the same work has not succeeded.
         """
         if self.due is None or (last := self.of_last_run) is None or last == own:
             return False
@@ -154,21 +157,27 @@ class Versions:
         if own.next_s == firing_s and (is_on_time or not has_run_since):
             return False
         if not is_supervised:
-            # cron first calls a new crontab line right at a firing, so a punctual call is a real firing, and must run.
+            # A newly added crontab line makes its first call right at a firing. So if this call is punctual and the job
+            # has not run since the firing, it must run, although the job's last run had another schedule.
             is_first_firing = is_on_time and not has_run_since
             if is_first_firing or (own.since_s < firing_s and own.runs_beside(firing_s, last, firing_s)):
                 return False
         if (theirs_s := own.counterpart(firing_s, last)) is None:
-            # Without a matching firing, a schedule that has run before skips only if the job ran recently. Otherwise a
-            # rollback at noon from 17:00 to 09:00 would leave that day without a run.
+            # The job's last run had another schedule, and no firing of that one does the same work as this firing. A
+            # new schedule then waits for its next firing. One that has run before skips only if the job ran recently:
+            # otherwise a rollback at noon from a 17:00 schedule to a 09:00 one would leave that day without a run.
             return not own.has_run or began_s >= firing_s - own.schedule.length_s(firing_s) / 2
-        # Usually run this firing, because the other schedule has not done the matching work and its callers may be
-        # gone: its run failed, or a deploy at 03:30 moved the job from 04:00 to 03:00. Skip only if the other schedule
-        # has already run a later period, or has run between this firing and its own matching one.
+        # The job's last run had another schedule, whose firing at `theirs_s` stands for the same work as this one, but
+        # has not done it. Usually run this firing, because the other schedule's callers may be gone: its run failed, or
+        # a deploy at 03:30 moved the job from 04:00 to 03:00. Skip only if the other schedule has already run a later
+        # period, or has run between this firing and `theirs_s`.
         return began_s >= last.schedule.next_start(theirs_s) or (has_run_since and began_s < theirs_s)
 
     def with_older(self, schedule: Schedule, next_s: float) -> Versions:
-        """Return a copy that also lists `schedule`, as one that an older release has run without storing it here."""
+        """Return a copy of the job's list of schedules with `schedule` added, as one that has already run.
+
+        This is for a schedule that was used by an older release of coord, which did not maintain the list.
+        """
         return evolve(self, every=[*self.every[: _KEPT - 1], Version(schedule, 0.0, next_s, has_run=True)])
 
     def after_call(self, schedule: Schedule, called_s: float, *, has_run: bool) -> Versions:
@@ -203,9 +212,10 @@ class Versions:
 
 
 def decode(found: Sequence[KeyValue], due: Due | None, host: Zone) -> Versions:
-    """Decode the schedules in the job's key `KEY`, and add the schedule of the last run if 0.5 made that run.
+    """Decode the job's stored list of schedules, and add the schedule of its last run (`due`) if that is missing.
 
-    Raises `ValueError` if the value is malformed, because guessing could make the job run twice.
+    It is missing if release 0.5, which does not maintain the list, made that run. Raises `ValueError` if the value is
+    malformed, because guessing could make the job run twice.
     """
     try:
         rows = [row for kv in found for row in json.loads(kv.value)[:_KEPT]]

@@ -62,7 +62,8 @@ class Worker(Contender):
     stores none. The lists can be long, so they are cached and each is read only once."""
     _lists_revision: int = field(default=0, init=False)
     _shared_by: list[KeyValue] = field(factory=list, init=False)
-    """The membership keys of the workers for which `_shares` was computed. It is recomputed when they change."""
+    """The membership keys of the workers among which the partitions were last divided. That division, `_shares`, is
+    recomputed when these keys change."""
     _shares: list[Share] = field(factory=list, init=False)
     _has_warned: bool = field(default=False, init=False)
 
@@ -187,7 +188,10 @@ class Worker(Contender):
         )
 
     def _workers_in(self, kvs: Sequence[KeyValue]) -> list[KeyValue]:
-        """Return the keys of the workers, the oldest first."""
+        """Return the membership keys of the group's workers among `kvs`, the oldest first.
+
+        Raises `LockLost` if this worker's own key is missing.
+        """
         workers = [kv for kv in kvs if kv.lease and kv.key == b"%s%s%x" % (self.prefix, _WORKER, kv.lease)]
         if all(kv.key != self.key for kv in workers):
             raise self.lost(f"{self.name} is lost: its key was deleted")

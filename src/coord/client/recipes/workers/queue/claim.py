@@ -103,7 +103,8 @@ class Consumer(Work):
     taken: ClassVar[type[LockTimeout]] = LockTimeout
     state: QueueState = field(kw_only=True)
     token: bytes = field(kw_only=True)
-    """A random value that distinguishes this claim from other claims of the same session."""
+    """A random value that distinguishes this worker from others that take queue items under the same session, and so
+    have the same lease id."""
     attempts: int = field(kw_only=True)
     retry_delays_s: tuple[float, ...] = field(kw_only=True)
     attempt: int = field(default=0, init=False)
@@ -115,7 +116,8 @@ class Consumer(Work):
     _item: Stored | None = field(default=None, init=False)
     """The item that this claim holds, as it was read before it was taken; None until then."""
     _offered: list[Stored] = field(factory=list, init=False)
-    """The items that the pending take transaction may have claimed. It is kept until the outcome is known."""
+    """The candidate items of the last transaction that tried to claim one, for as long as its outcome is unknown. This
+    worker may hold any one of them."""
     _error: str = field(default="", init=False)
     _has_overrun: bool = field(default=False, init=False)
     _is_in_line: bool = field(default=False, init=False)
@@ -136,7 +138,11 @@ class Consumer(Work):
 
     @property
     def owner_key(self) -> bytes:
-        """The key that carries this claim's fence: the held item's owner key, or its own key while it has no item."""
+        """The key whose create revision is this worker's fencing token.
+
+        That is the leased key that marks the worker as the owner of its item. Until it has an item, it is its key in
+        the line of idle workers.
+        """
         return self.key if self._item is None else self.prefix + self._item.owner
 
     def enter(self, *, tries_once: bool = False, on_node: bool = False) -> Steps[bool]:
@@ -219,8 +225,9 @@ class Consumer(Work):
         try:
             yield from super().record()
         except FenceLost:
-            # If an earlier attempt of this write went unanswered, `FenceLost` means success: the session is still
-            # alive, so it was that attempt that deleted the owner key.
+            # The write that deletes the finished item also deletes the key that its fence refers to. So if an earlier
+            # attempt of that write went unanswered, `FenceLost` means success: the session is still alive, so it was
+            # that attempt that deleted the key.
             if self.outage is None:
                 raise
         self._has_ended = True
@@ -333,7 +340,10 @@ class Consumer(Work):
     def _take_first(self, items: list[Stored]) -> Steps[None]:
         first = items[0]
         if self._must_stand_back() or not self._may_take(first):
-            return  # during the read, another claim of this client took a suspect item, or paused the queue
+            # Take nothing if things changed while the queue was being read. Another worker of this client may have
+            # taken an item that must be processed alone because it may crash the process, or paused this queue because
+            # its quota is full.
+            return
         self._is_full = self.state.full.has(self.prefix, self.state.clock())
         if first.record.attempts >= self.attempts:
             yield from self._set_aside(first, first.record)
@@ -429,10 +439,10 @@ class Consumer(Work):
         yield Pause(PAUSE_S)
 
     def _find_taken(self, ask: Ask) -> Steps[None]:
-        """Find out whether a take transaction that got no response has claimed an item, and if so, adopt that item.
+        """Find out whether a transaction that got no response has claimed an item for this worker, and if so, hold it.
 
-        S26: call this only after a later write, such as a delete, has completed. The take can no longer be applied
-        after that.
+        S26: call this only after a later write, such as a delete, has completed. The unanswered transaction can no
+        longer be applied after that.
         """
         if self._offered:
             owners = yield from ask(requests.range_(self.prefix + HELD_OWNER, {"prefix": True}, 0))
@@ -447,8 +457,8 @@ class Consumer(Work):
         item_id = id_of(item.kv)
         held_key = prefix + HELD_ITEM + item_id
         when = [mod_revision(kv.key) == kv.mod_revision, create_revision(prefix + item.owner) == 0]
-        # S50: write the record as if this attempt were already lost. If the worker dies, the record is then correct
-        # without a further write.
+        # S50: when claiming an item, write its record of attempts as if this worker had already died. If it does die,
+        # the record is then correct without a further write.
         record = evolve(_as_held(item), attempts=item.record.attempts + 1, error=LOST, is_lost=True, stops=0)
         then = [op.put(prefix + item.owner, self._worker, lease=self.lease_deadline.lease)]
         if self._keeps_record(item):
@@ -464,7 +474,8 @@ class Consumer(Work):
     def _keeps_record(self, item: Stored) -> bool:
         """Return whether to store a record of attempts for this item while it is claimed.
 
-        Under an exhausted quota, only an existing record is kept, and only if it holds more than an expired delay.
+        Normally it is stored. If the queue's storage quota is exhausted, no new record is created, and an existing one
+        is dropped if its only purpose was to delay the item's first attempt.
         """
         return not self._is_full or (item.has_record and (item.is_held or item.record.attempts > 0))
 
@@ -526,9 +537,10 @@ class Consumer(Work):
         yield from self._end_with([], [op.put(prefix + HELD_RECORD + id_of(item.kv), record.encode())])
 
     def _end_without_record(self) -> Steps[None]:
-        """End a claim under an exhausted quota, by moving the item to the end of the queue without a record.
+        """Give back the claimed item by moving it to the end of the queue, without a record of its attempts.
 
-        That needs no more space than the item had before.
+        This is used when the queue's storage quota is exhausted, because it needs no more space than the item had
+        before.
         """
         if self._error:
             WAIT_LOG.warning("%s has failed, and uses no attempt: the quota has no room for its record", self.name)
@@ -547,8 +559,8 @@ class Consumer(Work):
                 return
 
     def _end_with(self, when: list[Compare], writes: list[Operation]) -> Steps[bool]:
-        # Apply the writes only if the held item is unchanged. A revert may have moved it elsewhere, and then they would
-        # create a duplicate.
+        # Apply the writes that end the claim only if the claimed item's key is unchanged. Reverting the queue's prefix
+        # to an earlier revision may have moved the item elsewhere, and then the writes would create a duplicate.
         if_held = op.txn(when=[mod_revision(self._held_key) == self.create_revision], then=writes)
         request = requests.txn(when, [op.delete(self.owner_key), if_held], [], fence=self.guard)
         return (yield from ask_once(request)).succeeded
@@ -606,7 +618,10 @@ class Consumer(Work):
 
 
 def _as_held(item: Stored) -> Record:
-    """Return the item's record as it should be stored under `held/`, before the current attempt is counted."""
+    """Return the item's record of attempts in the form that it has while a worker holds the item.
+
+    It has no delay, and notes the version of the item's key under `held/`. The current attempt is not counted yet.
+    """
     return evolve(item.record, version=item.kv.version + 1 if item.is_held else 1, delay_s=0.0)
 
 

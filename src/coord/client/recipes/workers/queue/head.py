@@ -71,9 +71,9 @@ class Stored:
 
     @property
     def has_record(self) -> bool:
-        """True if `record` was read from the store, and is not just the default for a new item.
+        """True if the item's record of attempts was read from the store, and is not just the default for a new item.
 
-        A stored record has a version if the item is held, and a delay otherwise.
+        Every stored record has a nonzero `version` (for a claimed item) or a nonzero `delay_s` (for a delayed one).
         """
         return bool(self.record.version or self.record.delay_s)
 
@@ -101,7 +101,7 @@ class Head:
 def read_head(
     state: QueueState, prefix: bytes, ask: Ask, count: int, may_take: Callable[[Stored], bool] = lambda _: True
 ) -> Steps[Head]:
-    """Return up to `count` of the first free items."""
+    """Read the front of the queue, and return up to `count` items that are due and that no worker holds."""
     passed: set[bytes] = set()
     while True:
         with suppress(Compacted):
@@ -172,10 +172,11 @@ class _Search:
         return Head(items, self._repairs[:_REPAIRS_MAX], change)
 
     def _among_delayed(self, records: RangeResponse, waiting: list[KeyValue], limit: int) -> Steps[list[KeyValue]]:
-        """Return the delayed items that are due.
+        """Return the queue's delayed items whose delay is over.
 
-        If there are none, but some ordinary items have ids that only look like those of delayed items, return those
-        together with the other `waiting` items, oldest first. Otherwise return an empty list.
+        Delayed items have ids that start with `ffff`, but an ordinary item can have such an id too. If no delayed item
+        is due and there are such ordinary items, return them together with the `waiting` ones, oldest first. Otherwise
+        return an empty list.
         """
         prefix = self.prefix
         revision = self._revision
@@ -186,8 +187,9 @@ class _Search:
         if oldest and (put_s := put_time_s(id_of(oldest[0]))) is not None:
             due = [kv for kv in due if not _stands_behind(kv, put_s, now_s)]
         due = due[: self.count + _RECORDS_READ]
-        # Also look for items in the id range of delayed items that are not really delayed. A random id from 0.4 can
-        # start with `ffff` too, and a wrong clock can produce any due time.
+        # The ids of delayed items start with `ffff` and encode when they are due. Also look in that id range for items
+        # that are not really delayed: a random id from release 0.4 can start with `ffff` too, and a wrong clock can
+        # produce any due time.
         first_id = id_of(listed[0]) if listed else END
         last_id = delayed_id(now_s + DELAY_S_MAX + _CLOCK_ERROR_S)
         before, beyond, *pages = yield from self._read(
@@ -197,9 +199,9 @@ class _Search:
         )
         for record, page in zip(due, pages, strict=True):
             if not page.kvs:
-                # The delayed item is gone but its record remains, so an older release has taken it. If it is still
-                # held, move the record along, so that its attempts still count if it returns. Otherwise just delete the
-                # record.
+                # The delayed item is gone but the record of its delay and attempts remains, so a worker of an older
+                # release has taken the item. If that worker still holds it, move the record under `held/`, so that the
+                # attempts still count if the item returns to the queue. Otherwise just delete the record.
                 is_held = create_revision(prefix + HELD_ITEM + id_of(record)) > 0
                 keep = op.txn(when=[is_held], then=[op.put(prefix + HELD_RECORD + id_of(record), record.value)])
                 self._repairs.append(_remove(record, keep))
@@ -230,8 +232,9 @@ class _Search:
                 attempts = record.attempts + max(kv.version - record.version, 0)
                 items.append(Stored(kv, evolve(record, attempts=attempts), is_held=True))
             else:
-                # Use the stored record only if it is for a delay. A set-aside item also has a record, but that counts
-                # its attempts in the queue that it came from.
+                # Use the waiting item's stored record of attempts only if the item was delayed. An item that was moved
+                # to the set-aside queue after its last attempt also has a record, but that counts its attempts in the
+                # queue that it came from.
                 record = record_of(item_id, *of_delayed.kvs)
                 items.append(Stored(kv, record if record.delay_s else record_of(item_id)))
         return items

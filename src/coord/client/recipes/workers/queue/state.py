@@ -72,13 +72,14 @@ class QueueState:
     """The keys of items to skip for a while. They are too large for any request to move, because the nodes' request
     size limit was lowered after they were put."""
     in_order: ExpiringKeys = field(factory=ExpiringKeys)
-    """The prefixes of queues with many claims whose held items and owner keys recently matched one to one. For these, a
-    search only counts the claims instead of listing them."""
+    """The prefixes of busy queues in which a recent read found many claimed items, each with a live owner. The next
+    reads of such a queue only count the claimed items and their owners, instead of listing them."""
     full: ExpiringKeys = field(factory=ExpiringKeys)
-    """The prefixes of queues whose quota recently rejected a write. Claims on them create no new records."""
+    """The prefixes of queues whose storage quota recently rejected a write. To need no extra space, workers claim their
+    items without creating records of attempts."""
     resting: ExpiringKeys = field(factory=ExpiringKeys)
-    """The prefixes of queues from which this client briefly takes no items. An item there should have been delayed, but
-    the quota had no room for the record of that delay."""
+    """The prefixes of queues from which this client briefly takes no items. This pause replaces the delay of an item
+    that failed or was handed back, when the queue's storage quota had no room to record that delay."""
     _declared: set[bytes] = field(factory=set)
     _declared_until: float = -math.inf
     _last_us: int = 0

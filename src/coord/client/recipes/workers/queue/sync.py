@@ -155,5 +155,6 @@ class BlockingQueue:
                 if is_taken:
                     return item.value
                 if is_taken is None:
-                    # The delete failed, so this item is still first. Read the queue again instead of skipping ahead.
+                    # The cluster could not process the delete that takes this item, so the item is presumably still
+                    # first in the queue. Read the queue again instead of skipping ahead to the next item.
                     break

@@ -182,12 +182,15 @@ async def _own(slot: Slot, work: Handler, backoff: _Backoff, partition: Partitio
         try:
             await work(partition)
             return
-        except Exception:  # the wrapper around the work has already logged the error
+        # The exception of the program's work function is not logged here, because the supervisor's wrapper around that
+        # function has already logged it.
+        except Exception:
             has_failed = not partition.is_lost
         finally:
             if has_failed or lease.is_lost:
-                # Reset the backoff if the work ran for a long time, but count only the time until the lease expired.
-                # Work that ran long because it blocked the event loop has not recovered.
+                # Reset the restart backoff if the work on the partition ran for a long time, but count only the time
+                # until the session's lease expired. Work that ran long because it blocked the event loop has not
+                # recovered.
                 had_recovered = min(lease.clock(), lease.expires_at) - began_at > _PAUSE_S_MAX
                 backoff.pause(slot, had_recovered=had_recovered)
 

@@ -55,9 +55,9 @@ class Refusals:
     _logged_at: float = -math.inf
 
     def without(self, driver: Driver, error: Exception) -> Exception | None:
-        """Return `error` without the refusals that a replaced profile may have caused, or None if nothing remains.
+        """Filter login, permission and wrong-cluster errors out of `error`, if the client's profile was replaced.
 
-        Those refusals are logged, at most once a minute.
+        Return what remains, or None if nothing does. The removed errors are logged, at most once a minute.
         """
         if not driver.core.is_profile_replaced:
             return error
@@ -175,7 +175,7 @@ class Slots:
         return self._grace_s if grace is None else _checked_grace(grace)
 
     def stop(self, grace_s: float) -> None:
-        """Cancel the slots that are waiting for work now, and the busy ones after at most `grace_s` seconds."""
+        """Stop the supervisor: cancel its idle tasks now, and its working ones after at most `grace_s` seconds."""
         self.is_stopping = True
         self.overrun_s = min(self.overrun_s, grace_s or math.inf)
         if self._slots:
@@ -216,8 +216,9 @@ class Slots:
     def outlast(self, error: Exception) -> bool:
         """Log an error that the supervisor can wait out, and re-raise any other.
 
-        Those are lost sessions or locks, outages, and refusals after a profile change. Return True only for a refusal.
-        Repeated warnings are suppressed across all slots.
+        It waits out lost sessions or locks, outages, and being rejected by the cluster (such as a failed login) after
+        the client's profile file was replaced. Return True only in that last case. Repeated warnings are suppressed
+        across all of the supervisor's tasks.
         """
         if (rest := self._refusals.without(self.session.driver, error)) is not None:
             self._outage = raise_unless_transient("the supervisor", rest, self._outage)
@@ -268,19 +269,21 @@ class Slot:
         self.has_failed = False
         """True if the program's work function has raised an exception in the current attempt."""
         self.pause_s = PAUSE_S
-        """How many seconds to wait before retrying after the latest outage, lost session or refusal."""
+        """How many seconds this task waits before it retries after an outage or a lost session. The pause grows while
+        the cluster rejects the client, as with a wrong password."""
         self._began_at = 0.0
         self._waited_until = -math.inf
 
     def check(self) -> None:
-        """Raise `_Stopped`, which ends the slot, if the supervisor is stopping."""
+        """Raise `_Stopped`, which ends this task of the supervisor, if the supervisor is stopping."""
         if self._slots.is_stopping:
             raise _Stopped
 
     async def attempt(self, recipe: Callable[[Session], Awaitable[object]]) -> bool:
-        """Call `recipe` with a live session, and retry through outages and lost sessions until the work has started.
+        """Call `recipe`, which obtains and processes work such as a queue item, with a live session.
 
-        Return True if the recipe completed, and False if it raised after the work had started.
+        Retry through outages and lost sessions until the program's work function has started. Return True if the recipe
+        completed, and False if it raised after the work had started.
         """
         while True:
             try:
@@ -300,7 +303,11 @@ class Slot:
             await self.driver.loop.sleep(self.pause_s)
 
     def outlast(self, error: Exception) -> None:
-        """Log an outage, a lost session or a refusal, and set the retry pause `pause_s`. Re-raise any other error."""
+        """Log an error that the supervisor can wait out, and set the retry pause `pause_s`. Re-raise any other error.
+
+        The pause doubles while the cluster rejects the client, as with a wrong password. It is constant for an outage
+        or a lost session.
+        """
         self.pause_s = min(2 * self.pause_s, _REFUSED_PAUSE_S_MAX) if self._slots.outlast(error) else PAUSE_S
 
     async def perform(self, work: Handler, durations: Durations, held: HeldWork) -> None:

@@ -199,9 +199,10 @@ class BlockingSupervisor:
         return handle
 
     def _leave_running(self, held: Held, outcome: Future[None], stuck: set[Future[None]], slots: int) -> None:
-        """Track an abandoned work thread until it ends, and fail the supervisor if too many have piled up.
+        """Track a thread whose work hangs past its time limit, and fail the supervisor if too many have piled up.
 
-        The limit is raised by the number of slots, because one database stall can make all of them hang at once.
+        The allowed number is raised by `slots`, the concurrency of the queue or job, because one database stall can
+        make all of its threads hang at once.
         """
         stuck.add(outcome)
         outcome.add_done_callback(stuck.discard)

@@ -110,8 +110,9 @@ class Timer:
             LOG.error("the work on %s cannot be stopped, and goes on without its fence after %d s", held.name, lasted_s)
             if not timed.is_stuck:
                 timed.is_stuck = True
-                # Record the failure and release the key from here. Normally the exit of the work's block does that, but
-                # stuck work may never get there.
+                # The work is still running after its time limit and the time to wind down. So the timer records the
+                # failure and releases the queue item or the job's lock. Normally the exit of the work's block does
+                # that, but stuck work may never get there.
                 nursery.start_soon(held._session.leave, held._contender)
                 timed.on_stuck()
 
