@@ -28,8 +28,8 @@ def duration_ns(text: str, quote: Callable[[str], str] = repr) -> int:
     if rest == "0":
         return 0
     total_ns = 0
-    # The pattern also yields an empty match at the end of the text. Skip that match, unless the whole text is empty and
-    # must be rejected.
+    # `_PART` matches each number with its unit, but also yields an empty match at the end of the text. Skip that match,
+    # unless the whole text is empty and must be rejected.
     for whole, fraction, name in (part.groups() for part in _PART.finditer(rest) if part[0] or not rest):
         if not (whole or fraction) or len(whole) > _DIGITS_MAX:
             raise ValueError(f"time: invalid duration {quote(text)}")

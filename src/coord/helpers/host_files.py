@@ -40,7 +40,10 @@ class HostFiles:
 
     @property
     def member_keys(self) -> Path:
-        """The file with the hashes of the members' public keys. It is used while the data is missing or stale."""
+        """The file with the hashes of the members' public keys.
+
+        The node uses it to decide which peers to trust while its own data directory is empty or out of date.
+        """
         return self._beside("keys")
 
     @property

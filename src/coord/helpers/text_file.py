@@ -64,7 +64,8 @@ def _repetition_hint(text: str) -> str:
     first_lines: dict[str, int] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if line.lstrip().startswith("["):
-            first_lines.clear()  # another table may have the same setting
+            # A new TOML table starts on this line. It may repeat the setting names of earlier tables, so forget those.
+            first_lines.clear()
         if (match := _ASSIGNMENT.match(line)) and (first := first_lines.setdefault(match[1], number)) != number:
             return f"; {match[1]} is set in line {first} and again in line {number}: keep one of them"
     return ""

@@ -64,7 +64,10 @@ class Backend(Protocol):
         """
 
     def sizes(self, positions: Sequence[Position]) -> list[int]:
-        """Return the sizes of records that exist. This copies no value, and leaves the cache as it is."""
+        """Return the sizes in bytes of the records at `positions`, which must exist.
+
+        This copies no value, and adds nothing to the store's cache of records.
+        """
 
     def scan(self, first: int, last: int, sub: int = 0) -> Iterator[tuple[int, int, bytes]]:
         """Yield `(revision, sub, record)` from the position `(first, sub)` to the end of revision `last`, in order.

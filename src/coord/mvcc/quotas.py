@@ -109,7 +109,10 @@ class Quota:
                 )
 
     def to_row(self) -> list[Any]:
-        """Return the quota's limits, usage and cursor, as they are stored. The prefix is the row's key."""
+        """Return the quota's limits, its usage and the progress of its initial count of keys, in their stored form.
+
+        The quota's prefix is not included, because it is the key of the row.
+        """
         size = self.size
         keys = self.keys
         return [[size.limit, size.used, size.borrowed], [keys.limit, keys.used, keys.borrowed], self.cursor]
@@ -130,7 +133,7 @@ class Quotas:
     counting: set[bytes] = field(factory=set)
     """The prefixes of the quotas that are still counting their existing keys."""
     refusals: int = 0
-    """How many writes were refused since the start. This is for metrics only."""
+    """How many writes a quota has refused since the node started. This is for metrics only."""
     _bounds: list[bytes] = field(factory=list)
     _above: list[tuple[Quota, ...]] = field(factory=lambda: [()])
     """A lookup table: `_above[bisect(_bounds, key)]` gives the quotas that apply to `key`, shortest prefix first."""
@@ -139,7 +142,7 @@ class Quotas:
     _reserved_keys: int = 0
 
     def load(self) -> None:
-        """Load the stored rows."""
+        """Load all quotas from the backend."""
         for prefix, row in self.backend.rows(Table.QUOTAS):
             size, keys, cursor = decode_trusted(row)
             self.by_prefix[prefix] = Quota(prefix, Measure(*size), Measure(*keys), cursor)
@@ -147,7 +150,7 @@ class Quotas:
         self._sort()
 
     def flush(self) -> None:
-        """Write the rows that have changed."""
+        """Write the quotas whose limits or usage have changed since the last call to the backend."""
         for prefix, quota in self._dirty.items():
             self.backend.put_row(Table.QUOTAS, prefix, encode(quota.to_row()))
         self._dirty = {}
@@ -207,7 +210,8 @@ class Quotas:
             while outer and not prefix.startswith(outer[-1].prefix):
                 end = prefix_interval(outer[-1].prefix)[1]
                 outer = outer[:-1]
-                # Only an all-0xff prefix has no end, and `prefix` would then have started with it.
+                # `end` is the end of the key range of an earlier quota's prefix. It is None only if that prefix is all
+                # 0xff bytes, but then `prefix`, which sorts after it, would start with it, and this loop would not run.
                 assert end is not None
                 bounds.append(end)
                 above.append(outer)
@@ -247,7 +251,10 @@ class Quotas:
         return key, max(0, len(key) + len(value) - old_size), int(not old_size)
 
     def _sum(self, changes: Iterable[Growth]) -> Steps[dict[Quota, list[int]]]:
-        """Total the changes per quota, as `[bytes, keys, bytes below its cursor, keys below its cursor]`."""
+        """Total the changes per quota, as `[bytes, keys, counted bytes, counted keys]`.
+
+        The last two leave out the keys that a new quota's initial count of existing keys has not reached yet.
+        """
         sums: dict[Quota, list[int]] = {}
         for key, added_bytes, added_keys in changes:
             work = 1
@@ -291,7 +298,8 @@ class Quotas:
         above = self._above
         places = map(bisect, repeat(self._bounds), keys)
         sizes = map(add, map(len, keys), map(len, puts.values))
-        # After a failed put there are fewer old states than puts.
+        # Do not zip strictly: if a put of the batch failed, `old_states` covers only the puts before it, and only those
+        # are charged.
         for key, place, size, old_size in zip(keys, places, sizes, sizes_of(puts.old_states), strict=False):
             for quota in above[place] if size != old_size else ():
                 if quota.cursor is None or key < quota.cursor:

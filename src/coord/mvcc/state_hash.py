@@ -54,8 +54,8 @@ class StateCopy:
     """The user of each lease that is a client session. This is empty below cluster version 4, so the hash then matches
     that of older releases."""
     spilled: dict[bytes, LockNote]
-    """The lock notes that did not fit into their lease's row, by key. This is empty below cluster version 6, so the
-    hash then matches that of older releases."""
+    """By lock key, the metadata that did not fit into the stored row of the key's lease. This is empty below cluster
+    version 6, so the hash then matches that of older releases."""
 
 
 def copy_state(

@@ -42,13 +42,13 @@ class Encoding(Protocol):
         """
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:
-        """Encode the `RangeResponse` for a single-key get from a coord record. This is the fast path for such gets."""
+        """Encode the `RangeResponse` for a get of one key, given that key's `record`. This is a fast path."""
 
     def field(self, name: str, place: int, value: Any) -> bytes:
         """Encode only the field at position `place` of the message `name`, for a message that is written in chunks."""
 
     def items(self, name: str, place: int, items: Sequence[Any]) -> bytes:
-        """Encode a run of items of the repeated field at position `place` of the message `name`."""
+        """Encode some consecutive items of the repeated field at position `place` of the message type `name`."""
 
     def pairs(self, records: Iterable[bytes]) -> bytes:
         """Encode a run of items for the `kvs` of a `RangeResponse`, from records in coord's storage format."""

@@ -1,6 +1,7 @@
-"""Encodes a large response chunk by chunk, from a read view or from the node's encoded reply.
+"""Encodes a large response chunk by chunk, from the store or from the node's encoded reply.
 
-As everywhere in the gateway, a message is the sequence of its field values. Here the values are produced lazily as they
+The store is read through a `View`, which holds the request's ranges and the revision at which each is read. As
+everywhere in the gateway, a message is the sequence of its field values. Here the values are produced lazily as they
 are written, so neither the key-value pairs nor their encoding are ever in memory as a whole.
 """
 
@@ -329,8 +330,8 @@ RESULTS: Final[Mapping[str, Callable[[_ReplyReader], Values]]] = {
     "LeaseTimeToLiveResponse": _ReplyReader.time_to_live,
     "LeaseLeasesResponse": _ReplyReader.leases,
 }
-"""The reader method for each response type that can be large. `RangeResponse` is not listed, because a large range is
-read from a view instead of a reply."""
+"""For each etcd response type that can be large, the method that decodes its fields from the node's encoded reply.
+`RangeResponse` is not listed, because a large range is read directly from the store, through a `View`."""
 
 
 def values_of_reply(name: str, reply: bytes) -> tuple[int, Callable[[], Values]]:

@@ -230,7 +230,8 @@ def _fill(todo: Todo, name: str, values: Message, value: Any, depth: int) -> tup
         place, field, convert = known
         if field.is_oneof:
             if chosen:
-                raise DecodeError(f"a {name} has {chosen} or {key}, not both")  # S42
+                # S42: refuse a request that sets two fields of one `oneof`, instead of silently ignoring one of them.
+                raise DecodeError(f"a {name} has {chosen} or {key}, not both")
             chosen = key
         if field.is_repeated and type(item) is not list:
             raise DecodeError(f"{field.name} is an array, not {_shown(item)}")

@@ -278,8 +278,8 @@ def _to_wire(field: Field) -> Callable[[Any], bytes]:
         return write_numbers
 
     def write_messages(values: Any) -> bytes:
-        # Use a plain loop. With `map` and `write_one`, the most deeply nested transaction would use up most of Python's
-        # recursion limit.
+        # Encode the repeated messages in a plain loop. `map` with the helper `write_one` would add stack frames at each
+        # level, and the most deeply nested transaction would use up most of Python's recursion limit.
         write_message = _writer(kind)
         parts = []
         for value in values:

@@ -110,8 +110,8 @@ class EtcdView:
     def _records(self) -> Iterator[Pair]:
         with self._decoding("keys"):
             for rows in self.bolt.pairs(self._buckets[b"key"]):
-                # Skip rows with an empty value, which only raise the revision. `etcdutl snapshot restore
-                # --bump-revision` writes such a row.
+                # Skip the rows of etcd's `key` bucket that have an empty value. They change no key, and only raise the
+                # revision. The `--bump-revision` option of `etcdutl snapshot restore` writes such a row.
                 records = [record_of(row, value) for row, value in rows if value]
                 self.counts.changes += len(records)
                 yield from zip(*stored_records(records), strict=True)
@@ -120,8 +120,8 @@ class EtcdView:
 
     def _meta(self) -> Meta:
         compacted = [value for key, value in self._rows(b"meta") if key == FINISHED]
-        # Take the compacted revision into account too. If the latest revision was a delete, compaction may have removed
-        # its row.
+        # The snapshot's revision is the higher of its last row's revision and its compacted revision. If the latest
+        # revision was a delete, compaction may have removed its row.
         with self._decoding("facts"):
             revision = max([self._revision, *(read_row_key(value)[0] for value in compacted)])
         cluster_id = int.from_bytes(dict(self._rows(b"meta")).get(CLUSTER_ID, b"")[:8], "big") or self.seed >> 1

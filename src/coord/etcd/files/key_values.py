@@ -43,7 +43,10 @@ def row_key(revision: int, sub: int) -> bytes:
 
 
 def record_of(row: bytes, value: bytes) -> tuple[int, bytes]:
-    """Return coord's key and record for a row of etcd. Raises `DecodeError`."""
+    """Convert the key `row` and the `value` of an entry in etcd's `key` bucket to coord's storage format.
+
+    Return the position `revision << 32 | sub-revision` and the encoded record. Raises `DecodeError`.
+    """
     revision, sub, is_delete = read_row_key(row)
     try:
         key, create, version, lease, content = read_key_value(value)

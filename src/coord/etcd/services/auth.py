@@ -22,7 +22,9 @@ class Authenticate(MultiStepCall):
     def steps(self, name: str, password: str) -> Steps[None]:
         revision, token = yield Request(Method.AUTHENTICATE, [name, password])
         if not token and self.connection.node.is_auth_on:
-            raise no_leader()  # after a restore, the key that signs tokens is missing until a leader creates it
+            # Authentication is on, but the node issued no token. After a restore, the key that signs tokens is missing
+            # until a leader creates it, so report that there is no leader.
+            raise no_leader()
         if not token:
             self.connection.early_login = self._requester.login if self._requester.login.name else None
             raise FailedPrecondition("etcdserver: authentication is not enabled")
@@ -52,8 +54,8 @@ class UserChangePassword(MultiStepCall):
 
     def steps(self, name: str, password: str, hashed: str) -> Steps[None]:
         hashed = yield from _hash_of(password, hashed)
-        # Do a linearizable read first, so that the local check below sees every change that was acknowledged before
-        # this call.
+        # Do a linearizable read first, so that this member has applied every change of users that was acknowledged
+        # before this call. The `has_password` check that follows reads only local state.
         yield Request(Method.USER_GET, [name])
         if not self.connection.node.logins.has_password(name):
             if hashed != DUMMY_HASH:

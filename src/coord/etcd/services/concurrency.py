@@ -37,7 +37,7 @@ class Contender:
     key: bytes
     lease: int
     revision: int
-    """The revision at which this call wrote the key."""
+    """The revision at which the current Lock or Campaign call put the caller's key."""
     create_revision: int
 
 
@@ -114,9 +114,10 @@ class _Contending(_ConcurrencyCall):
     cleans_up = True
 
     def contend(self, name: bytes, lease: int, value: bytes | None, lost: str) -> Steps[tuple[Contender, int]]:
-        """Join the queue for `name` and wait to own it.
+        """Put the caller's key into the queue of the lock or election `name`, and wait until it is the oldest.
 
-        Return the contender, and the revision at which it was owner.
+        Return the caller's `Contender`, and the revision at which it owned the lock or the leadership. `lost` is the
+        error text for a key that is deleted while it waits.
         """
         contender = yield from _enqueue(name, lease, value)
         if self.is_gone and contender.revision != contender.create_revision:

@@ -100,7 +100,7 @@ class StreamHandler(ABC):
         self.metadata = metadata
 
     def fail(self, error: Exception) -> None:
-        """Close the connection after an unexpected exception. Errors of the log or the store are re-raised."""
+        """Close the connection after an unexpected exception. Errors of the Raft log or the store are re-raised."""
         self.connection.fail(error)
 
     def on_message(self, data: bytes) -> None:

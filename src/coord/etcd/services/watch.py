@@ -312,8 +312,8 @@ class WatchStream(StreamHandler):
                     connection.begin_message(self.stream, size, is_answer=False)
                 before = connection.encoding.separator if self._is_in_message else head
                 connection.send_part(self.stream, before + self._translated(fragment))
-                # If the watch ends and this generator is closed, the flag deliberately stays set. `flush` then sees the
-                # half-sent message and ends the stream.
+                # If the watch ends and this generator is closed in the middle of a message, `_is_in_message`
+                # deliberately stays True. `flush` then sees that a message is half sent, and ends the stream.
                 self._is_in_message = True
             yield True
         if self._is_in_message:
@@ -358,7 +358,9 @@ class WatchStream(StreamHandler):
         if self._is_writing or self._is_in_message or self._end_reason or self._backlog:
             return True
         if self._requests and not self._creates:
-            return True  # let the queued requests run before the next large revision starts
+            # Report the stream as slow, which pauses its events. The client's queued create and cancel requests can
+            # then run before the next large revision starts to be sent.
+            return True
         return self._event_bytes > EVENTS_JOINED_BYTES or self.connection.is_slow(self.stream)
 
 
@@ -368,7 +370,11 @@ def _key_bytes(request: list[Any]) -> int:
 
 
 def _reason(error: ApiError) -> str:
-    """Return why a watch is refused. For errors of authentication, Go's clients compare it with a call's error."""
+    """Return the `cancel_reason` text for a watch that is refused with `error`.
+
+    An authentication error is worded like the error of a failed gRPC call, because Go's clients compare the reason with
+    that wording.
+    """
     text = status_of(error).text
     is_auth_error = error.kind in (*_AUTH_ERRORS, Kind.NO_LOGIN)
     return f"rpc error: code = {error.code} desc = {text}" if is_auth_error else error.text

@@ -42,7 +42,7 @@ class MergedPermissions:
     gets: Interval = NOTHING
     puts: Interval = NOTHING
     """The first key interval that the user may write, just as `gets` is the first that the user may read. Most users
-    have only one, so the fast path checks just these."""
+    have only one of each, so the fast path of permission checks looks only at `gets` and `puts`."""
     _verified: dict[int, LeaseVersion] = field(factory=dict)
     """A cache: for each lease, the `LeaseVersion` up to which the user was found to have write permission on all
     attached keys."""
@@ -73,7 +73,10 @@ class MergedPermissions:
         return start <= key and (end is None or key < end)
 
     def may_put(self, least: bytes, most: bytes) -> bool:
-        """Return True if the fast path allows writing all keys from `least` to `most`. False is inconclusive."""
+        """Return True if the user's first writable interval contains all keys from `least` to `most`.
+
+        This is a fast path. False means that the full permission check must decide.
+        """
         start, end = self.puts
         return start <= least and (end is None or most < end)
 
@@ -99,7 +102,10 @@ class MergedPermissions:
         return self.leases.count_since(lease, self._verified.get(lease, NEVER))
 
     def verify_lease(self, lease: int, budget: SliceBudget) -> Steps[bool]:
-        """Do the work of `may_write_lease` in slices, and cache the result. The lease may change in between."""
+        """Return True if the user may write all keys attached to `lease`, and cache the result.
+
+        Unlike `may_write_lease`, this yields to the event loop regularly, so the lease's keys may change meanwhile.
+        """
         version = self.leases.version(lease)
         for key in list(self.leases.attached_since(lease, self._verified.get(lease, NEVER))):
             if not self.may_put(key, key) and key not in self.writes and self.leases.has(lease, key):

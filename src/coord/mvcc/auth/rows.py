@@ -1,4 +1,4 @@
-"""The stored rows of users and roles."""
+"""Defines how users, roles and the other authentication state are encoded as rows of the backend's auth table."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ class User:
     """The password's hash, or empty for a user who can only log in by certificate."""
     roles: tuple[str, ...] = ()
     old_generation: int = 0
-    """The generation of the previous password, which stays valid beside the new one during a rotation, or 0 if there is
-    none."""
+    """The auth revision that set the previous password, or 0 if there is none. During a password rotation, the previous
+    password stays valid beside the new one."""
     old_password: str = ""
     keys: frozenset[bytes] = frozenset()
     """The public keys of the certificates registered for this user, in the same form as `Member.key` (S52)."""
@@ -115,7 +115,10 @@ class RowWriter:
     _deferred_items: int = 0
 
     def put(self, key: bytes, items: int, make: Callable[[], bytes]) -> None:
-        """Set a row to the result of `make`. If it has many `items`, defer that until the next `flush` at most."""
+        """Store the result of `make()` as the row `key`. `items` is the number of permissions or roles in the row.
+
+        A row with many items is slow to encode, so it is written later, at the next `flush` at the latest.
+        """
         self._cancel(key)
         self._deferred[key] = items, make
         self._deferred_items += items

@@ -61,8 +61,8 @@ _FOR_ANY_NAME: Final = (Method.MEMBER_LIST, Method.ALARM_LIST)
 """As in etcd, these requests are allowed for any certificate, even if its name is not that of a user. Health checks use
 such certificates."""
 _WIDENED_MAX: Final = 1_000
-"""When a role gains a permission, the cached permissions of its users are updated in place, if there are at most this
-many. Otherwise the caches are dropped."""
+"""When a role gains a permission, the cached permissions of its users are updated in place if at most this many users
+are affected. Otherwise their cached permissions are dropped."""
 
 
 @frozen
@@ -164,7 +164,7 @@ class AuthStore:
         return not (self.is_enabled or self.users or self.roles)
 
     def load(self) -> None:
-        """Load the stored rows."""
+        """Load the users, the roles and the other authentication state from the backend."""
         stored = StoredAuth(self.is_enabled, self.revision, self.token_key, self.users, self.roles, self.issued)
         stored.load(self.backend.rows(Table.AUTH))
         self.is_enabled = stored.is_enabled
@@ -189,7 +189,7 @@ class AuthStore:
         roles = {name: role.copy() for name, role in self.roles.items()}
         return StoredAuth(self.is_enabled, self.revision, self.token_key, self.users.copy(), roles, self.issued.copy())
 
-    # Checks of logins and permissions.
+    # The following methods check whether a login is valid, and whether its user may make a request.
 
     def check_login(self, login: Login) -> None:
         """Check that a login is still valid. Raises `ApiError`."""
@@ -257,7 +257,11 @@ class AuthStore:
                 raise _denied(name, f"lease {lease:x} is a session of another user")
 
     def prepare(self, name: str, code: int, arguments: list[Any], budget: SliceBudget) -> Steps[None]:
-        """Do the slow parts of `check` in slices beforehand: merge permissions and verify leases (S39)."""
+        """Do the slow parts of a request's permission check ahead of `check`, yielding to the event loop (S39).
+
+        They are merging the permissions of the user's roles, and verifying that the user may write all keys attached to
+        the leases that the request names.
+        """
         while not self.merge_slice(name):
             yield
         if (permissions := self.merged.get(name)) is not None:
@@ -310,7 +314,10 @@ class AuthStore:
             yield
 
     def readable(self, name: str) -> Steps[IntervalSet]:
-        """Return the keys that a user may read. Do not change them. Raises `ApiError` if there is no such user."""
+        """Return the key intervals that a user may read. The caller must not modify the returned set.
+
+        Raises `ApiError` if there is no such user.
+        """
         while self.is_enabled and not self.merge_slice(name):
             yield
         if self.is_enabled and not (permissions := self._permissions_of(name)).is_root:
@@ -388,7 +395,7 @@ class AuthStore:
             for cache in (self.merged, self._merging, self.gets):
                 cache.pop(name, None)
 
-    # Changes of users, roles and tokens.
+    # The following methods apply changes to users, roles and login tokens.
 
     def change(self, op: int, arguments: list[Any], token_key: bytes = b"") -> Steps[None]:
         """Apply a write that has passed `check_write`. Raises `ApiError` if the state forbids it; nothing changes then.

@@ -135,8 +135,8 @@ class KeyIndex:
 
     def __init__(self) -> None:
         self._states: list[dict[bytes, bytes]] = [{} for _ in range(SHARDS)]
-        """For each key, its packed newest state, preceded by its most recent older positions. The dicts are shards,
-        chosen by the key's hash."""
+        """For each key, one byte string: the `(revision, sub)` positions of its last few older versions, followed by
+        the packed `State` of its newest version. The dicts are shards, chosen by the key's hash."""
         self._history: list[dict[bytes, bytearray]] = [{} for _ in range(SHARDS)]
         """For keys with many versions, the oldest packed positions, which did not fit into `_states`. It is sharded in
         the same way."""
@@ -261,8 +261,8 @@ class KeyIndex:
         if past:
             past = past[:-_POSITION_BYTES]
         else:
-            # The entry was full when the undone change was made, so all older positions were moved to `_history`.
-            # Remove the last one from there.
+            # The key's bytes in `_states` hold no older position. They were full when the change that is being undone
+            # was made, so all positions were moved to `_history`. Remove the last one from there.
             older = self._history[shard][key]
             del older[-_POSITION_BYTES:]
             if not older:
@@ -306,9 +306,9 @@ class KeyIndex:
         False is certain. `revision` must not be compacted.
         """
         for among in (self.keys, self._dead):
-            # This returns the keys of all blocks that gained a key after `revision`. The two edge blocks may have
-            # gained one outside the range, so keys are checked one by one. More than two blocks of keys prove a change
-            # inside the range.
+            # `slice` returns the keys of all blocks (groups of adjacent keys) that gained a key after `revision`. The
+            # blocks at the two ends of the range may have gained one outside the range, so keys are checked one by one.
+            # If there are more keys than two blocks can hold, a block inside the range has changed.
             keys = among.slice(start, end, _TWO_BLOCKS_KEYS + 1, revision)
             if len(keys) > _TWO_BLOCKS_KEYS or any(self.is_written_after(key, revision) for key in keys):
                 return True
@@ -394,8 +394,8 @@ class KeyIndex:
     def count_part(self, start: bytes, end: bytes | None, revision: int, keys_max: int) -> tuple[int, bytes | None]:
         """Return `(count, stop)`, where `count` is the number of keys in `[start, stop)` at `revision`.
 
-        Only keys that may have been created or deleted since are examined. If there are more than `keys_max` of those,
-        counting stops early, and `stop` is below `end`.
+        Only keys that may have been created or deleted after `revision` are examined. Normally `stop` is `end`. If
+        there are more than `keys_max` such keys, counting stops early, and `stop` is below `end`.
         """
         created, near, stop = self.near_changes(start, end, revision, keys_max)
         return self.keys.count(start, stop) - len(created) + len(self.keys_at(near, revision)), stop
@@ -443,7 +443,10 @@ class KeyIndex:
         return found
 
     def positions_at(self, keys: Iterable[bytes], revision: int) -> list[Position]:
-        """Return the record positions of those `keys` that exist at `revision`. Most ranges need nothing else."""
+        """Return the record positions of those `keys` that exist at `revision`.
+
+        This is a cheaper form of `found_at`, for ranges in key order that have no revision filter.
+        """
         states = self._states
         unpack = POSITION.unpack_from
         positions: list[Position] = []

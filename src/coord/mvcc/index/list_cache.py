@@ -35,7 +35,8 @@ class _Run(NamedTuple):
     keys: bytes
     states: bytes
     revision: int
-    """The run is valid for reads at this revision or later, because no key in its interval has changed since."""
+    """This cached run of adjacent keys is valid for reads at this revision or later, because no key in its interval has
+    changed since."""
     size_bytes: int
 
 
@@ -77,7 +78,10 @@ class ListCache:
         return keys[first:last], run.states[first * self._state_bytes : last * self._state_bytes], stop
 
     def add(self, start: bytes, stop: bytes | None, keys: list[bytes], states: bytes, revision: int) -> None:
-        """Cache all keys of `[start, stop)` after a miss in `get`. None may have changed after `revision`."""
+        """Cache `keys`, which are all keys in `[start, stop)`, and their packed index `states`.
+
+        Call this after a miss in `get`. No key in that interval may have changed after `revision`.
+        """
         if len(keys) < RUN_KEYS // 4:
             # Do not cache short listings. Locks and queues make them constantly, and every write would then have to
             # check the cache.

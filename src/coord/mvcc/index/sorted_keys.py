@@ -75,7 +75,7 @@ class SortedKeys:
         self._added_at: list[int] = [0]
         """For each block, a revision after which none of its keys was added."""
         self._added_from: list[int] = [0]
-        """For each block, a revision before which none of its keys was added."""
+        """For each block of adjacent keys, a lower bound on the revisions at which its keys were added."""
         self._summaries: dict[int, Summary | None] = {}
         """The cached summary of each group of `GROUP_BLOCKS` blocks, by group number. It is None after a write to the
         group."""

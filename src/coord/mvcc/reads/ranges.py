@@ -172,7 +172,10 @@ class RangeReader:
         return self._index.found_at(keys, revision)
 
     def _positions(self, keys: list[bytes], revision: int) -> list[Position]:
-        """Return the record positions of those `keys` that exist at `revision`. Raises `compacted`."""
+        """Return the record positions of those `keys` that exist at `revision`.
+
+        Raises `ApiError` if that revision has been compacted.
+        """
         self._check_compacted(revision)
         return self._index.positions_at(keys, revision)
 
@@ -303,8 +306,9 @@ class RangeReader:
         restores = self._index.restores
         while not self._index.has_same_keys(search.revision):
             if self._index.restores != restores:
-                # A write was rolled back meanwhile. Its deletes may have hidden keys from the search, and those keys
-                # are no longer among the deleted ones either. So scan the rest of the range.
+                # A write was rolled back since the index was searched for the oldest or newest keys. Its deletes may
+                # have hidden keys from that search, and after the rollback those keys are not in the index's set of
+                # deleted keys either. So scan the rest of the range.
                 yield from self._keys(evolve(request, key=start), search.revision)
                 return
             _, near, stop = self._index.near_changes(start, search.end, search.revision, RANGE_SLICE_KEYS)
@@ -320,7 +324,10 @@ class RangeReader:
     def _add_runs(
         self, runs: Runs, target: int, found: list[Found], positions: list[Position], first: int, revision: int
     ) -> _Pauses[None]:
-        """Add the keys of one step to `runs` as sorted runs. `first` is the number of keys in earlier steps."""
+        """Sort the batch of keys `found` by `target`, and add it to the merge sort `runs`.
+
+        `first` is the number of keys in the earlier batches of this range.
+        """
         if target == SortTarget.VALUE:
             begin = 0
             for batch in self._records(positions, revision):
@@ -338,7 +345,7 @@ class RangeReader:
             runs.add_numbers([one[2] if target == SortTarget.CREATE else one[3] for one in found], positions)
 
     def _states(self, keys: list[bytes], revision: int) -> Iterator[Batch]:
-        """Yield keys that exist at the revision, with their states."""
+        """Yield `keys`, which must exist at `revision`, in batches, with their revisions, versions and leases."""
         self._check_compacted(revision)
         return self._batches(*self._index.states_at(keys, revision), revision)
 
@@ -382,8 +389,8 @@ class RangeReader:
                 size = sum(map(len, read))
                 at_once = max(1, min(_READ_RECORDS, RANGE_SLICE_BYTES * len(read) // size))
                 while size - len(read[-1]) >= left:
-                    # Drop the records beyond this slice's byte limit, and read them again in the next slice. This keeps
-                    # little in memory while a slow client reads.
+                    # Drop the records beyond this batch's byte limit, and read them again for the next batch. This
+                    # keeps little in memory while a slow client consumes the response.
                     size -= len(read.pop())
                 batch += read
                 begin += len(read)
@@ -393,7 +400,7 @@ class RangeReader:
                 yield []
 
     def _filtered(self, request: RangeRequest, found: list[Found], revision: int) -> _Pauses[list[Found]]:
-        """Return what passes the request's filters."""
+        """Return the items of `found` that pass the request's min and max filters on mod and create revision."""
         low = request.min_mod_revision
         high = request.max_mod_revision
         if low or high:

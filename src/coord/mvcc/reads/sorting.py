@@ -78,7 +78,7 @@ class Runs:
         yield taken
 
     def value(self, position: Position) -> bytes:
-        """Read a value, and count the work."""
+        """Return the value of the record at `position`, and count the read towards the next pause of the merge."""
         value = self.read(position)
         self._work += 4 + len(value) // KIB
         return value
@@ -108,7 +108,10 @@ class Runs:
 
 @define(eq=False)
 class _Value:  # noqa: PLW1641  # it is only in a heap
-    """The heap key for a run's next value. It compares as less if it comes first in the requested order."""
+    """The key by which the merge's heap orders the next value of each sorted run, when sorting by value.
+
+    It compares as less if that value comes first in the requested order.
+    """
 
     runs: Runs
     position: Position

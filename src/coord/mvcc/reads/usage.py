@@ -72,8 +72,8 @@ class Usages:
     total: Usage = field(init=False)
     _folders: re.Pattern[bytes] = field(init=False)
     _open: dict[tuple[bytes, int], Usage] = field(factory=dict)
-    """The rows that may still get more keys. There can be several, because a group stays open while a folder comes in
-    between: `a:1`, `a:2/x`, `a:3`."""
+    """The rows of the usage report that later keys may still count towards. There can be several. For the keys `a:1`,
+    `a:2/x` and `a:3`, the row of the group `a:` must stay open while the row of the folder `a:2/` is filled."""
     _too_small_bytes: int = 0
 
     def __attrs_post_init__(self) -> None:
@@ -103,7 +103,7 @@ class Usages:
         return row
 
     def finish(self) -> None:
-        """Close the last rows, and sort."""
+        """Complete the report after the last key: total the rows that are still open, and sort the largest rows."""
         while self._open:
             self._close(self._open.popitem()[1])
         self._cut()

@@ -51,8 +51,8 @@ class _Search:
 
     def add_keys(self, keys: list[bytes]) -> Steps[None]:
         latest = self.machine.index.latest
-        # Sort the most recently modified keys first. `after` then rises quickly, and the rest of the batch can be
-        # skipped.
+        # Handle the most recently modified keys first. That quickly raises `after`, the revision up to which writes are
+        # too old for the results, so that the rest of `keys` can be skipped.
         changed = [(-state[MOD], key) for key in keys if (state := latest(key)) and state[MOD] > self.after]
         self.budget.work += 1 + (len(keys) >> 2)
         for negated, key in sorted(changed):

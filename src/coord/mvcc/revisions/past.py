@@ -30,7 +30,9 @@ def key_history(machine: StateMachine, key: bytes, revision: int = 0, limit: int
         versions.append(b"\x82" + machine.backend.read(*position) + uint(machine.times.time_ms(position[0])))
         size_bytes += len(versions[-1])
     result = b"".join((b"\x83", array_head(len(versions)), *versions, uint(older), _compacted(machine)))
-    yield  # Yielding makes this a sliced read, which is held back while the client has unread pages.
+    # The `yield` makes this function a generator, which the node runs like other long reads. It is thus postponed while
+    # the client has not consumed its earlier replies.
+    yield
     return result
 
 

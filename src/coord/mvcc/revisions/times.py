@@ -20,8 +20,8 @@ from coord.limits import SPANS_MAX
 from coord.mvcc.backend import Backend, Table
 from coord.mvcc.cluster import ID_KEY
 
-# These constants determine what is stored when entries are applied. They are part of the replicated format, and must
-# not be tuned.
+# `BEHIND_MS_MAX` and the constants below it determine what is stored when log entries are applied. All members must
+# store the same, so they must not be tuned.
 BEHIND_MS_MAX: Final = 600_000
 """If the times of new entries stay behind the newest span for this long, an earlier clock must have been fast, and the
 spans that lie in the future are dropped."""
@@ -49,10 +49,12 @@ class Span(NamedTuple):
 
 @define
 class RevisionTimes:
-    """A list of spans, ascending in both revision and time. Revisions between two spans have no known time.
+    """Maps revisions to times, as a list of spans: ranges of revisions that were created within one second.
 
-    Most entries belong to the newest span. So as a fast path, for a time in `from_ms <= time < until_ms`, the caller
-    may set `last` instead of calling `add`.
+    The spans ascend in both revision and time. Revisions between two spans have no known time.
+
+    Most log entries belong to the newest span. So as a fast path, for a time in `from_ms <= time < until_ms`, the
+    caller may set `last` instead of calling `add`.
     """
 
     backend: Backend
@@ -137,14 +139,14 @@ class RevisionTimes:
         self._keep(0, 0)
 
     def flush(self) -> None:
-        """Write the newest span if it has grown."""
+        """Write the newest span (range of revisions with one timestamp) to the backend, if it has gained revisions."""
         if self._spans:
             first, last, time_ms, behind_ms = _SPAN.unpack_from(self._spans, -_SPAN.size)
             if last != self.last:
                 self._set_newest(Span(first, self.last, time_ms, behind_ms))
 
     def load(self) -> None:
-        """Load the stored rows."""
+        """Load the table that maps revisions to times from the backend."""
         for key, row in self.backend.rows(Table.TIMES):
             if key == _STATE_KEY:
                 self._dropped = decode_trusted(row)
@@ -153,7 +155,10 @@ class RevisionTimes:
         self._find_newest()
 
     def _keep(self, begin: int, end: int) -> None:
-        """Drop all spans but those at the places `begin … end - 1`."""
+        """Keep only the spans (timestamped ranges of revisions) at the list indexes `begin … end - 1`.
+
+        All others are removed from memory and from the backend.
+        """
         base = self._dropped
         count = len(self)
         del self._spans[end * _SPAN.size :]

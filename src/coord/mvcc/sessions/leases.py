@@ -36,7 +36,8 @@ class LockNote(NamedTuple):
     """How many clients may hold the lock at once, or 0 if the client did not say."""
     since_ms: int = 0
     is_held: bool = False
-    """True if `since_ms` is the time at which the lock was acquired, and False if it is when waiting began."""
+    """True if `since_ms` is the time at which this key acquired its lock, and False if it is when the key began to
+    wait."""
     is_election: bool = False
 
 
@@ -71,7 +72,7 @@ class LeaseTable:
         self._remaining: dict[int, int] = {}
         self._keys: dict[int, dict[bytes, None]] = {}
         self._attachments: dict[int, int] = {}
-        """For each lease, how many times a key has been attached to it. It never decreases."""
+        """For each lease, how many times any key has been attached to it. Detaching a key does not lower the count."""
         self.large: set[int] = set()
         """Leases that have, or once had, too many keys to check permissions without yielding. The set can differ
         between members."""
@@ -85,14 +86,15 @@ class LeaseTable:
         """Maps each lease that is a session of coord's own client, and was granted to a user, to that user's name."""
         self._notes: dict[int, dict[bytes, LockNote]] = {}
         self.spilled: dict[bytes, LockNote] = {}
-        """The notes of existing lock keys that did not fit into their lease's row, by key. `spilled_kinds.py` stores
-        them."""
+        """By lock key, the metadata (such as the kind of lock) that did not fit into the stored row of the key's lease.
+        It has only keys that exist. `spilled_kinds.py` writes it to the backend."""
         self.named: dict[bytes, dict[bytes, None]] = {}
         """The keys of the form `<prefix>/<lease id>` that are attached to that lease, grouped by prefix. This finds all
         locks without scanning the key space."""
         self.saved: set[bytes] = set()
-        """The prefixes in `named` whose lock times a compaction found to be saved already. The next compaction skips
-        them, which is only an optimization."""
+        """The key prefixes of the locks for which a compaction found nothing left to save. Before a compaction discards
+        history, it saves since when each lock has been held or awaited. It skips these locks, which is only an
+        optimization."""
 
     def __len__(self) -> int:
         return len(self._ttl)
@@ -126,9 +128,10 @@ class LeaseTable:
         return self._ttl.get(lease)
 
     def row(self, lease: int) -> list[Any]:
-        """Return the stored form of a lease: its TTL, the index that granted it, its checkpoint, holder and notes.
+        """Return the stored form of a lease.
 
-        The row of a session has an extra last item, True.
+        The items are its TTL, the log index that granted it, its checkpointed remaining time, the client that holds it,
+        and the metadata of its lock keys. The row of a client's session has an extra last item, True.
         """
         row: list[Any] = [self._ttl[lease], self._granted[lease], self.remaining_ms(lease)]
         holder = self.holders.get(lease)
@@ -151,22 +154,26 @@ class LeaseTable:
                 self._notes[lease] = {key: LockNote(*note) for key, *note in rest[2]}
 
     def note_of(self, lease: int, key: bytes, fence: int) -> LockNote:
-        """Return the note of the lock key with the create revision `fence`, or an empty note if it has none."""
+        """Return the stored metadata of the lock key `key` whose create revision is `fence`.
+
+        If there is none, return a `LockNote` with default values.
+        """
         note = self._notes.get(lease, {}).get(key)
-        # If both the lease's row and `spilled` have a note for this key, the one in the row is newer and wins.
+        # A lock key's metadata is stored in its lease's row, or in `spilled` if that row was full. If both have
+        # metadata for this key and create revision, that in the lease's row is newer and wins.
         if key in self.spilled and (note is None or note.fence != fence):
             note = self.spilled[key]
         return note if note is not None and note.fence == fence else LockNote(fence)
 
     def notes_of(self, lease: int) -> dict[bytes, LockNote]:
-        """Return the lock notes in a lease's row by key, including those of keys that have been deleted."""
+        """Return the metadata that is stored with `lease` for each of its lock keys. It may include deleted keys."""
         return self._notes.get(lease, {})
 
     def note(self, lease: int, key: bytes, note: LockNote, live: LiveNotes) -> bool:
-        """Store a lock note in a lease's row, and drop the notes of deleted keys. Return False if the row is full.
+        """Store `note`, the metadata of the lock key `key`, in its lease's row, and drop that of deleted keys.
 
-        In that case nothing changes. `live` is a cache that calls may share as long as no key changes, so that only the
-        first call for a lease scans all its notes.
+        Return False, and change nothing, if the row has no room for it. `live` is a cache that calls may share as long
+        as no key changes, so that only the first call for a lease scans all its metadata.
         """
         if lease in live:
             notes, size_bytes = live[lease]
@@ -189,11 +196,14 @@ class LeaseTable:
         return True
 
     def notes(self) -> list[dict[bytes, LockNote]]:
-        """Return the lock notes of all leases, as one dict per lease. Some notes may be for deleted keys."""
+        """Return the metadata of lock keys, as one dict by key for each lease. It may include deleted keys."""
         return list(self._notes.values())
 
     def forget_holders(self) -> list[int]:
-        """Drop all lease holders and lock notes, for a downgrade. Return the leases whose rows must be rewritten."""
+        """Forget which client holds each lease, and the metadata of its lock keys, for a downgrade.
+
+        Return the leases whose stored rows must be rewritten.
+        """
         leases = sorted(self.holders.keys() | self._notes.keys())
         self.holders = {}
         self._notes = {}
@@ -222,14 +232,14 @@ class LeaseTable:
         return len(self._keys.get(lease, ()))
 
     def checkpoint(self, lease: int, remaining_ms: int) -> None:
-        """Save the remaining time of a lease, or 0 if it was renewed."""
+        """Record the remaining time of a lease from a checkpoint entry. 0 clears it, because the lease was renewed."""
         if remaining_ms:
             self._remaining[lease] = remaining_ms
         else:
             self._remaining.pop(lease, None)
 
     def remaining_ms(self, lease: int) -> int:
-        """Return the remaining time in the checkpoint, or 0 if there is none."""
+        """Return the remaining time that the lease's last checkpoint recorded, or 0 if it has no checkpoint."""
         return self._remaining.get(lease, 0)
 
     def copy(self) -> Iterable[tuple[int, int, int, int]]:
@@ -262,7 +272,7 @@ class LeaseTable:
         return key in self._keys.get(lease, ())
 
     def attached(self, lease: int) -> Iterable[bytes]:
-        """Return the attached keys in any order, which can differ between members."""
+        """Return the keys attached to `lease`. Their order is arbitrary, and can differ between members."""
         return self._keys.get(lease, ())
 
     def version(self, lease: int) -> LeaseVersion:

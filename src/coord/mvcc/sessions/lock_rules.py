@@ -2,8 +2,8 @@
 
 That key can belong to another kind of lock with the same name. Also, a client of etcd waits for every older key under
 `name/`, including those of a lock `name/a`, and its own key looks like that of a coord client. That a coord client
-granted the lease proves nothing, since anybody can use the lease. Only a lock note on the key identifies a coord
-client.
+granted the lease proves nothing, since anybody can use the lease. A key is known to be a coord client's only if a
+number of permits is recorded in its metadata (`LockNote`).
 """
 
 from __future__ import annotations
@@ -58,7 +58,9 @@ def obstacles(
         elif not locks.leases.note_of(one.lease, one.key, one.fence).permits:
             is_etcd = one.key in etcd_calls or is_of_etcd_client(locks, one)
             if place and is_etcd:
-                found[one] = Obstacle(queue.contenders[0].key, True)  # An etcd client waits until it is first.
+                # An etcd client knows no shared locks, and waits until its key is the oldest. So the first key of the
+                # queue certainly blocks it.
+                found[one] = Obstacle(queue.contenders[0].key, True)
             elif not place and (is_etcd or not one.mode) and (key := (yield from _older_key(locks, one, budget))):
                 found[one] = Obstacle(key, is_etcd)
         if place and budget.should_yield(1):

@@ -40,8 +40,8 @@ LockId = tuple[bytes, bool]
 """Identifies a lock as `(name, is_read_write)`. A plain lock and a read-write lock of the same name are listed
 separately."""
 _Save = Callable[[int, bytes, LockNote, int, bool], None]
-"""A callback that saves a time in a lock key's note. Its arguments are the lease, the key, the old note, the time, and
-whether the key holds its lock."""
+"""A callback that saves since when a lock's key has held or awaited the lock. Its arguments are the lease, the key, the
+key's current metadata (`LockNote`), the Unix time in ms, and whether the key holds the lock."""
 
 
 class Contender(NamedTuple):
@@ -124,8 +124,8 @@ class Locks:
     def queue(self, lock: LockId, budget: SliceBudget, limit: int | None = None) -> Steps[LockQueue]:
         """Return a lock's holders and waiters. Keys created while this runs are left out, since they come last.
 
-        With `limit`, at most that many keys of each mode are read, starting with those that this member has known the
-        longest.
+        With `limit`, at most that many keys are read, or that many each of the readers and the writers of a read-write
+        lock. The keys that this member has known the longest are read first.
         """
         named = self.leases.named
         sides = [(mode, list(islice(named.get(prefix, ()), limit))) for mode, prefix in prefixes_of(lock).items()]
@@ -148,8 +148,8 @@ class Locks:
         if lock[1]:
             readers = next((place for place, one in enumerate(contenders) if one.mode == "write"), len(contenders))
             return LockQueue(lock[0], "read_write", 1, contenders, min(readers or 1, len(contenders)))
-        # Each client waits according to the number of permits that it asked for itself. A client that did not record a
-        # number is assumed to use the highest number of the others.
+        # The clients of a semaphore may disagree about its number of permits, and each waits according to the number
+        # that it asked for. A client that recorded no number is assumed to use the highest number of the others.
         permits = max(own.values(), default=0) or 1
         held = next((place for place, one in enumerate(contenders) if place >= (own[one.key] or permits)), len(own))
         kind = "semaphore" if permits > 1 else "election" if is_election else "lock"
@@ -183,9 +183,9 @@ class Locks:
             revision = 0
             if place < queue.held and not note.is_held:
                 rivals = writers if one.mode == "read" else gone
-                # This key got the lock when fewer than `permits` keys were left ahead of it. `place` of those are still
-                # there, so the last `spared` departures came after it got the lock. The departure before those gives
-                # the time.
+                # Find the delete that gave this holder the lock, by leaving fewer than `permits` older keys in the
+                # queue. `place` older keys still exist. So the last `spared` deletes of older keys came after it got
+                # the lock, and the delete before those is the one that is wanted.
                 if (spared := max(queue.permits - 1 - place, 0)) < len(rivals):
                     ends = (deleted for deleted, created, _ in rivals if created < one.fence < deleted)
                     revision = next(islice(ends, spared, None), 0)
@@ -200,9 +200,10 @@ class Locks:
         return self._note(one).since_ms or self.time_ms(one.fence)
 
     def save_times(self, compacted: int, next_compacted: int, budget: SliceBudget) -> Steps[set[int]]:
-        """Save the lock times that compacting up to `next_compacted` would erase from history.
+        """Save since when locks have been held or awaited, before a compaction to `next_compacted` erases that history.
 
-        They go into the lock notes of the leases. Return the leases whose rows have changed.
+        Each time goes into the metadata that the key's lease stores for it (`LockNote`). Return the leases whose stored
+        rows have changed.
         """
         changed = set[int]()
         searched = 0
@@ -217,8 +218,9 @@ class Locks:
             if (is_searched := self._save_uncontended(lock, compacted, next_compacted, save)) is None:
                 is_searched = yield from self._save_queue(lock, compacted, next_compacted, save, budget)
             if (searched := searched + is_searched) == LOCKS_NOTED_PER_COMPACTION:
-                # The limit on history searches per compaction is reached. For the remaining locks, replace outdated
-                # times by "unknown". Otherwise a holder would show the time at which it began to wait.
+                # One compaction searches the history of only a limited number of locks, and that limit is reached. For
+                # the remaining locks, replace the saved "held or waiting since" times by "unknown" if they are
+                # outdated. Otherwise a waiter that has become the holder would show the time at which it began to wait.
                 for later in (yield from self.names((yield from self._maybe_outdated(budget)), budget)):
                     if later > lock:
                         yield from self._save_queue(later, None, next_compacted, save, budget)
@@ -230,13 +232,16 @@ class Locks:
         return changed
 
     def _unsaved(self, next_compacted: int, budget: SliceBudget) -> Steps[list[bytes]]:
-        """Return the prefixes of the locks whose times must be saved before a compaction, and possibly some more."""
+        """Return the key prefixes of the locks whose "held or waiting since" times a compaction must save first.
+
+        The result may include locks that need nothing saved.
+        """
         named = self.leases.named
         saved = self.leases.saved
         state_of = self.index.state
         prefixes = [one for one in named if one not in saved]
-        # Drop locks from the end of the list, where the newest ones are, as long as all their keys are newer than the
-        # compaction. Those lose no history.
+        # The newest locks are at the end of `prefixes`. Drop them from there as long as all their keys were created at
+        # or after the revision being compacted to, because such locks lose no history.
         while prefixes and not prefixes[-1].endswith(SIDES):
             for key in named[prefixes[-1]]:
                 if (state := state_of(key)) is None or state[CREATE] < next_compacted:
@@ -247,15 +252,17 @@ class Locks:
         return prefixes
 
     def _mark_saved(self, lock: LockId) -> None:
-        # Never mark a read-write lock as saved. Who holds it under one of its prefixes also changes with the keys under
-        # the other, which would not clear the mark.
+        # Later compactions skip a lock in `leases.saved`, until a key under its prefix changes. Never add a read-write
+        # lock: who holds it under `read/` also depends on the keys under `write/`, and the reverse, and a change there
+        # would not remove the other prefix from the set.
         if not lock[1] and not (prefix := lock[0] + b"/").endswith(SIDES):
             self.leases.saved.add(prefix)
 
     def _save_uncontended(self, lock: LockId, compacted: int, next_compacted: int, save: _Save) -> bool | None:
-        """Save the time of a lock that has a single key, as a fast path for `_save_queue`, with the same result.
+        """Save since when a lock with a single key has been held, before a compaction erases that history.
 
-        Return None if the lock has or had other keys, so that `_save_queue` is needed.
+        This is a fast path for `_save_queue`, and returns the same: whether the time was missing. Return None if the
+        lock has or had other keys, so that `_save_queue` is needed.
         """
         name = lock[0]
         named = self.leases.named
@@ -278,9 +285,10 @@ class Locks:
     def _save_queue(
         self, lock: LockId, compacted: int | None, next_compacted: int, save: _Save, budget: SliceBudget
     ) -> Steps[bool]:
-        """Save since when each key of a lock has held or awaited it, and return whether any time was missing.
+        """Save since when each key in a lock's queue has held or awaited the lock, before a compaction.
 
-        If `compacted` is None, history is not searched, and missing or outdated times are saved as unknown.
+        Return True if any of those times was missing or outdated. If `compacted` is None, history is not searched, and
+        missing or outdated times are saved as unknown.
         """
         queue = yield from self.queue(lock, budget)
         old = [one for one in queue.contenders if one.fence < next_compacted]
@@ -299,7 +307,10 @@ class Locks:
         return True
 
     def _maybe_outdated(self, budget: SliceBudget) -> Steps[list[bytes]]:
-        """Return the prefixes of the locks whose saved times may be outdated, as when a waiter became the holder."""
+        """Return the key prefixes of the locks whose saved "held or waiting since" times may be outdated.
+
+        That happens, for example, when a waiter has become the holder since its time was saved.
+        """
         named = self.leases.named
         found = set[bytes]()
         for notes in self.leases.notes():
@@ -316,10 +327,10 @@ class Locks:
         return list(found)
 
     def _noted_as_plain(self, budget: SliceBudget) -> Steps[set[bytes]]:
-        """Return the prefixes of plain locks whose names end like `x/party` or `x/read`.
+        """Return the key prefixes of plain locks and semaphores whose names end like `x/party` or `x/read`.
 
-        Their keys look like those of a barrier, a service or a read-write lock. Only the permits in a lock note
-        identify them as plain locks.
+        Their keys look like those of a barrier, a service or a read-write lock. They can be told apart only because a
+        number of permits is recorded in their metadata (`LockNote`).
         """
         named = self.leases.named
         found = set[bytes]()
@@ -355,9 +366,9 @@ class Locks:
     def _departures(
         self, queue: LockQueue, holders: list[Contender], compacted: int, budget: SliceBudget
     ) -> Steps[list[tuple[int, int, str]]]:
-        """Return the since deleted keys that were in the queue when `holders` joined it, latest delete first.
+        """Return the keys that were in a lock's queue when one of `holders` joined it, and have been deleted since.
 
-        Each is given as `(delete revision, create revision, mode)`.
+        Each is given as `(delete revision, create revision, mode)`, the latest delete first.
         """
         found: set[tuple[int, int, str]] = set()
         arrivals = sorted({max(one.fence, compacted) for one in holders})

@@ -21,7 +21,7 @@ item."""
 
 
 class OwnedName(NamedTuple):
-    """The lock, claim or service instance that a leased key stands for.
+    """What a leased key stands for: a lock, a worker's claim on a queue item or partition, or a service instance.
 
     `name` is the key without its trailing id, if it has one.
     """
@@ -29,8 +29,8 @@ class OwnedName(NamedTuple):
     name: bytes
     note: LockNote
     rivals: tuple[bytes, ...] = ()
-    """The key prefixes of the lock's competing holders and waiters. An older key under one of them is ahead of this key
-    in the queue."""
+    """For a lock's key, the key prefixes under which its competitors queue. An older key under one of these prefixes is
+    ahead of it in the queue."""
     is_service: bool = False
 
 
@@ -47,7 +47,10 @@ class Victim:
 
     @staticmethod
     def of(leases: LeaseTable, lease: int) -> Victim:
-        """Build a `Victim` from the lease table. The lease must not have been removed from it yet."""
+        """Start the record of what `lease` loses in a delete, with details of its client from the lease table.
+
+        Call this before the lease is removed from that table.
+        """
         return Victim(lease, leases.holders.get(lease), leases.granted_to.get(lease, 0), leases.notes_of(lease))
 
 
@@ -61,17 +64,20 @@ class Deletion(NamedTuple):
     ranges: list[Interval]
     revoked: Victim | None
     victims: list[Victim]
-    """The leases that have lost locks, leaderships or instances."""
+    """The leases whose lock keys, election keys, worker claims or service instances this write has deleted."""
 
 
 def owned_by(key: bytes, lease: int, note: LockNote) -> OwnedName | None:
-    """Return the lock, claim or service instance that a leased key stands for, or None for other keys."""
+    """Return the lock, worker's claim or service instance that a leased key stands for, or None for other keys.
+
+    A claim is a worker's membership in a group, or its ownership of a partition or a queue item.
+    """
     if not is_named_after(key, lease):
         found = _OF_WORKERS.fullmatch(key) if b"/partitions/" in key or b"/held/" in key else None
         return found and OwnedName(found[found.lastindex or 0], note)
     prefix = prefix_of(key)
-    # A plain lock may be named `x/read` or `x/instance`. Only the permits in its note distinguish its key from that of
-    # a read-write lock or a service.
+    # A plain lock may be named `x/read` or `x/instance`, so that its key looks like that of a read-write lock or a
+    # service. The only difference is that a number of permits is recorded in its metadata, `note`.
     if note.permits or not prefix.endswith((*SIDES, INSTANCES, PARTIES)):
         return OwnedName(prefix[:-1], note, (prefix,))
     if prefix.endswith(PARTIES):

@@ -74,13 +74,14 @@ def own_kind(prefix: bytes, kind: int) -> tuple[Rivals, ...]:
 def other_kinds(locks: Locks, prefix: bytes, kind: int, permits: int) -> tuple[Rivals, ...]:
     """Return the groups of keys that can block a waiter, but belong to other kinds of lock with the same name.
 
-    Before the cluster version that introduced lock notes, kinds cannot be told apart, so there are none.
+    At cluster versions that do not yet record the kind of a lock's key, kinds cannot be told apart, so the result is
+    empty.
     """
     if kind == LockKind.ETCD or not LEASE_HOLDERS.is_on(locks.cluster.version):
         return ()
     name = name_of(prefix, kind)
-    # If this lock is itself named `x/read` or `x/write`, keys under it without a note belong to the read-write lock
-    # `x`. That is a different lock, so they must not count.
+    # If this lock is itself named `x/read` or `x/write`, the keys under that name that have no recorded number of
+    # permits belong to the read-write lock `x`. That is a different lock, so they must not block this waiter.
     is_side = name.endswith(SIDES)
     if kind in (LockKind.READ, LockKind.WRITE):
         return (Rivals(name, Counted.PLAIN if is_side else Counted.CONTENDERS),)

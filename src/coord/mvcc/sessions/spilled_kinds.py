@@ -1,8 +1,10 @@
-"""Stores the kind of lock that a key queues for, when its lease's row has no room for another lock note.
+"""Stores the kind of lock that a key queues for, such as a semaphore, when the row of the key's lease is full.
 
-Losing a note's time only makes a listing less exact, but losing the kind would let a semaphore be held alongside a lock
-of the same name (`rivals.py`). The lease's row cannot simply grow: it is rewritten whole for each note, so many locks
-would take quadratic time (S39). So each further note gets a row of its own, which is deleted with its key.
+A lease's stored row normally holds a note (`LockNote`) for each of its lock keys, with the kind of lock and the time
+since which it is held or awaited. Losing the time only makes a listing less exact, but losing the kind would let a
+semaphore be held alongside a lock of the same name (`rivals.py`). The lease's row cannot simply grow: it is rewritten
+whole for each note, so many locks would take quadratic time (S39). So each further note gets a row of its own, which is
+deleted with its key.
 
 Notes that fit stay in the lease's row, where older releases read them. A downgrade therefore has nothing to move.
 """
@@ -22,14 +24,17 @@ from coord.mvcc.slicing import SliceBudget, Steps
 
 @frozen
 class SpilledKinds:
-    """Keeps `LeaseTable.spilled`, the lock notes that overflowed their lease's row, in step with the backend."""
+    """Stores the metadata of lock keys that did not fit into their lease's row, in one backend row for each key.
+
+    It keeps those rows in step with their copy in memory, `LeaseTable.spilled`.
+    """
 
     backend: Backend
     leases: LeaseTable
     budget: SliceBudget
 
     def load(self) -> None:
-        """Load the stored kinds."""
+        """Load the metadata of lock keys that is stored outside their leases' rows into `LeaseTable.spilled`."""
         for _, row in self.backend.rows(Table.KINDS):
             key, fence, permits, is_election = decode_trusted(row)
             self.leases.spilled[key] = LockNote(fence, permits, is_election=is_election)
@@ -40,7 +45,7 @@ class SpilledKinds:
         self.backend.put_row(Table.KINDS, _row_key(key), encode([key, note.fence, note.permits, note.is_election]))
 
     def drop(self, keys: Iterable[bytes]) -> Steps[None]:
-        """Delete the overflow notes of `keys`. Keys without such a note are skipped."""
+        """Delete the lock metadata that is stored for `keys` outside their leases' rows. Other keys are skipped."""
         for key in keys:
             if self.leases.spilled.pop(key, None) is not None:
                 self.backend.put_row(Table.KINDS, _row_key(key), None)

@@ -73,8 +73,8 @@ _SESSION_ID_MIN: Final = 1 << 32
 """A lease counts as a client session only if its id is at least this large. Sessions of every release send a numbered
 grant with a random 63-bit id, while the ids that programs choose by hand are smaller."""
 _FULL_ROW_WORK: Final = 32
-"""The work units charged when a lock note does not fit into its lease's row. Finding that out reads all notes in the
-row."""
+"""The work units charged towards the next yield when a lock key's metadata does not fit into its lease's stored row.
+Finding that out reads the metadata of all lock keys in the row."""
 
 
 @define
@@ -84,8 +84,8 @@ class EntryContext:
     applied: ApplyResult
     max_txn_ops: int = 0
     free_bytes: int = 0
-    """The memory left in this entry for results larger than `ANSWER_BYTES_KEPT`. It is 0 except on the member that
-    replies to the clients."""
+    """How many more bytes the large results (above `ANSWER_BYTES_KEPT`) of this log entry's writes may take in total.
+    It is 0 except on the member that replies to the clients."""
     result_bytes_max: int = ANSWER_BYTES_KEPT
     """The size limit for the result of the next write. A larger result is replaced by `AnswerGone`."""
     position: int = 0
@@ -163,10 +163,10 @@ class WriteApplier:
         }
 
     def apply(self, applied: ApplyResult, max_txn_ops: int, frames: Iterable[Frame]) -> Steps[None]:
-        """Apply the frames of an entry, and add one answer for each write to `applied`.
+        """Apply the writes of a log entry, and add one answer for each write to `applied`.
 
-        A frame of plain puts that cannot be refused is deferred, and applied in one batch with the following such
-        frames.
+        Each of `frames` is a batch of writes from one client. A frame with only plain puts that cannot be refused is
+        deferred, and applied in one batch with the following such frames.
         """
         context = EntryContext(applied, max_txn_ops)
         if applied.is_awaited:
@@ -177,8 +177,9 @@ class WriteApplier:
             body = frame.decoded
             self.writers[frame.principal] = None
             if client in context.clients:
-                # S18: this client has puts in the pending batch. Apply them first, so that their answers are recorded
-                # before this frame retries or closes their sequence numbers.
+                # S18: this client already has puts in the batch of deferred puts. Apply them first, so that their
+                # answers are recorded before the client's next writes retry them, or acknowledge their sequence
+                # numbers.
                 self._apply_puts(context)
             try:
                 count = check_body(body)
@@ -209,9 +210,10 @@ class WriteApplier:
             self._apply_puts(context)
 
     def _can_batch(self, frame: Frame, record: ClientRecord | None, count: int) -> bool:
-        """Return True if no put in this frame is a retry, and no alarm, permission or quota can refuse one.
+        """Return True if no put in `frame`, one client's batch of plain puts, is a retry or can be refused.
 
-        Such puts can be applied as a batch. All other writes are checked one by one.
+        An alarm, a permission or a quota could refuse one. If none does, the puts can be applied together. All other
+        writes are checked one by one.
         """
         if frame.resolved or self.cluster.no_space or self.cluster.corrupt:
             return False
@@ -246,10 +248,13 @@ class WriteApplier:
             end = start + count
             if record is not None:
                 record.keep_puts(number, puts, start, min(end, done))
-            # This loop runs only if a put in the batch failed. That put and all later ones are then applied one by one.
+            # This loop runs only if applying the puts as one batch stopped at a put that failed. That put and all later
+            # ones are then applied one by one.
             for place in range(max(start, done), end):
                 context.resolved = None
-                context.user = SYSTEM.name  # The user's permission was already checked for the batch.
+                # Run the put as the system user, which skips the permission check. The real user's permission was
+                # already checked for the whole batch.
+                context.user = SYSTEM.name
                 write = [number and number + place - start, _PUT, None, [keys[place], values[place]]]
                 run(self._apply_one(context, write, 0, record))
             start = end
@@ -262,8 +267,9 @@ class WriteApplier:
         if record is not None:
             known = record.lookup(write)
         elif client:
-            # S17: the client has no record, which may have been evicted. Without it a retry cannot be recognized, so
-            # refuse the write instead of risking that it is applied twice.
+            # S17: the client is not in the table of registered clients, from which it may have been evicted. Without
+            # its recorded answers a retry cannot be recognized, so refuse the write instead of risking that it is
+            # applied twice.
             known = client_expired()
         else:
             known = sequence_without_client() if write[0] else None
@@ -300,11 +306,12 @@ class WriteApplier:
                 yield from self._apply_write(context, [0, _REVOKE, None, [lease]])
 
     def checkpoint(self, applied: ApplyResult, seen_index: int, checkpoints: list[list[int]]) -> None:
-        """Save the remaining time of leases, as `[lease, remaining_ms]`.
+        """Apply a lease checkpoint entry, which gives the remaining time of leases as `[lease, remaining_ms]`.
 
-        Leases that are gone or granted again are skipped.
+        Leases that are gone, or were granted again after `seen_index`, are skipped.
 
-        S23: no alarm prevents this. A renewal is acknowledged only after an entry has cleared the lease's checkpoint.
+        S23: checkpoints are applied even while an alarm is on, because the renewal of a lease that has a checkpoint is
+        acknowledged only after an entry has cleared that checkpoint.
         """
         leases = self.writer.leases
         for lease, remaining_ms in checkpoints:
@@ -346,7 +353,8 @@ class WriteApplier:
 
     def _put_lease(self, lease: int) -> None:
         row = encode(self.writer.leases.row(lease))
-        # Charge by size, because a lease's row can hold a thousand lock notes.
+        # Count the row's size as work towards the next yield to the event loop, because a lease's row can hold the
+        # metadata of a thousand lock keys.
         self.writer.budget.work += len(row) >> 7
         self.backend.put_row(Table.LEASES, ID_KEY.pack(lease), row)
 
@@ -369,8 +377,8 @@ class WriteApplier:
             result = made if isinstance(made, bytes) else (yield from made)
             if self.quotas.by_prefix and writer.draft:
                 yield from self.quotas.charge(writer, None if context.is_import else write, self.cluster.version)
-            # Update the lock notes only now that the write can no longer fail, because a rollback would not undo these
-            # changes.
+            # Update the metadata of the lock keys that this write deleted or put only now, when the write can no longer
+            # fail, because a rollback would not undo those updates.
             if writer.leases.spilled:
                 yield from self.spilled.drop(writer.deleted_keys())
             if resolved is not None and op == _PUT and resolved[0] == Resolved.PERMITS:
@@ -438,8 +446,8 @@ class WriteApplier:
             if self.writer.leases.note(lease, key, note, {}):
                 self._put_lease(lease)
             elif SPILLED_KINDS.is_on(self.cluster.version) and self.writer.is_contender(key):
-                # The lease's row is full, so store the note in a row of its own. S56: a lock's key keeps its lease
-                # until it is deleted, so only deletes have to clean up that row.
+                # The lease's stored row has no room for this lock key's metadata, so store it in a row of its own. S56:
+                # a lock's key keeps its lease until it is deleted, so only deletes have to clean up that row.
                 self.spilled.keep(key, note)
                 self.writer.budget.work += _FULL_ROW_WORK
 
@@ -517,8 +525,8 @@ class WriteApplier:
         leases.grant(lease, ttl_s, context.applied.index)
         if context.client:
             leases.granted_to[lease] = context.client
-        # Record the lease's holder if the proposer included one. Check the cluster version again, because it may have
-        # been lowered since the proposal.
+        # Record the name and address of the client that requested the lease, if the proposing member put them into the
+        # entry. Check the cluster version again, because it may have been lowered since the proposal.
         if resolved is not None and len(resolved) > 3 and LEASE_HOLDERS.is_on(self.cluster.version):
             name, address = resolved[3]
             is_session = context.number > 0 and arguments[1:] == [lease] and lease >= _SESSION_ID_MIN
@@ -588,11 +596,11 @@ class WriteApplier:
 
 
 def _check_again(context: EntryContext, write: list[Any]) -> None:
-    """Raise the error if the proposer refused this write, or if the write fails validation now (S15)."""
+    """Raise `ApiError` if the proposing member marked this write as refused, or if it fails validation now (S15)."""
     if context.resolved is not None and context.resolved[0] == Resolved.REFUSED:
         raise ApiError.from_wire(context.resolved[1])
-    # The member that proposed the write has already validated it, and skips this. Validation gives the same result on
-    # every member.
+    # Validate the write, unless this member has already done so, as when it proposed the write. Validation gives the
+    # same result on every member.
     if not context.is_checked and (refusal := check_write(write, context.max_txn_ops)) is not None:
         raise refusal
 

@@ -24,9 +24,10 @@ _PREFIX_BYTES_MAX: Final = 128
 
 
 def may_concern_others(writer: Writer, op: int, client: int) -> bool:
-    """Return True if the uncommitted write may delete other clients' keys, and so should be described.
+    """Return True if the uncommitted write may delete other clients' keys, and so should be described for the log.
 
-    This must be cheap, because it runs for every write but a put that changes keys, including each release of a lock.
+    This must be cheap. Except for single puts, it runs for every write that changes keys, including each release of a
+    lock.
     """
     draft = writer.draft
     if writer.ranges or op in (Op.LEASE_REVOKE, Op.REVERT) or len(draft) >= 4 * LARGE_DELETE_KEYS:
@@ -69,9 +70,10 @@ def deletion_of(writer: Writer, op: int, revoked: Victim | None) -> Steps[Deleti
 def _add_owned(
     leases: LeaseTable, victims: dict[int, Victim], key: bytes, lease: int, fence: int, examined: int
 ) -> bool:
-    """Record a deleted key as a loss of its lease, if it represents a lock, a claim or a service instance.
+    """Add a deleted `key` to the losses of its lease in `victims`, if it stands for something that a client held.
 
-    Return True if it was recorded. Beyond `DELETED_OWNERS_EXAMINED` such keys, no more are recorded.
+    That is a lock, a worker's claim on a queue item or partition, or a service instance. Return True if the key was
+    added. Beyond `DELETED_OWNERS_EXAMINED` such keys, no more are added.
     """
     victim = victims.get(lease)
     note = (leases.notes_of(lease) if victim is None else victim.notes).get(key)

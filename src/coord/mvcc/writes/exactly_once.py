@@ -79,13 +79,16 @@ def answer_gone(revision: int, *, succeeded: bool) -> Answer:
 
 
 def client_expired() -> ApiError:
-    """Return the error for a client without a record (S17)."""
+    """Return the error for a write from a client id that is not registered, or whose registration was evicted (S17)."""
     return ClientExpired("coord: the client is not registered (any more); register anew")
 
 
 @define
 class KeptPuts:
-    """The recorded answers of one client's puts within a batch, which may include other clients' puts."""
+    """The answers to one client's puts, kept for its retries. The puts were applied as part of the batch `run`.
+
+    That batch may include other clients' puts.
+    """
 
     number: int
     """An offset: the client's put with sequence number `n` is at position `n - number` in `run`."""
@@ -183,7 +186,10 @@ class ClientRecord:
             answers[known] = kept
 
     def to_row(self) -> bytes:
-        """Encode the record for storage. As a side effect, the writes kept in memory are replaced by digests."""
+        """Encode this client's record, with the answers kept for its retries, for storage.
+
+        As a side effect, the copies of its writes that were kept in memory are replaced by their digests.
+        """
         answers = self.answers
         pack = _DONE.pack
         done = []
@@ -233,7 +239,7 @@ class ClientTable:
         return iter(self._records)
 
     def register(self, client: int, owner: str = "") -> None:
-        """Add a record. If there are too many, the least recently used one is dropped."""
+        """Register a new client for retry detection. If the table is full, evict the least recently used client."""
         self._records[client] = ClientRecord((client, 0), owner=owner)
         self._dirty[client] = None
         while len(self._records) > self.maximum:
@@ -248,9 +254,11 @@ class ClientTable:
                 self._dirty[client] = None
 
     def use(self, client: int, low: int, place: tuple[int, int], user: str = "") -> ClientRecord | None:
-        """Mark a client's record as used at `place`, drop its answers below `low`, and return the record.
+        """Return a client's record for retry detection, after marking it as recently used.
 
-        Return None if the client is not registered, or belongs to another user.
+        `place` is the log index, and the position within that entry, of the client's current writes. The answers to
+        sequence numbers below `low` are dropped, because the client no longer awaits them. Return None if the client is
+        not registered, or belongs to another user.
         """
         record = self._records.get(client)
         if record is not None and record.owner and record.owner != user:

@@ -48,8 +48,8 @@ class Import:
     such keys, as a mirror does."""
     parts: dict[int, bytes] = field(factory=dict)
     end: int = 0
-    """One more than the highest part number. A committed import holds every part from the next one to apply up to `end
-    - 1`."""
+    """One more than the highest number among the uploaded parts of this import. Once the import is committed, `parts`
+    has no gaps from the next part to apply up to that highest number."""
 
     def add(self, number: int, row: bytes) -> None:
         """Add a part. Parts can arrive in any order."""
@@ -110,15 +110,17 @@ class Imports:
         self.backend.put_row(Table.IMPORTS, _PART_KEY.pack(lease, number), row)
 
     def spare(self, user: str, lease: int) -> int:
-        """Make an open import skip keys that have a lease, and return how many it has skipped so far.
+        """Make the uncommitted import of `lease` skip existing keys that are attached to a different lease.
 
-        Raises `ApiError`, for example if the import's lease has ended.
+        Return how many puts it has skipped so far. Raises `ApiError`, for example if the import's own lease has ended.
         """
         found = self.committed.get(lease) or self._open.get(lease)
         if found is not None and found.spared is not None:
             return found.spared
         if lease not in self.leases:
-            raise errors.lease_not_found()  # The count of skipped keys was deleted with the lease.
+            # The import's lease has ended. The count of the keys that the import skipped was deleted with it, so it
+            # cannot be reported.
+            raise errors.lease_not_found()
         if (found := self._open_import(user, lease)) is not None:
             found.spared = 0
             self._put_head(lease, found)

@@ -28,7 +28,8 @@ def revert(writer: Writer, backend: Backend, cluster: ClusterState, arguments: l
     if seen > writer.revision:
         raise errors.future_revision()
     if seen < cluster.compact_revision:
-        # Tombstones after `seen` may be gone, so deletes could be missed.
+        # A revert requires that its keys are unchanged since the revision `seen`. That cannot be checked any more,
+        # because compaction may have removed the tombstones of later deletes.
         raise errors.compacted(cluster.compact_revision)
     if (yield from _was_written(writer, backend, *interval(key, range_end), seen)):
         raise errors.written_meanwhile(seen)

@@ -76,7 +76,7 @@ class ResultBuffer:
         self.parts: list[bytes] = []
 
     def add(self, part: bytes) -> None:
-        """Add a part at the end."""
+        """Append encoded bytes to the result. If they exceed the remaining capacity, the whole result is discarded."""
         self.free_bytes -= len(part)
         if self.free_bytes >= 0:
             self.parts.append(part)
@@ -90,7 +90,7 @@ class ResultBuffer:
             self.parts.insert(place, self.parts.pop())
 
     def give_up(self) -> None:
-        """Discard the result, as if it were too large."""
+        """Discard the result that was collected so far, and any later parts, as if it had exceeded the capacity."""
         self.free_bytes = -1
 
     def joined(self, *, succeeded: bool = True) -> bytes | TooLarge:
@@ -204,7 +204,11 @@ class Transaction:
         return self._result.joined(succeeded=plan[0])
 
     def _plan(self, arguments: list[Any], puts: list[list[Any]], ranges: list[list[Any]]) -> Steps[Plan]:
-        """Evaluate the compares, and collect the puts and ranges that must be checked before they run."""
+        """Evaluate a transaction's compares, nested ones included, and return the operations of the chosen branches.
+
+        The puts and range reads among them that must be validated before anything runs are appended to `puts` and
+        `ranges`.
+        """
         compares, success, failure = arguments
         succeeded = True
         for compare in compares:
@@ -276,7 +280,8 @@ class Transaction:
             raise errors.lease_not_found()
 
     def _check_revision(self, arguments: list[Any]) -> None:
-        # As in etcd, only 0 means the newest revision here. A negative one is compared with the compacted revision.
+        # As in etcd, a range within a transaction reads the newest revision only if it asks for revision 0. A negative
+        # revision is compared with the compacted revision like any other.
         revision = arguments[3] if len(arguments) > 3 else 0
         if not revision:
             return
@@ -307,7 +312,8 @@ class Transaction:
                 else:
                     result.add(put_head + put(writer, arguments))
             elif op == _TXN:
-                # As in etcd, a nested transaction's header has no revision.
+                # Add the CBOR that starts a nested transaction's result, with revision 0. As in etcd, a nested
+                # transaction's header has no revision.
                 result.add(b"\x83\x03\x00")
                 yield from self._run(arguments)
             elif op == _DELETE and is_single_key(arguments):
@@ -358,7 +364,8 @@ class Transaction:
                 raise errors.answer_too_large()
             if not batch or budget.should_yield(len(batch) + (len(part) >> 10)):
                 yield
-        # Also charge for the keys that were scanned since the last yield, but left out by a filter or a limit.
+        # The range may have scanned keys since its last yield that a filter or a limit left out. Add an estimate for
+        # them to the work that decides when to yield to the event loop next.
         if not request.count_only or revision != self._visible_revision():
             budget.work += min(count, RANGE_SLICE_KEYS) >> 2
         result.insert(place, b"\x83" + array_head(records))

@@ -57,7 +57,8 @@ class Writer:
         self.ranges: list[Interval] = []
         """The key ranges in which the current, uncommitted write has deleted keys."""
         self._stored = 0
-        """How many of the draft's changes are already in the backend. A large draft is committed over several calls."""
+        """How many changes of the current write `commit` has already stored in the backend. A large write is committed
+        over several calls."""
 
     def read(self, revision: int, sub: int) -> bytes:
         """Return the record at `(revision, sub)`, which may be an uncommitted change of the current write."""
@@ -209,7 +210,9 @@ class Writer:
                 create, version, lease, old = put(key, mod, 0, 0, size)
                 if lease:
                     if self._binds(key, lease):
-                        raise contender_keeps_lease(lease)  # The handler below undoes this put, like any that fails.
+                        # A put must not remove the lease from a lock's key. The `except` clause below undoes this put,
+                        # like any other that fails.
+                        raise contender_keeps_lease(lease)
                     leases.move(key, lease, 0)
                 records.append(encode_record(key, create, mod, version, 0, value))
                 old_states.append(old)

@@ -26,7 +26,10 @@ _TIMEOUT_S: Final = 0.8
 
 @define(eq=False, repr=False)
 class AuthorLookup(Part):
-    """The handlers of `authors` and `member-authors`. `recorder` is None if the record is turned off."""
+    """Handles the requests `authors` and `member-authors`, which ask which client made a write.
+
+    `recorder` is None if this member is configured not to record that.
+    """
 
     recorder: Recorder | None
     reader: Reader
@@ -57,8 +60,8 @@ class AuthorLookup(Part):
         if self.recorder is None:
             raise errors.FailedPrecondition("its record of authors is turned off")
         seconds = {revision: second for revision, second, *_ in revisions}
-        # Wait for the newest of these revisions, which the querying member may have applied a moment before this
-        # member.
+        # Wait until this member has applied the newest revision in the query. The querying member may have applied it a
+        # moment earlier.
         request.min_revision = max(seconds, default=0)
         self.reader.serializable(request, partial(self.recorder.search, seconds, partial(self._on_found, request)))
 

@@ -1,8 +1,8 @@
-"""The format of one page in the record of authors, and the search within a page. Pure.
+"""The format of one page in the file that records which client (author) made each revision.
 
 A page is a sequence of runs, sorted by revision. A run says that one author made a range of consecutive revisions. It
 refers to the author by a number, and the page defines each author just before that author's first run. So a page can be
-read on its own, and is only ever appended to.
+read on its own, and is only ever appended to. This module builds and searches pages, and does no I/O.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Page:
     tip_ms: int = 0
     data: bytearray = field(factory=bytearray)
     last: int = Factory(lambda page: page.base, takes_self=True)
-    """The newest revision that has a record here."""
+    """The newest revision whose author is recorded in this page, or `base` while the page is empty."""
     _numbers: dict[Author, int] = field(factory=dict)
 
     def add(self, before: int, last: int, second: int, author: Author) -> bool:

@@ -43,12 +43,13 @@ class Recorder(Part):
     _file: AuthorFile = field(init=False)
     _page: Page = field(init=False)
     _pages: deque[Page] = field(factory=lambda: deque(maxlen=AUTHORS_UNSAVED_PAGES_MAX))
-    """The pages that are not fully saved, ending with `_page`. If the disk accepts no writes, the oldest are
-    dropped."""
+    """The pages of author records that are not completely written to the file yet. The last is `_page`, which is being
+    filled. If the disk accepts no writes, the oldest pages are dropped."""
     _page_count: int = 0
     _start_revision: int = field(init=False)
     _boot: Boot | None = None
-    """This process start and its parent. None until the file has been read, which determines the parent."""
+    """Identifies this run of the process, and the earlier run whose data it continues. It is None until the authors
+    file has been read, because the file determines that earlier run."""
     _saved_revision: int = 0
     _is_saving: bool = False
     _searches: int = 0
@@ -122,7 +123,9 @@ class Recorder(Part):
             heads: list[Head] = []
             self.env.author_worker.submit(lambda: heads.extend(self._file.load()), partial(self._on_loaded, heads))
             return
-        # While a snapshot is being loaded, the machine's revision can be lower than the last one that was recorded.
+        # Stamp the current page with the newest revision, so that a restart can match the page with the store. While a
+        # snapshot is being loaded, the state machine's revision can be lower than the page's last one, so take the
+        # higher.
         self._set_tip(max(self.machine.revision, self._page.last))
         copies = self._copies()
         self.env.author_worker.submit(partial(self._file.save, self._boot, copies), partial(self._on_saved, copies[-1]))
@@ -133,12 +136,13 @@ class Recorder(Part):
             self.save()
 
     def _parent_among(self, heads: list[Head]) -> tuple[int, int]:
-        """Return the earlier boot whose history the store continues, and the revision up to which that is certain.
+        """Return the nonce of the earlier process start (boot) whose history the store continues, and a revision.
 
-        Usually the data directory names the previous boot. But that process may have written no page, because it ran an
-        older release, had recording turned off, or failed to start. The data may have been rolled back meanwhile, and
-        the same revision numbers used again. In that case a page is trusted only if the store has its `tip` revision
-        with the same timestamp.
+        The authors that this boot recorded are valid up to that revision. Usually the data directory names the previous
+        boot. But that process may have written no page to the authors file, because it ran an older release, had
+        recording turned off, or failed to start. The data may have been rolled back meanwhile, and the same revision
+        numbers used again. In that case a page is trusted only if the store has the same timestamp as the page for the
+        revision at which the page was saved (`tip`).
         """
         previous = self.env.directory.previous_nonce
         if any(head.nonce == previous for head in heads):
@@ -161,7 +165,7 @@ class Recorder(Part):
         return error is None
 
     async def stop(self) -> None:
-        """Save the last records at a shutdown, unless the disk is too slow."""
+        """Write the unsaved authors of revisions to the file at shutdown. Give up if the disk is too slow."""
         deadline = self.clock() + _STOP_WAIT_S
         # Save twice, because the first attempt may only wait for a save that started before the last entries were
         # applied.
@@ -202,9 +206,10 @@ class Recorder(Part):
 def _answered_at(
     applied: ApplyResult, frames: Sequence[Frame], writers: Sequence[tuple[Writer, int]]
 ) -> Iterator[tuple[int, Author]]:
-    """Yield `(revision, author)` for each frame of an entry, using the highest revision in the frame's answers.
+    """Yield `(revision, author)` for each frame (one client's batch of writes) of an applied log entry.
 
-    If the entry revokes a lease, yield a pair for each write instead, so that revokes can be labelled as such.
+    The revision is the highest among the answers to the frame's writes. If the entry revokes a lease, yield a pair for
+    each write instead, so that revokes can be labelled as such.
     """
     answers = applied.answers
     end = 0

@@ -40,7 +40,8 @@ _BATCH_CALLS: Final = 32
 Reads that are spread over several members share fewer ReadIndex rounds, so for a client with fewer calls it is only
 worthwhile if the leader is overloaded."""
 _NOTICES_PER_TURN: Final = 200
-"""The most notices of one kind that are sent in one turn. Each is a socket write, and this many take about 5 ms."""
+"""The most clients that are notified of a change of leader, or of membership, in one pass of the node's main loop. Each
+notice is a socket write, and this many take about 5 ms."""
 
 
 @define(eq=False, repr=False)
@@ -84,8 +85,8 @@ class Announcer(Part):
                 if (send := self._clients.get(sink)) is not None:
                     send(notice)
             del self._due[-_NOTICES_PER_TURN:]
-        # Look for membership changes in every turn rather than at the next tick, because this member may have been
-        # removed by then.
+        # Check for a membership change in every pass of the main loop, rather than at the next timer tick, because this
+        # member may have been removed from the cluster by then.
         if self.machine.members is not self._members:
             self._members = self.machine.members
             self._members_due = list(self._wanting_members)

@@ -121,7 +121,8 @@ class _Request:
     code: int
     arguments: list[Any]
     frame: tuple[int, int] | None = None
-    """For a write: the `client` and `low` fields of its frame. All writes of one frame share the same tuple object."""
+    """For a write: the client id and the client's lowest unanswered sequence number, from the message (frame) that
+    carried the write. All writes of one message share the same tuple object."""
     write: list[Any] = field(factory=list)
     written_bytes: int = 0
     memory_bytes: int = 0
@@ -134,14 +135,18 @@ class _Request:
     """The name of the limit that delays this request."""
     lock_note: tuple[int, bool] | None = None
     judged_at: int | None = None
-    """For a write that may be a release: the applied index at which it was last checked and found to free nothing."""
+    """For a write that may delete keys or revoke a lease, and would then skip the rate limit's queue: the applied index
+    at which this was last checked. It is checked again once more entries are applied."""
     is_confirmed: bool = False
     """True once a ReadIndex round has shown that this member has applied everything the request's client may have
     seen."""
 
     @property
     def may_be_release(self) -> bool:
-        """True if the write seems to free nothing, but that may only be because this member lags behind the leader."""
+        """True if this delete or revoke found nothing to remove, but possibly only because this member lags.
+
+        A write that really deletes keys or revokes a lease is a "release", which rate limits must not hold back.
+        """
         return self.judged_at is not None and not self.is_confirmed
 
     def confirm(self) -> None:
@@ -241,7 +246,7 @@ class Account:
                 del self.places[next(iter(self.places))]
 
     def take_spare(self) -> bool:
-        """Take one token from the `spare` bucket. Return False if the bucket has none."""
+        """Take one token from the user's extra allowance of requests, `spare`. Return False if it is used up."""
         if has_one := self.spare.has(1):
             self.spare.tokens -= 1
         return has_one
@@ -281,7 +286,7 @@ class Limiter(Part):
         self.schedule.second.add(self._count)
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        """Forward those writes of a frame that are within the user's limits, and delay or refuse the others."""
+        """Pass on those writes of one client message that are within the user's limits. Delay or refuse the others."""
         account = self._account(sink.login.name)
         frame = (client, low)
         passed = list[_Request]()
@@ -312,7 +317,9 @@ class Limiter(Part):
         account = self._account(sink.login.name)
         request = _Request(sink, request_id, timeout_ms, method, arguments)
         if method == Method.LIMIT_USE and account.take_spare():
-            return True  # refusals tell the user to look up its usage
+            # Let a query for the user's own limits and usage through on the extra allowance, because the error for an
+            # exceeded limit tells the user to make that query.
+            return True
         return self._admit(account, request)
 
     def keeps_lock_note(self, sink: Sink, request_id: int, permits: int, is_election: bool) -> bool:
@@ -415,9 +422,10 @@ class Limiter(Part):
     def _frees(self, account: Account, request: _Request) -> bool:
         """Return True if a write would revoke a lease or delete keys in the current state.
 
-        A write that also contains puts qualifies only if it deletes the key of its own fence, as a worker does when it
-        gives a queue item back. Its bytes are then charged here. This cannot be used to evade the limit: it works only
-        once for each put of the fence key, and that put was itself rate-limited.
+        A write that also contains puts qualifies only if it deletes its own fence key, the key whose create revision it
+        is conditional on. A worker does that when it gives a queue item back. The write's bytes are then charged here.
+        This cannot be used to evade the rate limit: it works only once for each put of the fence key, and that put was
+        itself rate-limited.
         """
         machine = self.machine
         request.judged_at = self.machine.applied_index
@@ -540,8 +548,8 @@ class Limiter(Part):
 
     def _refuse(self, account: Account, request: _Request, name: str) -> None:
         error = self.refusal(request.sink, account.name, name)
-        # If the write may be a release, answer `Unavailable`: clients retry after that error, so the release is not
-        # lost.
+        # If the refused write may release a lock or a lease, which this member can miss while it lags, answer
+        # `Unavailable`. Clients retry after that error, so the release is not lost.
         self._answer(request, Unavailable(error.text) if request.may_be_release else error)
 
     def _answer(self, request: _Request, error: ApiError) -> None:

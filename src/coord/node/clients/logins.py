@@ -100,8 +100,8 @@ class Logins(Part):
     _used_at: OrderedDict[str, float] = field(factory=OrderedDict)
     """By token: the time at which a member last accepted it. The least recently used token comes first."""
     _unshared: dict[str, None] = field(factory=dict)
-    """Tokens that were used here past half of their lifetime, and whose use is not yet reported to the other
-    members."""
+    """The auth tokens that were used at this member in the second half of their lifetime or later, and whose use is not
+    yet reported to the other members. That report makes them extend the token too."""
     hashes: int = 0
     """The number of password hashing jobs that were submitted, for metrics."""
     throttle: LoginThrottle = field(init=False)
@@ -186,7 +186,9 @@ class Logins(Part):
             raise InvalidArgument("coord: the user name or the password is too long")
         if token is not None:
             login = self.verify_token(token, sink.login.address)
-            if login.name != name:  # also true if auth is disabled, when a token proves nothing
+            # Refuse a token of another user. While authentication is disabled, `verify_token` returns a login without a
+            # name, so the token is refused then too.
+            if login.name != name:
                 raise self._refused(name, sink.login.address, invalid_token())
             sink.login = login
             # S52: a token that is signed but not recorded in the log may have been forged with a leaked key. It must
@@ -244,7 +246,9 @@ class Logins(Part):
         who = (name, request.sink.login.address)
         user = auth.users.get(name)
         if user is None and not auth.is_enabled:
-            return encode("")  # auth is off, so clients may log in before their user exists
+            # Authentication is disabled, so accept the login with an empty token. Clients may thus be given credentials
+            # before their user exists.
+            return encode("")
         # The response time must not reveal whether the user exists, so a password for an unknown user is hashed too,
         # against a dummy hash.
         passwords = {0: DUMMY_HASH} if user is None else user.passwords
@@ -494,7 +498,7 @@ class Logins(Part):
             return error
         return None
 
-    # ---- changes of users
+    # ---- checks and random values for writes that change users, roles or authentication
 
     def resolve(self, op: int, arguments: list[Any]) -> tuple[Any, ...] | None:
         """Return the node-dependent result to store in the log entry of an auth change (S15).
