@@ -332,7 +332,9 @@ class Dispatcher(Part):
         if not expiring and not missed:
             return encode(lessor.renew(ids))
         if others := lessor.renewable_in_stall(ids):
-            return encode(lessor.renew(others))  # S54: the client retries the leases that are left out
+            # S54: the Raft log is stalled, so renew just the leases that need no log entry. The client retries the
+            # leases that the reply leaves out.
+            return encode(lessor.renew(others))
 
         def is_over() -> bool:
             if lessor.renewable_in_stall(ids):

@@ -226,8 +226,9 @@ class Election(Part):
             return
         self._bootstrapped_term = self.raft.term
         members = self.founders()
-        # S17: the limit on client records goes into this entry, so that all members use the same limit and evict the
-        # same clients.
+        # The cluster's first entry carries a new cluster id, and also `client_records_max`, the limit on how many
+        # clients are remembered to deduplicate retried writes. All members thus use the same limit, and evict the same
+        # clients (S17).
         cluster_id = self.env.directory.lineage.new_id(self.env.new_id())
         self.propose(encode_cluster(cluster_id, self.options.client_records_max, members))
         self.log("cluster.identity.created", members=[member.id for member in members])

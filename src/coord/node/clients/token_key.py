@@ -49,7 +49,9 @@ class TokenKey(Part):
         if ISSUED_TOKENS.is_on(self.machine.version):
             return encode_token_key(self.raft.term, len(self.machine.removed), self.random(32))
         if ROOT not in auth.users or not auth.is_root(ROOT):
-            return b""  # without a root user, auth could be disabled below but not enabled again
+            # This cluster version gets a new token key only by disabling and re-enabling authentication. Without a root
+            # user the second step would fail, so return no entry.
+            return b""
         # In older cluster versions only enabling authentication sets a key, so disable it and enable it again. Both
         # writes are applied in one slice, so no request ever sees authentication disabled.
         body = encode_body([[0, Op.AUTH_DISABLE, None, []], [0, Op.AUTH_ENABLE, None, []]])

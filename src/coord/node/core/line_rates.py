@@ -51,8 +51,8 @@ class LineRates:
         full_at = {key: max(self._full_at.get(key, now), now) + each_s for key, (_, each_s) in buckets.items()}
         if any(full_at[key] - now > burst * each_s for key, (burst, each_s) in buckets.items()):
             if of_program in self._full_at:
-                # A program that keeps causing lines must go on counting as busy while those lines are suppressed.
-                # Otherwise it would get the tokens that are reserved for quiet programs.
+                # Keep the client program's token bucket low while its log lines are suppressed, so that it still counts
+                # as noisy. Otherwise it would get the tokens that are reserved for programs that rarely cause a line.
                 self._full_at[of_program] = max(self._full_at[of_program], busy_until + LINES_OF_PROGRAM[1])
             self.log("log.rate.reached", kind=kind, user=user or None, client=client or None)
             return False

@@ -1,4 +1,4 @@
-"""The options of a node, and its environment."""
+"""Defines a node's settings (`Options`), and its access to clock, disk, network and threads (`Environment`)."""
 
 from __future__ import annotations
 
@@ -196,7 +196,8 @@ class Environment:
     authors: Path
     """The file that records which client made each revision."""
     author_worker: Worker
-    """The worker thread that writes and searches the `authors` file. No other work waits for this thread."""
+    """The worker thread that writes and searches the file that records which client made each revision. No other work
+    waits for this thread."""
     is_log_stuck: Callable[[], bool]
     explain_stall: Callable[[float], dict[str, object]]
     """Given the length of a stall that has just ended, returns log fields on its cause (`StallCauses.explain`)."""

@@ -134,9 +134,10 @@ class NodePort(Protocol):
         """Return the clock-derived revision at which a recovery or restore started this cluster, or 0 (S55)."""
 
     def choices(self) -> Sequence[tuple[int, int]]:
-        """Return the rival clusters over which an operator has chosen this one (S49).
+        """Return the clusters that had to stop in favor of this one, after a restore or a recovery (S49).
 
-        Each item is the id of a rival cluster and the sequence number of that choice.
+        Each item is the id of a stopped cluster and the number of the decision that stopped it. If two decisions
+        conflict, the higher number wins.
         """
 
     @property

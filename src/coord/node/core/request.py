@@ -48,7 +48,8 @@ class Request:
     revision: int = 0
     """The revision that a multi-slice read pinned when it started, and reports in its reply."""
     key: bytes = b""
-    """The key, if this is a plain get. Most reads are, and the key lets two comparisons check their permission."""
+    """The requested key, if this request is a get of a single key, as most reads are. It allows a fast permission
+    check, which just compares the key with the two ends of a range that the user may read."""
     is_due: Callable[[int], bool] | None = None
     """If set, the read is urgent (a lease renewal), and need not wait until its ReadIndex is applied.
 
@@ -89,7 +90,7 @@ class CallbackSink:
         """Do nothing, because the links to other members are flushed separately."""
 
     def is_slow(self) -> bool:
-        """Return False, because nothing is buffered here."""
+        """Return False: this sink never has a backlog of unsent replies, because it passes each to a callback."""
         return False
 
 

@@ -60,7 +60,8 @@ class ClientSink(ABC):
         """The ids of requests that wait for their replies."""
         self.is_gone = False
         self.has_refused = False
-        """True if this sink has refused a request itself. The node will not flush that reply, so the owner must."""
+        """True if this connection has answered a request with an error without passing it to the node. The node does
+        not know of that buffered reply, so the code that reads the connection must flush it."""
         self._has_cluster = False
         """Caches that the node has a cluster id. Once true, this never changes."""
 

@@ -88,7 +88,9 @@ class SlowRequests:
     def synced(self, began_at: float, took_s: float, after_index: int) -> None:
         """Record a log write that took `NOTED_S` or more. It wrote the entries after the index `after_index`."""
         while self._syncs and self._syncs[-1].after_index > after_index:
-            self._total_s = self._syncs.pop().earlier_s  # a new leader has overwritten that sync's entries
+            # This recorded log write covered entries that a new leader has since overwritten, so drop it and take its
+            # duration out of the running total.
+            self._total_s = self._syncs.pop().earlier_s
         self._syncs.append(_Sync(began_at, began_at + took_s, after_index, self._total_s))
         self._total_s += took_s
 

@@ -55,7 +55,9 @@ class Ticker:
             quiet = self._quiet_ticks()
             began = trio.current_time()
             if began - ticked_at > self.tick_s:
-                quiet = 0  # tick soon, because a stall can be diagnosed only right after it
+                # The process has just stalled, so sleep through no ticks: the cause of a stall can be diagnosed only
+                # right after it.
+                quiet = 0
             self.skipped[:] = [now + ticks * self.tick_s for ticks in range(quiet, 0, -1)]
             self._sleep = trio.CancelScope(deadline=began + (quiet + 1) * self.tick_s)
             with self._sleep:

@@ -181,8 +181,9 @@ def needs_probe(hello: Hello, answer: Welcome | Refusal, local: LocalView) -> bo
     if not hello.member or hello.purpose is Purpose.PROBE:
         return False
     if boot_id_of(hello) == local.peers.get(hello.member):
-        # S35: this boot was accepted here before, but a member that is refused for a rollback still needs a probe,
-        # because only a probe leads to its new incarnation being published.
+        # S35: this node has accepted the same process before, so no clone check is needed. But if it is now refused for
+        # a disk rollback, its address must still be probed, because only a probe leads to its new incarnation (data
+        # directory id) being recorded in the log.
         return isinstance(answer, Refusal) and answer.code in (RefusalCode.LOST_ENTRIES, RefusalCode.RETURNING)
     return isinstance(answer, Welcome) or answer.code in ROLLBACK_CODES
 
@@ -224,8 +225,9 @@ def recheck_hello(hello: Hello, before: LocalView, local: LocalView, responder: 
             why = f"this hello is older than the member's last acknowledgement: try again{remedy}"
             return Refusal(RefusalCode.NOT_READY, why, local.evidence)
     if isinstance(answer, Welcome) and local.counts_rolled_back and not is_answered:
-        # While rolled-back members count (S35), accepting the dialer would get its incarnation published. It did not
-        # answer the probe, so it may be a clone.
+        # S35: members with rolled-back disks currently count in quorums, so accepting the dialer would get its data
+        # directory recorded in the log as the member's. But the dialer did not answer at the member's registered
+        # address, so it may be a clone.
         return Refusal(RefusalCode.NOT_READY, "the member does not answer at its peer URLs: try again", local.evidence)
     return answer
 
@@ -322,9 +324,9 @@ def _check_dialer_release(hello: Hello, local: LocalView) -> Refusal | None:
     row = local.members.get(hello.member)
     is_late_founder = hello.bootstrap_id and not hello.cluster_id and row is not None and not row.incarnation
     if refusal is not None and is_late_founder and hello.purpose is Purpose.MESSAGES:
-        # This initial member was cut off while the others formed the cluster, and would wait for a leader forever.
-        # Change the refusal code, because a running node of an earlier release stops and shows the text only for a code
-        # that concerns its data directory.
+        # The dialer is an initial member that was cut off while the others formed the cluster, and its release is too
+        # old to join now. It should stop rather than wait for a leader forever. Earlier releases stop and show the
+        # refusal's text only for a code that concerns their data directory, so send such a code.
         return evolve(refusal, code=RefusalCode.OTHER_INCARNATION)
     return refusal
 

@@ -20,7 +20,9 @@ class EventPages(Part):
 
     def handle(self, request: Request, after_seq: int = 0, boot: int = 0) -> None:
         """Answer a request, whose arguments and permissions have been checked."""
-        assert isinstance(self.log, Log)  # other parts use the log only as a callable
+        # Narrow the type. `self.log` is declared as a mere callable, but this handler also needs the real logger's
+        # buffer of recent events.
+        assert isinstance(self.log, Log)
         recent = self.log.recent
         own = ProcessLines(self.options.boot, "", recent.lines)
         for process in (*(one for one in self._of_this_cluster(recent.earlier) if 0 < boot <= one.boot), own):

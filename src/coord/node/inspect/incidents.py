@@ -222,7 +222,9 @@ class Incidents:
         try:
             self._search = search if next(search, True) is None else None
         except Exception:
-            self._search = self._find()  # restart, or the next request would get stale results as complete
+            # The search for incidents failed halfway, so set up a new one. Otherwise the next request would take the
+            # search for finished, and get outdated results.
+            self._search = self._find()
             raise
         self._search_s += self.clock() - began
         self._next_search_at = self.clock() + min(self._search_s * _PAUSE_PER_WORK, _PAUSE_S_MAX)

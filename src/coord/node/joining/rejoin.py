@@ -147,7 +147,7 @@ class Rejoin(Part):
             self._remember(history)
             self.broadcast_hello()
 
-    # Disk rollbacks.
+    # The methods below react when this member's disk, or another member's, is found to be rolled back.
 
     def on_own_rollback(self, why: str, about: int) -> None:
         """Take a new incarnation, because this member's disk was rolled back. `about` is the refused incarnation."""

@@ -63,8 +63,8 @@ class Replay(Part):
         now = self.clock()
         timeout_s = min(timeout_ms, REQUEST_TIMEOUT_MS_MAX) / 1000
         read = Request(sink, request_id, now + (timeout_s or self.options.request_timeout_s), since=now)
-        # Wait under a method that needs no permissions. The dispatcher checks the permissions for the real method
-        # afterwards.
+        # Queue the held request as `AUTH_STATUS`, which needs no permissions, so that the reader just waits for the
+        # ReadIndex round. The dispatcher checks the permissions for the real method afterwards.
         read.method = Method.AUTH_STATUS
         read.size_bytes = size_of(arguments)
         dispatcher.reader.linearizable(read, dispatch)

@@ -78,16 +78,19 @@ class _Roles:
             waiting = {one.lease: False for one in queue.contenders[queue.held :]}
             roles: dict[int, bool | None] = {**waiting, **{one.lease: True for one in queue.contenders[: queue.held]}}
             roles |= self._by_etcds_rule(queue)
-            # If an examined contender waits, so do all the unexamined ones behind it. That is not certain for a
-            # read-write lock, where an unexamined reader may be ahead of an examined writer.
+            # Cache who holds this lock, and a default for the contenders that were not examined. If an examined
+            # contender is waiting, so are all those behind it (False). The default is unknown (None) for a read-write
+            # lock, where an unexamined reader may be ahead of an examined writer.
             self._known[lock] = roles, False if waiting and not lock[1] else None
         roles, later = self._known[lock]
         return roles.get(lease, later)
 
     def _by_etcds_rule(self, queue: LockQueue) -> dict[int, bool | None]:
-        """Find apparent holders that really wait behind an older key, as etcd's clients do for any key in the prefix.
+        """Find the contenders that seem to hold a lock, but really wait for an older key.
 
-        Map their leases to False, or to None if it is uncertain. At most one slice of work is spent on the search.
+        An etcd client, for example, waits for every older key under the lock's prefix, even one that is not in `queue`.
+        The result maps the lease of each such contender to False (not a holder), or to None if that is uncertain. At
+        most one slice of work is spent on the search.
         """
         budget = SliceBudget()
         try:
@@ -118,7 +121,8 @@ class ExpiryLog:
         roles = _Roles(machine.locks, EXPIRY_CONTENDERS_EXAMINED)
         locks_left = EXPIRY_LOCKS_EXAMINED
         for place, (lease, silence) in enumerate(silences.items(), 1):
-            # Leave enough of the budget to examine at least one key of each remaining lease.
+            # Only a limited number of keys is examined to log which locks the expiring leases lose. This lease may use
+            # what is left of that limit, minus one key for each lease that follows.
             share = max(1, locks_left - (len(silences) - place))
             prefixes = leases.prefixes_named_after(lease)
             keys = {contender_key(prefix, lease) for prefix in prefixes[:share]}

@@ -109,8 +109,9 @@ class Stalls:
         self.total_s += length_s
         longest = self._longest
         while longest and (longest[-1][1] <= length_s or len(longest) >= _STALLS_KEPT):
-            # If the list is full, the new stall replaces the last one and takes over its greater length. Overestimating
-            # a stall never shortens a lease.
+            # Drop earlier stalls that are no longer than the new one. If the list of longest stalls is full, also drop
+            # its last item, and record the new stall with that greater length. Overestimating a stall never shortens a
+            # lease.
             length_s = max(length_s, longest.pop()[1])
         longest.append((self.total_s, length_s))
 
@@ -274,13 +275,17 @@ class Lessor(Part):
         Being committed is enough, because every later leader applies the entry before it starts its countdowns.
         """
         for lease, remaining_ms in checkpoints:
-            # Ignore an entry that was proposed before this clearing was requested. It may concern an earlier lease with
-            # the same id.
+            # An item with no remaining time clears the lease's checkpoint (its remaining TTL as saved in the log).
+            # Count it only if this leader proposed it after the pending clearing was requested, because an older entry
+            # may concern an earlier lease with the same id.
             if not remaining_ms and term == self.led_term and self._clearing.get(lease, math.inf) <= seen_index:
                 self._with_checkpoint.discard(lease)
 
     def turn(self) -> bool:
-        """Propose as few entries as possible to clear the checkpoints for which renewals are waiting."""
+        """Propose log entries that clear the checkpoints (saved remaining TTLs) of leases that are being renewed.
+
+        The renewals wait for these entries. Each entry covers as many leases as possible.
+        """
         while self.to_clear:
             leases = list(islice(self.to_clear, LEASES_CHECKPOINTED_PER_ENTRY))
             if not self._propose(EntryKind.CHECKPOINT, [[lease, 0] for lease in leases]):
@@ -331,7 +336,10 @@ class Lessor(Part):
         return [lease for lease in leases if lease not in self._expiring and lease not in self._with_checkpoint]
 
     def is_clearing(self, lease: int) -> bool:
-        """Return True if this leader has started to clear the lease's checkpoint, and that is not committed yet."""
+        """Return True if this leader is clearing the lease's checkpoint, and that is not committed yet.
+
+        A checkpoint is the lease's remaining time as saved in the log. A renewal must wait until it is cleared.
+        """
         return lease in self._clearing and lease in self._with_checkpoint
 
     def renew(self, leases: Sequence[int]) -> list[list[int]]:
@@ -410,7 +418,9 @@ class Lessor(Part):
             elif missed_at >= now and lease not in self._suspects:
                 self._timers.set(lease, missed_at)
             elif deadline >= now + ttl_s:
-                self._check_again(lease, now)  # stall credit has restored its full TTL
+                # The lease was extended to make up for stalls of this process, and has its full TTL left again. So
+                # there is no shorter remaining time to save in the log yet.
+                self._check_again(lease, now)
             elif lease in self._clearing:
                 self._check_again(lease, now)
             else:
@@ -444,8 +454,9 @@ class Lessor(Part):
         """Schedule the next check of an unrenewed lease: for its next checkpoint, or its deadline if sooner."""
         wait_s = _checkpoint_interval_s(self.machine.lease_ttl(lease))
         if lease in self._suspects:
-            # S23: checkpoint a suspect more often, because this term may be as short as the previous one. The interval
-            # grows once this term has outlasted the previous one, or if there are many suspects.
+            # S23: this lease may have gone unrenewed under the previous leader too. Save its remaining time in the log
+            # more often, because this term may be as short as the previous one. The interval grows once this term has
+            # outlasted the previous one, or if there are many such leases.
             led_s = self._terms.previous.led_s
             longer_s = now - self._promoted_at - led_s
             wait_s = min(wait_s, max(led_s / 8, longer_s / 2, len(self._suspects) / LEASES_CHECKPOINTED_EARLY_PER_S))

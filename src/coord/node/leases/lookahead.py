@@ -114,8 +114,9 @@ class Lookahead:
             return machine.applied_index >= index
         if self._seen < self.log.committed or (_Effect.ENDS_LOCKS, None) in effects:
             return False
-        # If some of the request's leases are about to end, wait for that to be applied, unless a large entry is
-        # delaying apply. In that case the other leases are renewed alone, and the client retries the rest.
+        # If committed but unapplied entries end some of the leases in this renewal request, wait until they are
+        # applied. But do not wait if a large entry is being applied: then only the surviving leases are renewed, and
+        # the client retries the rest.
         live = self.not_ending(leases)
         if not live or (len(live) < len(leases) and not machine.is_applying):
             return False
@@ -156,7 +157,9 @@ class Lookahead:
         try:
             auth.check(user, Method.LEASE_KEEP_ALIVE, [leases])
         except ApiError:
-            return False  # wait, as an unapplied entry may grant the missing permission
+            # The user may not renew these leases now. Delay the renewal instead of refusing it, because a committed but
+            # unapplied entry may grant the missing permission.
+            return False
         roles = ((_Effect.RESTRICTS_ROLE, role) for role in auth.roles_of(user))
         if any(one in effects for one in ((_Effect.RESTRICTS_ALL, None), (_Effect.RESTRICTS_USER, user), *roles)):
             return False

@@ -22,7 +22,7 @@ class TimerWheel:
     _tick_of: dict[int, int] = field(factory=dict)
     _buckets: dict[int, dict[int, None]] = field(factory=dict)
     _next: int = 0
-    """The first tick that has not been handled."""
+    """The number of the first tick of the wheel whose due leases `pop_due` has not all returned yet."""
 
     def __len__(self) -> int:
         return len(self._tick_of)
@@ -45,7 +45,7 @@ class TimerWheel:
         bucket[lease] = None
 
     def discard(self, lease: int) -> None:
-        """Remove a lease."""
+        """Cancel the timer of a lease, if it has one."""
         tick = self._tick_of.pop(lease, None)
         if tick is not None:
             bucket = self._buckets[tick]

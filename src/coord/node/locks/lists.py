@@ -129,7 +129,8 @@ class LockLists:
         held = queue.held
         holders = queue.contenders[: min(held, LOCKS_LISTED_MAX)]
         waiters = queue.contenders[held:][:LOCKS_LISTED_MAX]
-        # Build the rows before anything yields, because a key or its lease may be gone after a pause between slices.
+        # Build the reply's items for the lock's holders and waiters before this generator first yields. Writes are
+        # applied while it is paused, so a contender's key or lease may be gone afterwards.
         holding = _fitting(map(self._contender, holders))
         waiting = _fitting(map(self._contender, waiters))
         kind = "election" if queue.kind == "lock" and self._is_etcd_candidate(holders[0]) else queue.kind

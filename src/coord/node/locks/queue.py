@@ -32,7 +32,8 @@ class LockWaiter:
 
     No key can get ahead of it later, so each group is dropped for good once the waiter has passed it."""
     queue: Queue | None = None
-    """The queue in which the waiter currently waits. It belongs to the first group in `rivals`."""
+    """The queue in which this waiter currently waits, or None. A waiter may have to get past several groups of
+    competing keys (`rivals`), and this is the queue of the first remaining group."""
     is_parked: bool = False
     is_queued: bool = False
     """True once the client has been sent the interim reply that it is queued."""
@@ -55,7 +56,8 @@ class Queue:
     _order: list[int] = field(factory=list)
     """The create revisions of all contenders (the values of `_created`), sorted."""
     _parked: dict[int, list[LockWaiter]] = field(factory=dict)
-    """The blocked waiters, grouped by the number of permits that they assume, and sorted by create revision."""
+    """The blocked waiters, keyed by how many holders each allows the lock to have at once (its permits, more than 1 for
+    a semaphore). Each list is sorted by the create revision of the waiters' keys."""
 
     @property
     def key_count(self) -> int:

@@ -211,8 +211,9 @@ class LockWaits(Part):
         if waiter.rivals is None:
             prefix = prefix_of(wait.key)
             locks = self.machine.locks
-            # Use no more permits than were recorded with the key's put. A client that puts its key and waits in two
-            # separate requests records none, and neither do the other contenders for its semaphore.
+            # To decide which other kinds of lock with this name block the waiter, treat it as a semaphore only if its
+            # permits were recorded when its key was put. A client that puts its key and waits in two separate requests
+            # records none, and neither do the other contenders for its semaphore.
             permits = min(wait.permits, locks.noted_permits(wait.key))
             waiter.rivals = own_kind(prefix, wait.kind) + other_kinds(locks, prefix, wait.kind, permits)
         while waiter.rivals:
@@ -232,8 +233,9 @@ class LockWaits(Part):
 
     def _has_key(self, wait: LockWait) -> bool:
         state = self.machine.index.state(wait.key)
-        # S25: a key that was deleted and created again has lost its place in the queue. Except for etcd's locks, a key
-        # also counts only if it has the lease that it is named after.
+        # S25: check that the waiter's key still exists with the same create revision, because a key that was deleted
+        # and created again has lost its place in the lock's queue. Except for etcd's locks, the key must also be
+        # attached to the lease whose id is in its name.
         if state is None or state[CREATE] != wait.create_revision:
             return False
         return wait.kind == LockKind.ETCD or is_named_after(wait.key, state[LEASE])

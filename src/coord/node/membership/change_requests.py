@@ -38,7 +38,7 @@ class ChangeRequests(Part):
         self.schedule.tick.add(self.expire)
 
     def submit(self, request: Request) -> None:
-        """Start a change, and answer when it is made."""
+        """Start the membership change that a client requests, and reply once it is applied or refused."""
 
         def done(result: Any) -> None:
             if request not in self._waiting:

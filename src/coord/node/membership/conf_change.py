@@ -282,7 +282,8 @@ def replace(view: View, known: Member, empty: Member, new_id: Callable[[], int])
         return None
     published = evolve(known, name=empty.name, client_urls=empty.client_urls, incarnation=empty.incarnation)
     if not membership.requires_keys:
-        published = evolve(published, key=b"")  # it may be a new host, which registers its own key
+        # Clear the member's registered TLS key. The empty node may run on a new host, and then registers its own key.
+        published = evolve(published, key=b"")
     if not known.incarnation:
         return _replaced(membership, published)
     # Replace the member only if a quorum is reachable without it. An entry that cannot be committed now would stay in

@@ -167,7 +167,7 @@ class MembershipManager(Part):
             self.wake()
 
     def set_incarnation(self, incarnation: int) -> None:
-        """Take a new incarnation for this member (S1)."""
+        """Switch to a new incarnation (id of this member's data directory), taken after a disk rollback (S1)."""
         _, name, client_urls = self.own
         self.own = self._introduced[self.member_id] = (incarnation, name, client_urls)
 
@@ -299,8 +299,8 @@ class MembershipManager(Part):
             self._next_poll_at = self.clock() + self.election_s / _POLLS_PER_ELECTION_TIMEOUT if is_waiting else None
 
     def _register(self, membership: Membership, known: Member, key: bytes) -> None:
-        # S32: register the key only if the member's row is unchanged since it was dialed. In the meantime it may have
-        # got a key from a join token, or another peer URL.
+        # S32: register the TLS key that answered at the member's URL only if the member's record is unchanged since it
+        # was dialed. In the meantime it may have got a key from a join token, or another peer URL.
         if known in membership.members:
             try:
                 self._propose(conf_change.register_key(self._view(membership), known.id, key))

@@ -75,8 +75,9 @@ class Moves(Part):
         if (own := self.machine.members.get(self.member_id)) is None:
             return []
         is_moving = set(self.own_urls()) != set(own.peer_urls)
-        # Trust this member's row only once an entry of the current leader's term is applied. Before that, the row may
-        # date from an earlier time when the member had this same address.
+        # Note when the applied membership lists this member at its configured peer URLs, so that it has no move to
+        # announce. Trust that only once an entry of the current leader's term is applied. Before that, the listed URLs
+        # may date from an earlier time when the member had this same address.
         self._is_settled |= not is_moving and self.machine.applied_term == self.raft.term and self.raft.leader_id != 0
         if self._is_settled and not missing:
             self._seed_urls = ()
@@ -113,9 +114,11 @@ class Moves(Part):
         return row is not None and url not in row.peer_urls and not self.members.peers.is_linked(member)
 
     def _on_own_row(self, member: int, urls: tuple[str, ...]) -> None:
-        """Record this member's own move if another member lists it at its configured `urls` and dials it there.
+        """Record that this node has moved to its configured peer URLs, if another member confirms them.
 
-        A node cannot verify its new address by probing itself, because behind NAT it may not reach its own address.
+        `urls` are the peer URLs that `member` lists for this node. They count as confirmed if they include a configured
+        URL, and `member` has dialed this node. A node cannot verify its new address by probing itself, because behind
+        NAT it may not reach its own address.
         """
         own = self.options.peer_urls
         # Require that the other member has actually dialed this one. Otherwise it may just be lagging, and list an

@@ -68,7 +68,8 @@ class Upgrade(Part):
     _is_raising: bool = False
     """True while an automatic raise of the cluster version by this leader is in progress."""
     _recording: list[int] = field(factory=list)
-    """The values for `needs` that are currently being written to the data directory, oldest first."""
+    """The cluster versions that are currently being written to the data directory, oldest first. Each says which
+    version a release must know to open the directory."""
     _failure: BaseException | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -90,7 +91,7 @@ class Upgrade(Part):
         """Return this member's release and uptime, as announced in its hellos."""
         return Release(self.release.name, self.release.knows, int(self.clock() - self._started_at))
 
-    # Raising and lowering.
+    # The methods below raise and lower the cluster version.
 
     def request(self, arguments: list[Any], done: Done) -> None:
         """Handle a client's request for a cluster version. `done` gets the version, or an `ApiError`."""
@@ -178,7 +179,8 @@ class Upgrade(Part):
             return None
         text = f"coord: {what} need all members to run coord {RELEASES[feature.since]}"
         if self.is_beginning:
-            # A new cluster is about to raise its version, so answer `Unavailable`, which clients retry automatically.
+            # This newly created cluster is about to raise its cluster version, which may enable the missing feature. So
+            # answer `Unavailable`, which clients retry automatically.
             return Unavailable(f"{text}, and some have not come yet")
         return FailedPrecondition(f"{text}: then run 'coord upgrade finish'")
 
@@ -209,8 +211,9 @@ class Upgrade(Part):
                 "cluster.version.changed", version=version, before=self._version, release=RELEASES.get(version, "")
             )
             if version < self._version:
-                # Note the index here too, because the entry that lowered the version may have been covered by a
-                # snapshot instead of being applied by this member.
+                # The cluster version was lowered, so remember how far the log must be truncated for the older release.
+                # The state machine records that index only if it applied the lowering entry itself, and not if a
+                # snapshot covered the entry.
                 self.lowered_index = self.machine.applied_index
             elif self.is_new:
                 # S36: disconnect members whose release is too old for the new version. Such an initial member may have
@@ -272,7 +275,9 @@ class Upgrade(Part):
             if member in self._others:
                 known.append(self._others[member][0].knows)
             elif member != self.member_id and (row.incarnation or self.is_linked(member)):
-                return self.machine.version  # wait for its hello, which will name its release
+                # This initial member has joined or is connected, but its hello, which names its release, has not
+                # arrived here yet. Keep the current cluster version until it does.
+                return self.machine.version
         return min(known)
 
     @property
@@ -300,14 +305,17 @@ class Upgrade(Part):
         self._is_raising = False
         if isinstance(result, ApiError) and not isinstance(result, NotLeader):
             self.log("cluster.version.refused", reason=result.text)
-            self._changed_at = self.clock()  # retry after another full `finish_upgrade_after_s`
+            # Restart the delay (`finish_upgrade_after_s`) before the next attempt to raise the cluster version
+            # automatically.
+            self._changed_at = self.clock()
 
     def _record_needed(self, version: int) -> None:
         def done(error: BaseException | None) -> None:
             self._recording.pop(0)
             self.wake()
             if isinstance(error, DiskFullError):
-                self.log("node.directory.full", error=str(error))  # the next check tries again
+                # The disk is too full to record which cluster version the data needs. The periodic `check` tries again.
+                self.log("node.directory.full", error=str(error))
             elif error is not None:
                 self._failure = error
             else:

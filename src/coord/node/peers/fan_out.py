@@ -107,7 +107,8 @@ class FanOut(Part):
         names[self.member_id] = self.options.name
         awaited = {member: name for member, name in names.items() if members is None or member in members}
         call_id = self.context.new_number()
-        deadline = self.clock() + timeout_s + self.options.peer_timeouts.slack_s  # S45: the network may be slow
+        # S45: extend the deadline for the members' answers if the configured Raft timers indicate a slow network.
+        deadline = self.clock() + timeout_s + self.options.peer_timeouts.slack_s
         asked = self._rounds[call_id] = _Round(deadline, done, awaited)
         for member in tuple(awaited):
             call = Call(self.member_id, member, call_id, int(method), round(timeout_s * 1000), arguments, login.name)
@@ -124,7 +125,8 @@ class FanOut(Part):
         if isinstance(message, Call):
             if message.method not in self.methods:
                 return False
-            if message.sender not in self.machine.removed:  # S52: a removed member's link lingers briefly
+            # S52: ignore calls from a removed member, whose link stays open for a short while after the removal.
+            if message.sender not in self.machine.removed:
                 self._calls.append(message)
         elif message.id in self._rounds:
             self._replies.append(message)

@@ -75,7 +75,7 @@ class LeaderProxy(Part):
 
     @property
     def is_leader(self) -> bool:
-        """True if this member leads, and so answers these requests itself."""
+        """True if this member is the leader, so that it need not forward leader-only requests."""
         return self.raft.leader_id == self.member_id
 
     @property
@@ -115,7 +115,7 @@ class LeaderProxy(Part):
         self.wake()
 
     def receive(self, message: Call | CallReply) -> None:
-        """Queue a message from another member."""
+        """Queue a request that another member has forwarded here, or the reply to one that this member forwarded."""
         self._inbox.append(message)
         self.wake()
 

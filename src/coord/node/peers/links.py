@@ -279,7 +279,7 @@ class Peers:
                 nursery.start_soon(replicator.run, name="replicator")
             await trio.sleep_forever()
 
-    # Outbound links.
+    # The methods below dial other members, and check their answers to this node's hello.
 
     async def probe(self, urls: Sequence[str], timeout_s: float) -> list[Welcome | Refusal]:
         """Send a probe hello to every URL, and return the answers that arrive.
@@ -413,8 +413,8 @@ class Peers:
             if keyring.knows(key):
                 return
             if known is not None and answer.code in (RefusalCode.OTHER_CLUSTER, RefusalCode.STOPPED):
-                # These two refusals are safe to accept from an unknown key, because they only make this node probe the
-                # other cluster's status.
+                # The refusals `OTHER_CLUSTER` and `STOPPED` are safe to accept from a peer with an unregistered TLS
+                # key, because they only make this node probe the status of the peer's cluster.
                 raise HelloRefused(url, Refusal(answer.code, answer.text), is_theirs=True)
         else:
             if answer.keys is not None and keyring.learn(answer.keys, key):
@@ -460,7 +460,7 @@ class Peers:
         if welcome.cluster_id:
             self.handler.on_welcome(welcome)
 
-    # Inbound links.
+    # The methods below accept and serve the links that other members dial.
 
     async def accept(self, link: Link) -> None:
         """Serve one link that another member dialed. An error ends this link alone (law 7)."""
@@ -512,9 +512,9 @@ class Peers:
             if answer.code is RefusalCode.UNKNOWN_KEY:
                 self.handler.on_unknown_key(hello, link.peer)
                 if hello.member and hello.purpose is Purpose.MESSAGES and self.keyring.knows(link.key):
-                    # The key is known, but under a different member id: the host got a new id after a restore or a lost
-                    # disk. Probe it at the URLs in its hello, because this node may know no other address from which to
-                    # learn the newer keys.
+                    # The dialer's TLS key is registered here, but under a different member id: its host got a new id
+                    # after a restore or a lost disk. Probe the URLs in its hello, because the answer carries the newer
+                    # list of member keys, and this node may know no other address from which to get it.
                     await self.probe(hello.peer_urls[:PEER_URLS_MAX], self.timeouts.dial_s)
             return
         self._welcome(link, hello, answer)
@@ -524,8 +524,9 @@ class Peers:
     def _welcome(self, link: Link, hello: Hello, welcome: Welcome) -> None:
         keyring = self.keyring
         keys = self.keyring.newest
-        # A host with a key sends its key list even if keys are not required, because a member that missed the lowering
-        # of the cluster version needs to learn that they no longer are.
+        # Decide whether the welcome carries the list of the members' registered TLS keys. A host that has a key sends
+        # the list even if the cluster does not require keys, because a member that missed the lowering of the cluster
+        # version needs to learn that they are no longer required.
         has_keys = keys.cluster_id and (keyring.is_required or keyring.own_key)
         is_told = has_keys and MEMBER_KEYS.is_on(hello.release.knows)
         link.send(encode_answer(evolve(welcome, keys=keys) if is_told else welcome))
@@ -539,8 +540,9 @@ class Peers:
             responder = await self._dial_back(link, hello)
             hello = refreshed(hello, responder)
             answer = recheck_hello(hello, view, self.handler.local_view(), responder)
-        # Check the certificate's names only if the key is not registered for the member. A registered key is the
-        # stronger proof, because anybody who has the CA's key can issue a certificate with any name.
+        # Check the host names in the dialer's TLS certificate only if its public key is not the one registered for the
+        # member. A registered key is the stronger proof, because anybody who has the CA's key can issue a certificate
+        # with any name.
         if isinstance(answer, Welcome) and not self.keyring.is_member(hello.member, link.key):
             answer = check_certificate_names(link.names, hello, self.handler.local_view().members) or answer
         if isinstance(answer, Welcome) and not self._admit(hello.member):
@@ -591,10 +593,10 @@ class Peers:
         return responder
 
     def _admit(self, member: int) -> bool:
-        """Return whether this member may be passed on to the rest of the node.
+        """Return whether to accept a link with the member id `member`, given the limit on unknown members.
 
-        Many parts of the node keep state for each member, so this is the one place that limits the number of members
-        that are not in the applied membership.
+        An unknown member is one that is not in the applied membership. Many parts of the node keep state for each
+        connected member, so their number is limited here, in one place.
         """
         local = self.handler.local_view()
         applied = {0, *local.members, *local.removed} if local.cluster_id else {0}
@@ -606,8 +608,8 @@ class Peers:
     def _log_clones(self, link: Link, hello: Hello) -> None:
         """Log it if another process runs on a copy of this member's data directory."""
         local = self.handler.local_view()
-        # Ignore reported claimants with an older boot number. The reporting member may merely have received a delayed
-        # hello from an earlier start of this member.
+        # The hello may list other processes that have claimed this member's id. Ignore those with a lower boot counter
+        # than ours: the sender may merely have received a delayed hello from an earlier start of this member.
         reported = [one for one in hello.claimants if one.boot >= local.boot]
         for one in (claimant_of(hello, link.peer),) if hello.member == local.member_id else reported:
             if one.incarnation == local.incarnation and (one.boot, one.nonce) != (local.boot, local.nonce):

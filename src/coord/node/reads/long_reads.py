@@ -61,7 +61,8 @@ class LongReads:
     held: list[tuple[Request, Steps[bytes | None]]] = field(factory=list)
     """The reads that cannot take their next step until a partly applied entry is finished."""
     _long: dict[Sink | None, Request] = field(factory=dict)
-    """The reads that hold a slot, which lets them run for longer than one turn. The key comes from `_slot_of`."""
+    """The reads that occupy the few slots for running longer than one turn of the main loop. They are keyed by
+    connection, since each gets at most one slot. All disk usage requests share the key None."""
 
     def __len__(self) -> int:
         begun = sum(map(len, (self.held, *self.running.values()))) if self.running or self.held else 0
@@ -151,7 +152,7 @@ class LongReads:
         self.running[user].append((read, steps))
 
     def _take_next(self) -> tuple[Request, Steps[bytes | None]] | None:
-        """Take the next read of the first user that is not throttled, and move that user to the back of the queue."""
+        """Remove and return the next read to run, going round-robin over the users that are not throttled."""
         for user in self.running:
             if user not in self.shares.resting:
                 reads = self.running.pop(user)
@@ -193,7 +194,8 @@ class LongReads:
         return is_free and not self._waits_for_buffers(read)
 
     def _waits_for_buffers(self, read: Request) -> bool:
-        # Exempt etcd's clients (`SlicedSink`): their large replies are sent in slices, and so need little buffer space.
+        # A read with a large reply waits while the clients' send buffers are short of memory. etcd's clients
+        # (`SlicedSink`) are exempt, because their large replies are sent in slices and need little buffer space.
         return read.slices > _SHORT_READ_SLICES and not isinstance(read.sink, SlicedSink) and self.are_buffers_tight()
 
     def _interrupt(self, read: Request, steps: Steps[bytes | None]) -> None:

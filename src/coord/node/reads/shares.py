@@ -41,7 +41,8 @@ class _Allowance:
     """A user's time budget for long reads. Each request that its rate limit allows is worth `SHORT_READ_S`."""
 
     burst_s: float
-    """How long the user's rate limit takes to earn the loop time of one full burst of long reads."""
+    """How far the user may run ahead of its rate limit before its long reads are paused. It is the time in which that
+    limit earns `LONG_READS_BURST_S` of loop time."""
     paid_at: float
     rests_until: float = 0.0
 
@@ -74,8 +75,8 @@ class Shares:
         # The user's share of the loop falls exponentially as the other users get busier. With a gentler curve, users
         # who are being slowed down would look idle, and so would stay slow.
         rest_s = took_s / LONG_READS_SHARE ** self._busy_share(user) - took_s
-        # Every read draws on the burst allowance at the full rate. But once that is used up, the debt is capped at the
-        # pause that was just computed.
+        # Record when the user will have paid off the loop time of its reads. Within its burst allowance, each read is
+        # charged as if the other users were fully busy. Beyond the allowance, the debt is capped at the pause `rest_s`.
         self._paid_at[user] = min(paid_at, _burst_ends_at(now) + rest_s)
         if self._must_rest(user, now):
             self.resting.add(user)
@@ -92,7 +93,9 @@ class Shares:
             return
         now = self.clock()
         until = min(allowance.paid_at - allowance.burst_s, now + _LIMITED_REST_S_MAX)
-        allowance.paid_at = until + allowance.burst_s  # forgive any debt beyond this one pause
+        # Forgive any loop time that the user still owes after pausing until `until`, so that its debt under the rate
+        # limit cannot pile up.
+        allowance.paid_at = until + allowance.burst_s
         if until > now and user in readers:
             allowance.rests_until = until
             self.resting.add(user)

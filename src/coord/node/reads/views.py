@@ -73,7 +73,7 @@ class SlicedSink(ABC):
 
     @abstractmethod
     def takes_view(self, request_id: int) -> bool:
-        """Return True if this request may be answered by a view."""
+        """Return True if the reply to this request may be streamed from the store by `reply_from`."""
 
     def streams(self, request_id: int) -> bool:
         """Return True if this range is sent in chunks. It is always answered by a view."""
@@ -90,7 +90,7 @@ class SlicedSink(ABC):
 
 @define
 class Views:
-    """Owns the open views of a node."""
+    """Opens and tracks a node's read views, which keep a revision readable while a large reply is sent."""
 
     machine: StateMachine
     clock: Callable[[], float]

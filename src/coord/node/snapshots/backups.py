@@ -69,7 +69,7 @@ class BackupReport(NamedTuple):
     """A client's report that it has saved a backup. The node cannot know that by itself."""
 
     received_at_s: int
-    """The Unix time at which the node received the report."""
+    """The Unix time at which the node received the client's report that it has saved a backup."""
     interval_s: int
     """How soon the client will save the next backup, or 0 if this one was the last."""
 

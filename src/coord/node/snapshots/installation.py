@@ -116,8 +116,8 @@ class Installation(Part):
         if self._failure is not None:
             raise self._failure
         if self._job is None and self.flusher.is_idle:
-            # S6: switch only now that the marker is durable, because only from this point would a restart find the
-            # marker and make the same switch.
+            # S6: switch to the snapshot's store only now that the snapshot marker is durable in the WAL. Only from this
+            # point would a restart find the marker and make the same switch.
             self._job = self.store.switch_job()
             self._is_prepared = False
             self.flusher.worker.submit(self._job.run, self._prepared)

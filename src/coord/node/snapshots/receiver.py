@@ -128,7 +128,9 @@ class SnapshotReceiver(Part):
             self._check_head(head)
             async with _kept_alive(link):
                 await run_on_worker(self.worker, partial(self._check_space, head))
-            self._check_head(head)  # check again: another snapshot may have arrived meanwhile
+            # Check again that this snapshot is still acceptable, because another one may have arrived while the free
+            # disk space was being checked.
+            self._check_head(head)
         except SnapshotRejectedError as error:
             refusal = str(error)
             self.log("snapshot.receipt.refused", member=sender, index=head.index, term=head.term, reason=refusal)

@@ -160,7 +160,7 @@ class Snapshotter(Part):
             await run_on_worker(self.worker, partial(clean_snapshots, self.disk, self.directory, keep=0))
             await trio.sleep_forever()
 
-    # ---- one transfer
+    # The methods below send a snapshot to one member, and retry if that fails.
 
     async def _transfer(self, member: int) -> None:
         transfer = self._transfers[member]
@@ -268,7 +268,7 @@ class Snapshotter(Part):
         self._free_at = starts + size_bytes / SNAPSHOT_BYTES_PER_S
         await trio.sleep(starts - now)
 
-    # ---- the file
+    # The methods below manage the snapshot file, which concurrent transfers share.
 
     def _use_file(self, life_s: float) -> _SnapshotFile:
         """Return the current snapshot file, or start creating a new one if there is none or it is outdated.

@@ -73,8 +73,8 @@ def is_published(answer: Welcome, incarnation: int) -> bool:
     if not answer.cluster_id:
         return False
     if answer.member == answer.leader and answer.release.knows < _FIRST_VERSION:
-        # A leader of a release before auto-rejoin publishes a member only after the member has taken its id, so waiting
-        # would never end.
+        # The answer comes from a leader whose release predates auto-rejoin. Such a leader records a member's data
+        # directory in the log only after the member has taken its id, so waiting for that record would never end.
         return True
     return any(row.id == answer.your_member and row.incarnation == incarnation for row in answer.members)
 
@@ -85,8 +85,9 @@ def is_empty(answer: Answer, member: int) -> bool:
         return False
     if answer.empty is not None:
         return answer.empty.id == member
-    # The member has already decided to create the cluster. It counts as empty only if its log is empty, because after a
-    # restart its log can hold a cluster that it has not applied yet.
+    # The answering member has no cluster id, but has already decided to create the cluster. It counts as empty only if
+    # its Raft log is empty too, because after a restart the log can hold a cluster's first entries that are not applied
+    # yet.
     known = answer.evidence
     return answer.member == member and known is not None and known.last == known.committed == (0, 0)
 

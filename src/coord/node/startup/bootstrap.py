@@ -40,8 +40,8 @@ from coord.wal.recovery import Recovery
 RETRY_S = 1.0
 """How long a joining member waits before it asks again."""
 REMIND_S = 30.0
-"""How often a waiting node repeats its log message. Without the repeats, the log would report that the wait has
-ended."""
+"""How often a node that is waiting to join or create a cluster logs that again. The logger treats the wait as an
+ongoing condition, and would report it as ended if the message stopped recurring."""
 _OTHER_ID_CODES = (RefusalCode.REMOVED, RefusalCode.UNKNOWN_MEMBER, RefusalCode.OTHER_FLAGS)
 """Refusals which suggest that the cluster may know this node under a different member id than the one derived from its
 flags."""
@@ -335,9 +335,10 @@ async def found_or_join(
 
 
 async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers, release: Release) -> None:
-    """Raise `DataDirError` if this node was added to the cluster under a different id than its flags imply.
+    """Raise `DataDirError` if `member add` has given this node a different id than its flags imply.
 
-    The plain refusal of the flags' id would tell the operator to add the member, which has already been done.
+    This gives the operator a better message. The cluster's own refusal of the id derived from the flags would say to
+    add the member, which has already been done.
     """
     hello = hello_of(evolve(flags, is_existing=True), directory.identity, release)
     for answer in (await probe_all(peers.dial_known, flags.other_urls, hello, peers.timeouts.dial_s)).values():
@@ -350,8 +351,8 @@ async def _check_not_added(directory: DataDirectory, flags: Flags, peers: Peers,
 
 def join(directory: DataDirectory, welcome: Welcome, log: Log) -> None:
     """Save in the data directory that this member joins the cluster that sent `welcome`, under the id it assigned."""
-    # Save the id before the decision. After a crash between the two, a directory with an id but no decision simply asks
-    # the peers again.
+    # Save the member id first, and then the decision to join. After a crash between the two writes, the node finds an
+    # id but no decision, and simply asks its peers again.
     directory.adopt(welcome.your_member)
     directory.decide(JoinMode.JOINED)
     log("node.arrival.joined", member=welcome.your_member, cluster_id=welcome.cluster_id, answered=welcome.member)

@@ -98,9 +98,10 @@ class StoppedMember:
     @property
     def remedy(self) -> str:
         """What the operator can do."""
-        # If the stopped cluster is the old one, this member can simply rejoin empty, because a successor keeps slots
-        # for the old members. Otherwise it must be replaced first, because the old cluster knows it with a different
-        # data directory.
+        # If this member's cluster was replaced by a recovered or restored one, the member can simply join that with an
+        # empty data directory, because the new cluster keeps placeholders for the old members. If instead the new
+        # cluster has stopped, the member must first be removed and added again, because the old cluster knows it with a
+        # different data directory.
         replace = "replace the member with 'coord member remove' and 'coord member add', "
         first = "" if self.cause.stopped == self.cause.old else replace
         return (
@@ -133,7 +134,9 @@ class StoppedMember:
         if request.is_forced or REVISION_FLOORS.is_on(self.directory.identity.needs):
             refusal = await self._succession.why_not_resume()
         if read_request(self.directory) != request:
-            return  # `coord recover --resume` was interrupted in the meantime
+            # The operator's request to resume this cluster was withdrawn or replaced while it was being checked, as
+            # when `coord recover --resume` is interrupted.
+            return
         self._answered = request
         if refusal:
             write_answer(self.directory, request, refusal)

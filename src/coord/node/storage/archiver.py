@@ -29,7 +29,8 @@ error."""
 _ENTRY_OVERHEAD_BYTES: Final = 128
 FAILING: Final = "archive"
 GAP: Final = "archive gap"
-"""Keys of the warnings in `endpoint status`."""
+"""The key in `Node.warnings` of the warning that the log archive lacks some entries. `FAILING` is the key of the
+warning that it cannot be written."""
 _GAP_WARNING_S: Final = 86_400.0
 """How long the warning about a gap in the archive is shown. This is the default interval between backups, and the next
 backup makes the gap harmless."""
@@ -69,7 +70,7 @@ class Archiver(Part):
     worker: Worker
     wall_clock: Callable[[], float]
     warnings: dict[str, str]
-    """The warnings in `endpoint status`."""
+    """The node's warnings for operators, which `endpoint status` shows. The archiver adds and removes its own."""
     release_wal: Callable[[int], None]
     is_log_full: Callable[[], bool]
     """Returns whether a write to the WAL is waiting for disk space."""

@@ -91,8 +91,8 @@ class Compactor(Part):
         if revision > self._removed_below:
             self._waiting.append((revision, resume))
         else:
-            # The removal has already finished, as when a client repeats a compaction request. Only a commit may be
-            # outstanding.
+            # The compacted records have already been removed, as when a client repeats a compaction request. The
+            # removals may not be committed to the store yet, so wait for one flush.
             self.flush(resume)
 
     def hold(self) -> None:
@@ -123,8 +123,8 @@ class Compactor(Part):
         unflushed removals is limited. Like applying, compaction pauses when too much is unflushed, but it pauses
         earlier than applying does.
         """
-        # S39: do not compact while an entry is half applied. Its draft of the changes remembers what the key index
-        # held, and reads the history of keys.
+        # S39: do not remove records while a large log entry is half applied. The code that applies it remembers what
+        # the key index held, and reads the history of keys.
         if self._is_paused() or self.machine.is_applying:
             return False
         if self._steps is None:

@@ -31,7 +31,7 @@ class TimedWorker:
 
     @property
     def took_s(self) -> float:
-        """During a call of `done`: how long its job ran."""
+        """How long the job that has just finished ran. This is valid only inside that job's `done` callback."""
         return self.worker.took_s
 
     def submit(self, job: Job, done: Done) -> None:
@@ -77,7 +77,7 @@ class DiskHealth(Part):
 
     @property
     def is_log_hung(self) -> bool:
-        """True if a write to the log has exceeded the timeout."""
+        """True if the current write to the Raft log has been running for longer than `timeout_s`."""
         return self.log_writer().writing_for_s > self.timeout_s
 
     @property

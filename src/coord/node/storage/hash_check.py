@@ -40,7 +40,7 @@ RESTART_DELAY_S = 3.0
 """How long after a member's restart a check is started. The delay allows for further restarts of this or other
 members."""
 GAP_S = 30.0
-"""The minimum time between the last check and a check that is triggered by a member's restart."""
+"""The minimum time between the last corruption check and one that is triggered by a member's restart."""
 TRIES = 3
 """How many times a check is repeated if a compaction interrupts a member's hashing."""
 
@@ -136,7 +136,7 @@ class StateHasher:
         return False
 
     def tick(self) -> None:
-        """Resume after a pause if nothing else wakes the loop."""
+        """Wake the main loop once the pause between two slices of hashing is over, in case nothing else does."""
         if self._steps is not None and self.clock() >= self._resumes_at:
             self.wake()
 
@@ -228,13 +228,15 @@ class HashCheck(Part):
         self._last_at = now = self.clock()
         if request == self.own_request():
             self.hasher.begin(request)
-        elif self.machine.applied_term == self.raft.term:  # no leader waits for an older term's request
+        # Hash the state for another process's request only if its entry is from the current term. No leader is still
+        # waiting for the hashes of a request from an older term.
+        elif self.machine.applied_term == self.raft.term:
             self._restarted = {member: at for member, at in self._restarted.items() if now - at < RESTART_DELAY_S}
             self._was_corrupt = False
             self.hasher.begin(request)
 
     def on_report(self, report: HashReport) -> None:
-        """Store a member's report."""
+        """Store the state hashes that a member has reported, and finish the running check if none are missing."""
         if self._is_under_way:
             self._reports[report.sender] = report
             self._finish_if_ready()
@@ -258,7 +260,9 @@ class HashCheck(Part):
         if self.interval_s and now - self._last_at >= self.interval_s:
             return True
         if self._was_corrupt and not self.machine.is_corrupt:
-            return True  # recheck, as the alarm may have been disarmed without replacing the member
+            # The last check found a member with a different state, but the CORRUPT alarm is off now. Check again,
+            # because an operator may have disarmed it without replacing that member.
+            return True
         return now - self._last_at >= GAP_S and any(self._is_due_after_restart(member, now) for member in members)
 
     def _is_due_after_restart(self, member: int, now: float) -> bool:
@@ -311,8 +315,9 @@ class HashCheck(Part):
         self._is_under_way = False
         found = compare(own.index, members, hashes)
         if found.differ and not USERS.is_on(self.machine.version):
-            # S36: compare again without the hash of the auth state. Release 0.1 does not pass on the auth state that
-            # deleted users leave behind, and nothing depends on that state in this cluster version.
+            # S36: this cluster version does not support users, so compare the members again without the hash of the
+            # auth state. They may differ harmlessly there, because release 0.1 does not pass on the auth state that
+            # deleted users leave behind.
             rest = {member: hashed[: PARTS.index("users")] for member, hashed in hashes.items()}
             found = evolve(compare(own.index, members, rest), needs_auth_reset=True)
         self._end(found, hashes)

@@ -88,7 +88,8 @@ class LogWriter(Part):
     _short_pass: int = -1
     """The number of the node loop's pass in which the most recent short write was started."""
     _may_prepare: bool = True
-    """True if there may be a next segment to prepare, or released segments to recycle."""
+    """True if the WAL may have background work to do: preparing its next segment file, or recycling segment files that
+    are no longer needed."""
     _is_preparing: bool = False
     _failure: BaseException | None = None
     _release_index: int = 0

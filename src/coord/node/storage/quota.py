@@ -110,8 +110,8 @@ class QuotaMonitor(Part):
             return False
         used_bytes = self.in_use_bytes + self.store.overlay_bytes + growth_bytes
         allowance_bytes = max(self.quota_bytes * ALLOWANCE_RATIO, self.allowance_bytes_min)
-        # Without a quota, the limit that was hit is the size of the store's memory map, and there is no room beyond
-        # that.
+        # The extra allowance exists only if a quota is set. Without one, the write was refused because the store's
+        # memory map is full, and there is no room beyond that.
         return self.quota_bytes > 0 and used_bytes <= self.quota_bytes + allowance_bytes
 
     def _lacks_disks(self) -> bool:
@@ -178,7 +178,7 @@ class QuotaMonitor(Part):
             self.log("raft.leader.full")
 
     def on_report(self, report: SpaceReport) -> None:
-        """Store another member's report. A leader acts on it at its next `decide`."""
+        """Store another member's report on its store size and disk space, from which the leader decides on alarms."""
         self._reports[report.sender] = (self.clock(), report)
         self._update_full_members()
 

@@ -37,8 +37,8 @@ class QuotaCompaction(Part):
     _mark: float = QUOTA_NEAR_RATIO
     """The fraction of the quota in use at which a series of compaction rounds starts."""
     _last_revision: int = 0
-    """The store's revision when the current series of rounds started, or 0 if none is running. The rounds never compact
-    beyond it."""
+    """The store's revision when the current series of compactions to free space started, or 0 if none is running. The
+    series never compacts beyond this revision."""
     _compacted: int = 0
     _proposed: int = 0
     _removing: int = 0

@@ -15,7 +15,7 @@ class RecentMax:
     _previous: float = 0.0
 
     def add(self, value: float, now: float) -> None:
-        """Note a measurement."""
+        """Add a measurement that was taken at the time `now` to the sliding window."""
         self._advance(now)
         self._current = max(self._current, value)
 

@@ -42,7 +42,9 @@ def applied_entries(store: StorePort, recovery: Recovery) -> tuple[tuple[int, in
     applied = store.applied_index, store.applied_term
     count = applied[0] - recovery.start_index
     if _entry_id(recovery, count) != applied:
-        return applied, []  # the recovered entries are stale: see `recovered_log`
+        # The WAL's entry at the store's applied index is not the one that the store applied, so the recovered entries
+        # are stale and none is returned. `recovered_log` explains how that happens.
+        return applied, []
     return _entry_id(recovery, 0), recovery.entries[:count]
 
 

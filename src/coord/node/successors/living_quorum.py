@@ -73,7 +73,9 @@ async def living_quorum(
             if counts_own and answer.evidence is not None and answer.evidence.last > survivor.place:
                 ahead.add(member)
         elif isinstance(answer, Refusal) and answer.code in (RefusalCode.NOT_ADDED, RefusalCode.ALREADY_JOINED):
-            running.add(member)  # the cluster lives on, and has removed or replaced the survivor
+            # This refusal shows that the old cluster is still running, and has removed or replaced the member that is
+            # about to be recovered.
+            running.add(member)
         elif (
             isinstance(answer, Refusal)
             and (other := answer.status) is not None

@@ -65,14 +65,16 @@ class RestoreTime(Part):
 
     def _note(self, floor: int) -> None:
         directory = self.env.directory
-        with suppress(DiskFullError):  # S16: keep running, and fall back to the time of the command
+        # S16: if the disk is too full to save the restore time, keep running. `time_ms` then falls back to the time at
+        # which the restore command ran.
+        with suppress(DiskFullError):
             directory.remember_lineage(evolve(directory.lineage, restored_ms=self._now_ms(), restored_floor=floor))
 
     def _now_ms(self) -> int:
         now_ms = int(self.wall_clock() * 1000)
         times = self.machine.times
-        # If the clock is behind the last recorded revision time, return a time far in the future. A time that is too
-        # early would make jobs repeat a run once the clock is corrected, whereas jobs can tell that a future time is
-        # wrong.
+        # If the wall clock is behind the time recorded for the latest revision, it is wrong, so return a restore time
+        # far in the future. With a restore time that is too early, clients' scheduled jobs would repeat a run once the
+        # clock is corrected, whereas they can tell that a future time is wrong.
         is_behind = len(times) > 0 and now_ms + _SKEW_MS_MAX < times[-1].time_ms
         return now_ms + _FAR_AHEAD_MS if is_behind else now_ms

@@ -32,12 +32,14 @@ class RevisionFloor(Part):
     tell_leader: Callable[[], None]
     warnings: dict[str, str]
     is_due: bool = True
-    """False if the revision had reached the floor at the last check. Writes can then skip calling `is_awaited`."""
+    """False if, at the last check, the store had reached the minimum revision that keeps fencing tokens rising after
+    this cluster took over from another. Writes can then skip calling `is_awaited`."""
 
     def check(self) -> None:
-        """Get the revision raised if it is below the floor.
+        """Have the leader raise the store's revision, if it is below the minimum (the floor) set for this cluster.
 
-        Call this every second, after a choice between two clusters, and when the leader changes.
+        A floor is set when this cluster takes over from another one, so that fencing tokens keep rising. Call this
+        every second, after a decision on which of two clusters stops, and when the leader changes.
         """
         self.is_due = self.machine.revision < self.floor()
         self.warnings.pop(_WARNING, None)

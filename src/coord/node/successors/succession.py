@@ -111,7 +111,8 @@ class Succession:
     _is_due: trio.Event = field(factory=trio.Event)
     _is_saving: bool = False
     _error: BaseException | None = None
-    """A disk error from saving the lineage in the background. `run` raises it, which stops the node (law 7)."""
+    """A disk error from saving, in the background, the file that records which clusters replace which. `run` raises it,
+    which stops the node (law 7)."""
 
     def __attrs_post_init__(self) -> None:
         self._started_ms = self._now_ms()
@@ -127,16 +128,20 @@ class Succession:
             return status
         if hello.cluster_id == status.cluster_id:
             if self.cluster.is_leading():
-                self.ask_soon()  # S55: the caller may know a revision floor, which only the leader can propose
+                # S55: the probing member may have learned that this cluster must raise its revision above that of a
+                # cluster which it replaces. Only the leader can propose that, so the leader probes the members in
+                # return.
+                self.ask_soon()
         elif status.served is not None and not REVISION_FLOORS.is_on(hello.release.knows):
             # Report only the end of the time for which this cluster has served. A successor that runs release 0.5 would
             # stop in favor of a long-serving cluster, even if it has itself been used already.
             status = evolve(status, served=(status.served[1], status.served[1]))
         former = [url for one in self._predecessors() for url in one.old_urls if url in hello.peer_urls]
         if former and hello.cluster_id not in (0, status.cluster_id) and not self._has_met():
-            # The old cluster may stop because of this answer, and would then never dial a regular link. So record the
-            # contact now. Otherwise the newer members of this cluster would never probe the old ones, and would not
-            # notice if the old cluster is resumed.
+            # The prober is a member of the old cluster that this one was restored or recovered from. That cluster may
+            # stop because of this answer, and would then never dial a regular link, so record the contact now.
+            # Otherwise the newer members of this cluster would never probe the old ones, and would not notice if the
+            # old cluster is resumed.
             self.on_other_cluster(former)
         # Report this cluster as used only once that is durable. Otherwise the old cluster could stop because of a write
         # that a power cut then undoes, after which this cluster could stop too.
@@ -155,7 +160,10 @@ class Succession:
         return max((one.first_revision for one in self._predecessors()), default=0)
 
     def choices(self) -> list[tuple[int, int]]:
-        """Return the ids of the clusters that had to stop in favor of this one, each with that choice's number."""
+        """Return the id of each cluster that had to stop in favor of this one, with the number of that decision.
+
+        If two decisions on which cluster stops conflict, the higher number wins.
+        """
         own = self.cluster_id()
         replacements = self.directory.lineage.replacements
         return [(one.stopped, one.choice.to_wire()) for one in replacements if one.chosen == own != 0]
@@ -173,7 +181,9 @@ class Succession:
         former = self._former_urls()
         self._callers |= dict.fromkeys(url for url in urls if url in former)
         if self._predecessors() and len(self._callers) < PEER_LINKS_MAX:
-            self._callers |= dict.fromkeys(islice(urls, 1))  # also probe unknown callers: see `_decide`
+            # Probe one URL of the dialer even if that address is unknown here. It may belong to an older cluster that
+            # this one replaced, and that an operator has since resumed (see `_decide`).
+            self._callers |= dict.fromkeys(islice(urls, 1))
         self.ask_soon()
 
     def note_quorum(self) -> None:
@@ -185,7 +195,9 @@ class Succession:
             before = self._served
             self._served = joined(before, (at_ms, at_ms), self._break_ms)
             if before is None or at_ms - before[1] > self._break_ms:
-                self.ask_soon()  # the others may have kept their quorum during this gap
+                # This member has just seen a quorum for the first time, or after a gap. Probe the other members, which
+                # may know that the cluster kept its quorum in the meantime.
+                self.ask_soon()
 
     async def run(self) -> None:
         """Probe the other members periodically and whenever `ask_soon` is called. Runs until cancelled."""
@@ -220,8 +232,9 @@ class Succession:
         if not self.cluster_id():
             return
         members = self.member_urls()
-        # Once any predecessor has been met, probe the addresses of all predecessors. The cluster that was met may be a
-        # later one than the backup's, running at the same addresses.
+        # A restored or recovered cluster probes the addresses of all clusters that it replaces, but only once it has
+        # been in contact with one of them. It probes all because the cluster that it met may be a later one than the
+        # backup's, running at the same addresses.
         has_met = self._has_met()
         met = (url for one in self._predecessors() if has_met for url in one.old_urls)
         own_urls = self.hello().peer_urls
@@ -245,8 +258,9 @@ class Succession:
             else:
                 self._note_serving(url, 0)
             missing.remove(url)
-            # Act on answers as they arrive only if this member knows that its quorum is serving. Otherwise wait for all
-            # of them, because one may show that the quorum has served without a break.
+            # Decide whether this cluster must stop after each single answer only if this member knows that its own
+            # quorum is serving. Otherwise wait for all answers, because one may show that the quorum has served without
+            # a break, which can spare this cluster from stopping.
             if self._own().served is not None:
                 decide()
             if missing and until():
@@ -310,14 +324,16 @@ class Succession:
         if isinstance(answer, str) or (status := answer.status) is None:
             return None
         if is_known and status.cluster_id == hello.cluster_id and status.served is not None:
-            # Convert the relative times conservatively: the start counts from now, and the end from when we asked.
-            # Otherwise network delay would lengthen the serving period with each exchange.
+            # Another member of this cluster reports the period in which the quorum has served, relative to the moment
+            # of its answer. Convert that conservatively: the start counts from now, and the end from when we asked.
+            # Otherwise network delay would lengthen the period with each exchange.
             begin, end = status.served
             self._served = joined(self._served, (begin + self._now_ms(), end + asked_ms), self._break_ms)
         if not is_known:
             status = evolve(status, revision=min(status.revision, LONG.floor(self.wall_clock()) + _AHEAD_OF_CLOCK_MAX))
-        # Counting from the time of the request makes each side see the other cluster as slightly older than it is. In a
-        # tie both sides would stop, and the higher choice then prevails.
+        # The times in the status are relative to the moment of the answer. Counting them from when we asked makes each
+        # cluster see the other as slightly older than it is. In a close case both clusters therefore decide to stop,
+        # rather than neither, and the higher-ranked of the two decisions then prevails.
         return _Answer(url, status.shifted(asked_ms), reply.key, is_known)
 
     def _decide(self, answers: list[_Answer], members: Collection[str], first: int = 0) -> None:
@@ -327,14 +343,12 @@ class Succession:
             other = answer.status
             is_at_member = answer.url in members
             is_at_known = is_at_member or answer.url in {*self._former_urls(), *self.directory.lineage.other_urls}
-            # An answer from an unknown address can matter, in this sequence:
-            #
+            # Ignore an answer from an unknown address, because a test restore elsewhere also dials from such addresses.
+            # The exception is a peer with a registered key that reports an operator's `recover --resume`, which can
+            # happen like this:
             # 1. A recovery drops the old members, so backups of the recovered cluster lack their addresses.
             # 2. This cluster is restored from such a backup, and the original cluster stops in its favor.
             # 3. An operator resumes the original cluster, which then dials from addresses that are unknown here.
-            #
-            # A restore drill also dials from unknown addresses, so the only thing accepted from them is an operator's
-            # resume.
             if not is_at_known and not (answer.has_known_key and was_resumed(own, other)):
                 self._note_serving(answer.url, 0)
                 continue
@@ -355,8 +369,8 @@ class Succession:
         agreeing = [one for one in fellows if claim_of(own, one.status) == claim_of(own, other)]
         return doubted(
             own,
-            # Use the lowest revision among the agreeing answers. Otherwise a single host could pass off its own
-            # revision as that of a majority.
+            # Assume that the other cluster has the lowest revision that any of its agreeing hosts reported. Otherwise a
+            # single lying host could pass off its own revision as that of a majority.
             evolve(other, revision=min(one.status.revision for one in agreeing)),
             proof_of(own, answer.key, {one.key for one in agreeing}),
             is_alone=len(self.keyring.newest.keys or ()) <= 1,
@@ -393,7 +407,9 @@ class Succession:
             # Halt right now, because the exception takes a few turns of the event loop to stop the node. In that time,
             # an unused successor could acknowledge its first write even though it has already agreed to stop.
             self.cluster.halt()
-            self.directory.remember_lineage(lineage)  # if the disk is full, that error stops the node instead
+            # Record on disk that this cluster has stopped. If the disk is full, the resulting error stops the node
+            # instead of `ClusterStopped`.
+            self.directory.remember_lineage(lineage)
             raise ClusterStopped(f"cluster {why.chosen:x} serves in place of this member's cluster {why.stopped:x}")
         if self.cluster is not None and self.may_serve:
             # S54: a serving member's event loop must not block on the disk, so save in the background. Until the write
@@ -403,7 +419,8 @@ class Succession:
                 job = partial(self.directory.replace_lineage, before, lineage)
                 self.cluster.env.directory_worker.submit(job, self._on_saved)
             return
-        with suppress(DiskFullError):  # S16: the next answer will trigger this save again
+        # S16: a full disk does not stop the node. The next answer to a status probe triggers this save again.
+        with suppress(DiskFullError):
             self.directory.remember_lineage(lineage)
         self._on_saved(None)
 
@@ -413,12 +430,17 @@ class Succession:
             self._error = self._error or error
         if self.cluster is not None:
             self.cluster.on_choice()
-            self.ask_soon()  # if it just learned of the other cluster, it has not probed that yet
+            # Probe again soon. This member may have only just heard of another cluster from a fellow member, and not
+            # have probed that cluster itself yet.
+            self.ask_soon()
 
     def _stopped_lineage(
         self, own: ClusterStatus, replacements: tuple[Replacement, ...], answer: _Answer | None
     ) -> Lineage:
-        """Return the lineage to save when this cluster stops, including everything that a later resume needs."""
+        """Return the new content of the `lineage` file, which records that this cluster has stopped.
+
+        It includes everything that a later `recover --resume` needs, such as the members' URLs and the revisions.
+        """
         lineage = evolve(self.directory.lineage, replacements=replacements, stopped=own.cluster_id)
         if self.cluster is not None:
             quorums = self.cluster.quorums()

@@ -28,11 +28,12 @@ from coord.protocol.peer.choice import NEW_IS_USED, NEW_YIELDS, NO_CHOICE, OLD_Y
 from coord.protocol.peer.cluster_status import REPLACEMENTS_MAX, ClusterStatus, Interval, Replacement
 
 _REVISION_MARGIN: Final = 10**6
-"""No revision floor is needed if this cluster is at least this many revisions ahead of the other. The margin is needed
-because the member that answered may lag, and its cluster keeps serving until it learns that it must stop."""
+"""A cluster that takes over from another need not raise its revision if it is at least this many revisions ahead. The
+margin is needed because the other cluster's member that answered may lag, and that cluster keeps serving until it
+learns that it must stop."""
 _DOUBTED_CHOICE_MAX: Final = Choice.from_wire(1_000)
-"""The highest choice number that is accepted from an unregistered key, so that such a peer cannot exhaust the
-numbers."""
+"""Decisions on which of two clusters stops are numbered, and the highest wins. This is the highest number that is
+accepted from a peer with an unregistered key, so that such a peer cannot exhaust the numbers."""
 
 
 class Proof(Enum):
@@ -52,8 +53,8 @@ def proof_of(own: ClusterStatus, key: bytes, agreeing: Set[bytes]) -> Proof:
     `agreeing` holds the keys of all peers that gave the same answer in this round.
     """
     voters = [one.old_keys for one in own.replacements if one.new == own.cluster_id and key in one.old_keys]
-    # S52: require at least two keys, so that a single stolen disk is never enough, even if it belonged to the only
-    # voter.
+    # S52: a majority of the replaced cluster's voters must consist of at least two host keys, so that a single stolen
+    # disk is never enough, even if it belonged to the only voter.
     if any(len(agreeing & set(keys)) > max(1, len(keys) // 2) for keys in voters):
         return Proof.OLD_MAJORITY
     return Proof.OLD_VOTER if voters else Proof.NONE
@@ -82,10 +83,11 @@ def joined(served: Interval | None, other: Interval | None, break_ms: int) -> In
 
 
 def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> tuple[Replacement, ...]:
-    """Return the replacements that a member with the status `own` knows after receiving the status `other`.
+    """Return a member's records of which cluster replaces which, updated from a peer's status `other`.
 
-    In both statuses, `served` is set only if the quorum is still serving. `is_at_member` is True if the answer came
-    from the address of a member of the own cluster, and False if it came from a predecessor's address.
+    `own` is the member's own status. In both statuses, `served` is set only if the quorum is still serving.
+    `is_at_member` is True if the answer came from the address of a member of the own cluster, and False if it came from
+    the address of an older cluster that this one replaces.
     """
     news: Iterable[Replacement] = ()
     if other.cluster_id == own.cluster_id:
@@ -98,8 +100,9 @@ def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> 
         elif found.stopped != own.cluster_id:
             news = (found,)
     known = merged(own.cluster_id, (*own.replacements, *news))
-    # A member of the old cluster drops any record that does not stop it now but would after a later break in its
-    # quorum. By then, the new cluster may be long gone.
+    # If a record says that a new cluster replaces this member's own, keep it only if it settles which of the two stops.
+    # Drop a record that would stop this cluster only after some later loss of its quorum, because the new cluster may
+    # be long gone by then.
     return tuple(
         one
         for one in known
@@ -110,15 +113,17 @@ def learned(own: ClusterStatus, other: ClusterStatus, *, is_at_member: bool) -> 
 
 
 def with_floor(own: ClusterStatus, other: ClusterStatus, now_s: float) -> tuple[Replacement, ...]:
-    """Return the replacements of `own`, adding a revision floor to the one that stops `other` (S55).
+    """Return the `Replacement` records of `own`, adding a minimum revision to the one that stops `other` (S55).
 
-    The floor lies above the revisions of both clusters. None is added if `own` is already far ahead of `other`.
+    This minimum, the floor, lies above the revisions of both clusters, so that fencing tokens keep rising in the
+    cluster that continues. No floor is added if `own` is already far ahead of `other`.
     """
     revision = max(own.revision, floor_of(own.cluster_id, own.replacements))
     if own.stopped_by or not other.revision or other.revision + _REVISION_MARGIN <= revision:
         return own.replacements
     floor = first_revision(max(revision, other.revision), now_s)
-    # No floor is needed for `NEW_YIELDS`: a successor that stopped unused has issued no fencing tokens.
+    # Set the minimum revision in the record that stops the other cluster. None is needed if that is a new cluster which
+    # stopped before it was ever used (`NEW_YIELDS`), because it has issued no fencing tokens.
     return tuple(
         evolve(one, floor=floor)
         if one.stopped == other.cluster_id and one.choice != NEW_YIELDS and not one.floor
@@ -133,10 +138,10 @@ def floor_of(cluster_id: int, replacements: Iterable[Replacement]) -> int:
 
 
 def resumed(own: ClusterStatus, floor: int, claimed: Choice = NO_CHOICE) -> tuple[Replacement, ...]:
-    """Return the replacements after an operator has resumed the stopped cluster `own`.
+    """Return the records of which cluster replaces which, after an operator has resumed the stopped cluster `own`.
 
-    Every choice that stopped it is overruled. `claimed` is the highest choice that the other clusters have claimed. It
-    is overruled too, even if this member did not believe it.
+    Every decision that stopped it is overruled by a higher one. `claimed` is the highest decision that the other
+    clusters have claimed. It is overruled too, even if this member did not believe it.
     """
 
     def reverse(one: Replacement) -> Replacement:
@@ -175,19 +180,21 @@ def doubted(
     has_running_quorum = own.served is not None and own.served[0] <= since_ms
     is_cold = is_starting and not has_running_quorum
     if claim.stopped == own.cluster_id == known.new:
-        # Rows 1 to 3 of the table: the peer claims that this cluster's predecessor was resumed, so that this cluster
-        # must stop.
+        # A peer with an unregistered key claims that the old cluster which this one replaced was resumed, so that this
+        # cluster must stop. A sole member believes that. Any other needs a majority of the old voters' keys, or just
+        # one if it is starting without a running quorum (rules 1 to 3 in docs/internals/successors.md).
         is_believed = is_alone or (is_cold and proof is Proof.OLD_VOTER) or proof is Proof.OLD_MAJORITY
     elif claim.stopped == own.cluster_id:
-        # Row 6 of the table: the peer claims that the successor was resumed in turn, so that this old cluster must stop
-        # again.
+        # This cluster was once replaced and then resumed. A peer with an unregistered key now claims that the replacing
+        # cluster was resumed in turn, so that this one must stop again. Believe that only at startup, while this
+        # cluster has no running quorum (rule 6 in docs/internals/successors.md).
         is_believed = is_cold
     else:
-        # Row 7 of the table: a claim that this member's own cluster was resumed is never believed from an unknown key.
-        # Only the cluster's own members can report that, or end its stopped state.
+        # Never believe a peer with an unregistered key that this member's own cluster was resumed. Only the cluster's
+        # own members can report that, or end its stopped state (rule 7 in docs/internals/successors.md).
         is_believed = claim.choice.cause is not Cause.OPERATOR and known.stopped != own.cluster_id
-    # Row 4 of the table: accept the peer's revision only from a majority of the old voters, because it can lead to a
-    # revision floor, and raising the revision ends all locks.
+    # Accept the other cluster's revision only if a majority of the replaced cluster's voters report it. It can make
+    # this cluster raise its own revision, which ends all locks (rule 4 in docs/internals/successors.md).
     revision = other.revision if proof is Proof.OLD_MAJORITY else 0
     with_others = (one for one in other.replacements if own.cluster_id not in (one.old, one.new))
     return evolve(other, replacements=(claim if is_believed else known, *with_others), revision=revision)
@@ -196,9 +203,10 @@ def doubted(
 def _as_unused_successor(
     own: ClusterStatus, other: ClusterStatus, found: Replacement, since_ms: int
 ) -> ClusterStatus | None:
-    """Return the status to assume for an unknown key that claims to be this cluster's successor (row 5).
+    """Return the status to assume for a peer with an unregistered key that claims to replace this cluster.
 
-    The successor is treated as unused and just created, so it can stop only a member that has no running quorum.
+    Its cluster is treated as unused and just created, so it can stop only a member that has no running quorum (rule 5
+    in docs/internals/successors.md).
     """
     if found.old != own.cluster_id or other.stopped_by is not None:
         return None
@@ -215,8 +223,9 @@ def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
     if known:
         found = known[0]
         new = one if found.new == one.cluster_id else other
-        # Cap the creation time at the start of the new cluster's process. If a clock was set back, the cluster could
-        # otherwise seem to be created after its process started.
+        # The record says when the new cluster was restored or recovered. Cap that time at the start of the new
+        # cluster's process: if a clock was set back, the cluster could otherwise seem to be created after its process
+        # started.
         return evolve(found, made_ms=min(found.made_ms, new.started_ms))
     if _origins(old) and _origins(new):
         # Both clusters were restored, and the ids of two restores of one backup say nothing about their order, so use
@@ -229,16 +238,18 @@ def between(one: ClusterStatus, other: ClusterStatus) -> Replacement | None:
 
 
 def merged(cluster_id: int, replacements: Iterable[Replacement]) -> tuple[Replacement, ...]:
-    """Merge the replacements that involve `cluster_id` into one per other cluster, keeping the highest choice.
+    """Return one `Replacement` record for each cluster that replaces `cluster_id` or is replaced by it.
 
-    The result is sorted by creation time, oldest first.
+    If several records concern the same two clusters, the highest `choice` (decision on which of them stops) wins. The
+    result is sorted by creation time, oldest first.
     """
     best: dict[int, Replacement] = {}
     for one in replacements:
         if cluster_id and cluster_id in (one.old, one.new):
             known = best.setdefault(other := one.old if one.new == cluster_id else one.new, one)
-            # Members may disagree on which of two clusters is the new one. Break ties by the new cluster's id, so that
-            # all members still arrive at the same choice.
+            # Keep the record with the higher decision on which cluster stops. Members may disagree on which of the two
+            # clusters is the new one, so break ties by the new cluster's id, and all members still keep the same
+            # record.
             if (one.choice, one.new) > (known.choice, known.new):
                 best[other] = evolve(one, made_ms=known.made_ms, old_urls=known.old_urls or one.old_urls)
             elif (one.choice, one.new) == (known.choice, known.new):

@@ -77,7 +77,9 @@ class CaRotation:
         if wanted is None:
             self._wanted = await self.files.read()
         elif wanted is not self.state:
-            if wanted.step:  # also saved at startup, in case a crash left only some of the files written
+            # Save the CA's state if a rotation has ever begun. This also runs for the state that was just read at
+            # startup, in case a crash left only some of its files written.
+            if wanted.step:
                 await self.files.save(wanted)
             if self.state is not None:
                 self.node.log("tls.ca.changed", step=wanted.step, phase=wanted.phase.name.lower())
@@ -111,7 +113,7 @@ class CaRotation:
         elif state.phase is not Phase.DONE:
             node.warnings[_WARNING] = _UNFINISHED
 
-    # ---- requests from the root user
+    # The methods below serve the root user's requests to show and advance a rotation of the CA.
 
     def _status(self, request: Request) -> None:
         def result(answers: list[Answer]) -> list[Any]:
@@ -155,7 +157,7 @@ class CaRotation:
     def _ask_all(self, done: partial[None]) -> None:
         self.node.fan_out.ask(SYSTEM, Method.MEMBER_CA, [], done, timeout_s=_TIMEOUT_S)
 
-    # ---- between members
+    # The methods below exchange the CA's state with the other members.
 
     def _is_member(self, member: int) -> bool:
         """Return whether `member` is a current member with a registered key, and may therefore exchange the CA's key.
