@@ -66,7 +66,9 @@ class Conditions:
         lasting = self._lasting.setdefault(event, {})
         key: Hashable = _key(condition, fields)
         if key not in lasting and len(lasting) >= CONDITIONS_PER_EVENT_MAX:
-            key = None  # Too many are tracked, so further variants share one condition.
+            # The event is already repeating with too many different field values, each of which is counted separately.
+            # To bound memory, count all further variants together under one key.
+            key = None
         took_ms = _took_ms(condition, fields)
         quiet_s = condition.quiet_s
         if condition.is_stall and took_ms >= LONG_STALL_S * 1000:

@@ -156,8 +156,9 @@ class EventFile:
         if not self._is_read:
             self._is_read = True
             if any(one.boot >= self.boot for one in processes):
-                # The start counter has gone back, so the rest of the data directory was wiped and this file was left
-                # behind. Its content belongs to the old directory, and is discarded.
+                # The file has lines of a process whose boot number (the member's start counter) is not below the
+                # current one. So the rest of the data directory was wiped, and this file was left behind. Discard its
+                # content.
                 head = []
                 processes = []
             self.log.recent.earlier = processes

@@ -728,8 +728,9 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "client.write.postponed": Condition(),
     "client.call.failed": Condition(("peer", "error", "reason"), is_decision=True),
     "http.check.failed": Condition(("check",), quiet_s=35),
-    # For these last three events, `quiet_s` is longer than the interval at which the node retries or checks again, so
-    # that the condition does not end between two attempts.
+    # For `cluster.members.unsaved` and the two `tls.*` events below, `quiet_s` is longer than the interval at which the
+    # node retries or checks again. The event then counts as one ongoing condition, and is not logged anew at each
+    # attempt.
     "cluster.members.unsaved": Condition(quiet_s=125),
     "tls.files.refused": Condition(quiet_s=660, is_decision=True),
     "tls.setting.weak": Condition(quiet_s=3_660, is_decision=True),

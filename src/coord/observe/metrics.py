@@ -24,7 +24,7 @@ DISK_BUCKETS_S: Final = tuple(0.000125 * 2**power for power in range(17))
 a tenth of that."""
 ROUND_TRIP_BUCKETS_S: Final = tuple(0.0001 * 2**power for power in range(16))
 GRPC_BUCKETS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""These gRPC latency buckets, and the round trip buckets above, are the same as etcd's."""
+"""The histogram buckets for gRPC latencies. They are the same as etcd's, and so are `ROUND_TRIP_BUCKETS_S`."""
 
 
 class Histogram:

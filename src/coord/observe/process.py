@@ -13,7 +13,8 @@ _PROC: Final = Path("/proc/self")
 _START_FIELD: Final = 19
 _VIRTUAL_FIELD: Final = 20
 _RESIDENT_FIELD: Final = 21
-"""This constant and the two above are indexes into the fields of /proc/self/stat that follow the command name."""
+"""The index of the resident memory size among the fields of /proc/self/stat that follow the command name.
+`_START_FIELD` and `_VIRTUAL_FIELD` are the indexes of the start time and the virtual memory size."""
 
 PROCESS_FIGURES: Final = {
     "process_cpu_seconds_total": ("counter", "CPU time that the node has used."),

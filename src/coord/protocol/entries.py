@@ -38,7 +38,8 @@ They are stored in the entry, so that all members apply the same decision. Examp
 [code, text, details])`, and the id and TTL of a new lease, `(Resolved.LEASE, lease_id, ttl_s)`."""
 
 NOTHING: Final[Resolutions] = {}
-"""The shared empty value for the common case, a frame for whose writes the proposer had nothing to decide."""
+"""A shared empty mapping for the common batch of writes, about which the proposing member had nothing to decide, such
+as a refusal or a new lease's id."""
 
 
 @frozen

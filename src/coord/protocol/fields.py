@@ -16,7 +16,7 @@ _UINT64: Final = 1 << 64
 
 
 class Kind(Enum):
-    """The required type of an item. A boolean is not an integer."""
+    """The required type of a positional item in a decoded message. A boolean does not count as an integer."""
 
     BYTES = auto()
     BOOL = auto()
@@ -56,7 +56,7 @@ _WORD: Final = {
 
 @frozen
 class Field:
-    """The name and kind of an item. `type` is the Python type of its decoded form."""
+    """The name and required kind of a positional item in a message. `type` is its Python type once it is decoded."""
 
     name: str
     kind: Kind

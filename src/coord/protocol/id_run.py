@@ -38,7 +38,7 @@ class IdRun:
 
 
 Ids = Sequence[tuple[int, int]] | IdRun
-"""`(request id, timeout_ms)` of each write of a frame."""
+"""`(request id, timeout_ms)` of each write that a client sent in one message."""
 
 
 def reply_run(ids: range, revision: int) -> bytes:

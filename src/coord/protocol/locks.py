@@ -16,7 +16,10 @@ SIDES: Final = (b"/" + READ, b"/" + WRITE)
 
 
 class LockKind(IntEnum):
-    """The kind of a lock, which determines which older keys a contender has to wait for."""
+    """The kind of a lock.
+
+    Each client queues with a key, and the kind determines which older keys it has to wait for.
+    """
 
     PLAIN = 0
     """An ordinary lock or a semaphore. The key waits for older contenders that have the same prefix."""

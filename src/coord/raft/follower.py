@@ -46,7 +46,8 @@ class Follower:
         entries = message.entries
         end = previous + len(entries)
         if previous < log.committed:
-            # What is committed here agrees with the log of every later leader (Leader Completeness, §3.6.3).
+            # Skip the appended entries that this member has already committed, without comparing them. Committed
+            # entries agree with the log of every later leader (Leader Completeness, §3.6.3).
             if end <= log.committed:
                 self._accept(message, log.committed)
                 return

@@ -24,7 +24,7 @@ from coord.types import Role
 @frozen
 class _Round:
     member: int
-    """The member that asked for the round."""
+    """The id of the member whose reads wait for this ReadIndex round: a follower, or the leader itself."""
     round_id: int
     number: int
     """The heartbeat number that a quorum must acknowledge to confirm this round."""
@@ -59,7 +59,7 @@ class ReadIndex:
     """On a follower: maps each round requested from the leader to the tick at which the request was last sent."""
 
     def request(self, round_id: int) -> None:
-        """Start a round for this member's own reads."""
+        """Start a ReadIndex round for this member's own reads. A follower asks its leader to confirm the round."""
         state = self._state
         if state.leader_id and state.role is not Role.LEADER:
             self._ask_leader(round_id)
@@ -67,16 +67,19 @@ class ReadIndex:
             self._wait(state.member_id, round_id)
 
     def on_request(self, request: ReadIndexRequest) -> None:
-        """Queue a follower's round. A repeated request is the same round, and gets one answer."""
+        """Queue a follower's ReadIndex request if this member leads, or else refuse it.
+
+        A repeat of a pending request has the same round id, and gets no separate answer.
+        """
         if self._state.role is Role.LEADER:
             self._wait(request.sender, request.round)
         else:
             self.refuse(request)
 
     def refuse(self, request: ReadIndexRequest) -> None:
-        """Reply with index 0, which means that this member cannot confirm the round.
+        """Refuse a ReadIndex request, by replying with index 0.
 
-        The reply also carries its term.
+        The reply also carries this member's term.
         """
         self._answer(request.sender, request.round, 0)
 
@@ -183,7 +186,9 @@ class ReadIndex:
         state = self._state
         rounds, self._rounds = self._rounds, []
         for item in rounds:
-            # S12: this includes joint quorums. S1: blank voters do not count.
+            # Keep the ReadIndex round pending until a quorum has answered its heartbeat. S12: a joint configuration
+            # needs a majority of both sides. S1: "blank" voters, whose data directory is not yet registered in the log,
+            # do not count.
             if not state.configuration.has_quorum(self._who_answered(item)):
                 self._rounds.append(item)
             else:

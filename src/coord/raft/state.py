@@ -28,7 +28,7 @@ class State:
     durable_term: int
     """The term that is on the disk."""
     durable_vote: int
-    """The vote of that term that is on the disk, or 0."""
+    """The member for which this member voted in `durable_term`, according to the disk, or 0."""
     role: Role = Role.FOLLOWER
     leader_id: int = 0
     ticks: int = 0

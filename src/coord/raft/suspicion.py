@@ -18,7 +18,8 @@ from coord.raft.state import State
 _MARGIN: Final = 3
 """The leader is suspected only once its heartbeat is late by this many times the longest recent delay."""
 _DECAY_TIMEOUTS: Final = 5
-"""The longest recent delay is forgotten gradually: it shrinks by one tick per this many election timeouts."""
+"""A follower tolerates more silence from its leader after it has observed a long delay. That delay is forgotten
+gradually: it shrinks by one tick per this many election timeouts."""
 _BACKOFF_TIMEOUTS: Final = 600
 """After a false suspicion caused a needless election, suspicion is turned off for this many election timeouts, which is
 ten minutes by default."""
@@ -36,15 +37,15 @@ class Suspicion:
     """The term in which the suspected leader was leading."""
     _agreeing: set[int] = field(factory=set)
     _begins_at: int = 0
-    """The tick at which suspicion becomes active. A silence that begins earlier is not suspected, and `note_delay` is
-    ignored until then."""
+    """The tick from which this follower may suspect a silent leader ahead of the election timeout. A silence that
+    begins earlier is ignored, and so are calls of `note_delay` until then."""
     _delay_ends_at: int = 0
     """The tick at which the longest recently observed delay, which shrinks over time, reaches zero. The remaining delay
     is computed from this."""
 
     @property
     def is_raised(self) -> bool:
-        """True if this member suspects the leader that it follows."""
+        """True if this member suspects that its current leader is dead, because it has been silent for too long."""
         return self.suspect != 0 and self.suspect == self._state.leader_id
 
     @property
@@ -61,7 +62,10 @@ class Suspicion:
         return min(max(options.suspicion_ticks, learned), options.election_ticks)
 
     def leader_found(self) -> None:
-        """Do not suspect a new leader during its first election timeout, which is used to learn its usual delays."""
+        """Turn off the early detection of a silent leader for one election timeout, because the leader is new.
+
+        That time is used to learn how late the new leader's messages usually are.
+        """
         self._begins_at = max(self._begins_at, self._state.ticks + self._state.options.election_ticks)
         self._agreeing.clear()
 

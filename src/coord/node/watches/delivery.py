@@ -62,7 +62,8 @@ class Delivery:
     clock: Callable[[], float]
     events_sent: int = 0
     work: int = 0
-    """A running measure of the work done, which limits each turn. It grows by one for each event and each KiB.
+    """A running measure of the work of sending events, by which callers limit each pass of the main loop. It grows by
+    one for each event and each KiB.
 
     Elapsed time would be a poor measure, because most of the cost comes later, when the connections are flushed."""
 

@@ -168,7 +168,10 @@ class Transfers:
         return True
 
     def _finish(self, transfer: _Transfer) -> None:
-        """Report the end of a transfer for a bounded batch of its watches. Later steps handle the remaining watches."""
+        """Call `on_sent`, or `on_ended` after a failure, for a batch of the watches whose large revision is done.
+
+        The batch is limited so as not to block the main loop. Later calls handle the transfer's remaining watches.
+        """
         for watch in list(islice(reversed(transfer.watches), WATCH_SLICE_RECORDS)):
             self.delivery.work += 1
             if transfer.reason:

@@ -62,7 +62,10 @@ class Progress:
         self.due.update(dict.fromkeys(self.watch_sets))
 
     def turn(self, sent_revision: int) -> None:
-        """Answer progress requests, and send some of the notifications that are due."""
+        """Answer clients' progress requests, and send a limited batch of the scheduled progress notifications.
+
+        All synced watchers must have been sent every event up to `sent_revision`.
+        """
         if self.requests:
             self._answer_requests(sent_revision)
         if self.due and sent_revision >= self._notified_revision:

@@ -45,7 +45,8 @@ class UnsyncedWatchers:
     transfers: Transfers = field(init=False)
     _watches: dict[Sink, dict[Watch, None]] = field(factory=dict)
     _scanned: dict[Sink, dict[Watch, None]] = field(factory=dict)
-    """The unsynced watches that are waiting for a scan of history. The others are busy with a large revision."""
+    """The unsynced watches that are waiting for a scan of history, by connection. Unsynced watches that have reached a
+    revision too large for a scan are left out until they are past that revision."""
     _large: dict[int, list[Watch]] = field(factory=dict)
     """For each large revision, the watches that have reached it, but have not been matched against its events yet."""
     _search: tuple[int, list[Watch], Steps[None]] | None = None
@@ -110,8 +111,9 @@ class UnsyncedWatchers:
     def feed(self, sent_revision: int) -> bool:
         """Send the watches their history up to `sent_revision`. Return True if more can be sent immediately."""
         delivery = self.delivery
-        # Run the scans before the transfers of large revisions. A fragment fills the connection's buffer, so in the
-        # other order its other watches would never be served.
+        # Scan history for the ordinary unsynced watches first, and send fragments of large revisions afterwards. One
+        # fragment fills a connection's buffer, so in the opposite order the other watches of that connection would
+        # never be served.
         goes_on = self._feed_by_scans(sent_revision, delivery.work + 4 * WATCH_REVISION_RECORDS_MAX)
         if self._search is None and self._large:
             revision = next(iter(self._large))

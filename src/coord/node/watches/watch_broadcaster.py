@@ -70,14 +70,15 @@ class WatchBroadcaster(Part):
     """The connections that have yet to be sent `_unsent_revision`, which has already been taken from the inbox."""
     _unsent_revision: int = 0
     _search: Steps[None] | None = None
-    """The running search for the watches that match a large revision, which stays at the head of the inbox
-    meanwhile."""
+    """The generator that finds, a slice at a time, which watches match a revision with very many events, or None. That
+    revision stays at the head of `inbox`, the queue of unsent revisions, until the search ends."""
     _permission_check: Steps[None] | None = None
     """The unfinished permission check that `cancel_denied` started. Until it ends, sending and applying are paused."""
     _is_behind: bool = False
-    """True if the previous turn ran out of budget before it had sent all queued events."""
+    """True if the previous attempt to send the queued events hit its limit on time or work before all were sent."""
     _compacted_at_start: list[Watch] = field(factory=list)
-    """Watches that start below the compacted revision. They end in the next turn, after the reply that creates them."""
+    """New watches that start below the compacted revision. They are cancelled in the next call of `turn`, so that the
+    client first gets the reply that creates them."""
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.forget)
@@ -167,11 +168,11 @@ class WatchBroadcaster(Part):
             watch.id = self._choose_id(watch.sink, watches)
         watch.encoded_ids = uint(watch.id)
         if not self.watch_count:
-            # Events are not queued while there are no watches. So anything left in the inbox is stale and may be
-            # followed by a gap, and must be discarded.
+            # Events are not queued while there are no watches. So any events still in `inbox`, the queue of unsent
+            # revisions, are stale and may be followed by a gap. Discard them before adding the first watch.
             self._clear_inbox()
-        # A watch without a start revision starts after the store's current revision, so it skips the events that are
-        # still queued in the inbox.
+        # A watch without a start revision starts after the store's current revision, so it skips the events that were
+        # already applied but are still queued for sending.
         watch.next_revision = start or self.machine.revision + 1
         watch.last_sent_at = self.clock()
         watches[watch.id] = watch
@@ -218,7 +219,11 @@ class WatchBroadcaster(Part):
         self.wake()
 
     def turn(self) -> bool:
-        """Send new events, then history to unsynced watchers. Return True if more work is ready immediately."""
+        """Send new events to the synced watchers, and then history to the unsynced ones.
+
+        The main loop calls this repeatedly, and each call does a limited amount of work. Return True if more work is
+        ready immediately.
+        """
         if self.is_paused:
             return False
         if self._leaving:
@@ -318,8 +323,8 @@ class WatchBroadcaster(Part):
         S30: each watch catches up from its own last revision through history, or is cancelled if that is compacted.
         """
         self.is_paused = False
-        # Discard the queued events, and let the watches read them from history, together with the events that the
-        # snapshot skipped.
+        # A snapshot has advanced the store without producing events. Discard the events that are still queued for
+        # sending, and let the watches read them from history, together with the events that the snapshot skipped.
         self._unsync_unsent()
         sent_revision = self.inbox[0][0] - 1 if self.inbox else revision_before
         self._clear_inbox()
@@ -340,12 +345,12 @@ class WatchBroadcaster(Part):
         deadline = self.clock() + WATCH_TURN_S
         work_max = self.delivery.work + WATCH_TURN_WORK
         if self._unsent:
-            # Finish the partly sent revision. Its list of receivers is stale, because watches may have ended since the
-            # last turn.
+            # Finish the revision that the previous call sent to only some connections. Its list of receivers is stale,
+            # because watches may have ended since then.
             if not self._send_unsent(deadline, work_max, is_stale=True):
                 return
-            # Send progress here, between two revisions. Under steady load every turn may end in the middle of a
-            # revision, and progress would never be sent.
+            # Send progress notifications now, while no revision is partly sent. Under steady load, every call of this
+            # method may run out of time in the middle of a revision, so there might be no other chance to send them.
             self.progress.turn(self._sent_revision)
         while self.inbox:
             if self._search is None:
@@ -369,9 +374,10 @@ class WatchBroadcaster(Part):
             self._unsent_revision = revision
 
     def _send_unsent(self, deadline: float, work_max: int, *, is_stale: bool) -> bool:
-        """Send the current revision to the remaining connections, until the turn's budget is used up.
+        """Send the revision `_unsent_revision` to the connections whose watches still lack it.
 
-        Return True if all of them have it, and the caller may continue.
+        Stop early at `deadline`, or when `delivery.work` reaches `work_max`. Return True only if all connections have
+        the revision, and the caller may also continue with the next one.
         """
         unsent = self._unsent
         revision = self._unsent_revision

@@ -35,7 +35,8 @@ class WatchSet:
     user: str = ""
     """The user whose limit on watches these count against. It is the user who created the first of them."""
     is_closed: bool = False
-    """True once these watches have all been ended, even though some may not be removed from the index yet."""
+    """True once all watches of this connection have been ended. Some may still be in the index of synced watchers, from
+    which they are removed gradually."""
 
 
 @define(eq=False)

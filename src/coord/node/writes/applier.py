@@ -64,7 +64,8 @@ class Applier(Part):
     That is the case if the watches must first send their backlog of events, or if a follower is batching entries."""
     applied_entries: int = 0
     began_at: float = 0.0
-    """The start time of the last turn in which applying was not deferred."""
+    """When the applier last began to apply a batch of entries. A follower that defers applying, in order to collect a
+    larger batch, measures the delay from this time."""
     slices: int = 0
     """How many times the applier has paused in the middle of a large entry. This shows progress within an entry."""
     is_held: bool = False
@@ -74,7 +75,8 @@ class Applier(Part):
     """The generator that finishes applying the first queued entry, or None unless that entry is partly applied."""
     _was_awaited: bool = False
     _writers: Sequence[Waiter] = ()
-    """The frames of this member's clients that are waiting for the entry that is being applied."""
+    """While an entry is being applied, the `Waiter` of each batch of writes in it that this member's own clients
+    sent."""
     _nursery: trio.Nursery = field(init=False)
     _is_stopping: trio.Event = field(factory=trio.Event)
     _has_stopped: trio.Event = field(factory=trio.Event)
@@ -135,7 +137,7 @@ class Applier(Part):
         return len(self.queue)
 
     def turn(self) -> bool:
-        """Apply entries until the turn's time is up. Return True if more wait and can be applied."""
+        """Apply committed entries for up to `TURN_BUDGET_S`. Return True if more are queued and can be applied."""
         if not self.queue or self.is_held or (self.must_wait() if self._steps is None else self.store.must_spill):
             return False
         now = self.began_at = self.clock()
@@ -212,7 +214,8 @@ class Applier(Part):
             if self.clock() - proposal.waiters[0].received_at >= LATE_S:
                 proposal.index = index
                 for waiter in proposal.waiters:
-                    # Skip a frame that has already timed out, because it was reported as slow at that time.
+                    # Report the client's writes to the log of slow requests, unless they have already timed out, in
+                    # which case they were reported at that time.
                     if waiter.sink is None or not waiter.is_answered:
                         waiters.note_late(waiter, proposal)
         if applied.members_changed:

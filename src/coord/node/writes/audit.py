@@ -86,7 +86,8 @@ class Audit(Part):
         """Return True if writes may proceed. In strict mode, refuse them while the audit log cannot be written."""
         if self.is_stuck is None or not self.is_stuck():
             return True
-        # Trying to log this line also detects when the log output accepts lines again.
+        # The log output is dropping lines, so this one may be lost too. But every log call checks whether the output
+        # accepts lines again, which is what lets writes resume.
         self.log("client.write.postponed", peer=sink.login.address)
         self.outbox.refuse(sink, ids, Unavailable("coord: this node cannot write its audit log: use another node"))
         self.wake()
@@ -119,7 +120,7 @@ class Audit(Part):
         for position, ((frame, address, sink), write, answer) in enumerate(_written(made, applied.answers)):
             notes = applied.notable.get(position, ()) if applied.notable else ()
             if write[1] == Op.COMPACT and frame.principal == SYSTEM.name:
-                notes = ()  # automatic compactions are not logged as client actions
+                notes = ()  # Do not log an automatic compaction as a client's action.
             deletions = applied.deletions.get(position, ())
             if not (self.is_full or notes or deletions or not answer[1]):
                 continue
@@ -394,7 +395,8 @@ def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
 def _subjects(op: int, arguments: list[Any]) -> list[str]:
     """Return the keys that a write touches, or the users and roles that it changes."""
     if op == Op.IMPORT_PART:
-        # List only the part's other operations. The imported keys are logged later, when they are actually written.
+        # For a part of a bulk import, list only its changes of leases, users and roles. The imported keys are logged
+        # later, when they are actually written.
         return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _subjects(*other)]
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
         role, *keys = arguments

@@ -1,8 +1,8 @@
 """Consensus owns Raft, and turns clients' writes into log entries.
 
-Each turn handles everything that waits, messages of other members first, and starts one ReadIndex for all reads. Then
-it dispatches Raft's `Ready`: messages to the peers, entries to the log writer, committed entries to the applier, and
-confirmed ReadIndex rounds to the reader.
+In each pass of the main loop, it feeds Raft all pending input, messages of other members first, and starts one
+ReadIndex for all waiting reads. Then it dispatches Raft's `Ready`: messages to the peers, entries to the log writer,
+committed entries to the applier, and confirmed ReadIndex rounds to the reader.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ class Consensus(Part):
 
     @property
     def pending_count(self) -> int:
-        """How many frames wait to be applied."""
+        """How many frames (clients' batches of writes) are queued or proposed, but not applied yet."""
         return self.waiters.frames + self.forwarder.waiting_count
 
     @property
@@ -120,7 +120,7 @@ class Consensus(Part):
         return not self.waiters.placed and self.forwarder.is_idle and not self._inbox
 
     def writes(self, sink: Sink, client: int, low: int, ids: Ids, body: bytes, decoded: list[Any]) -> None:
-        """Queue a frame of a client's writes."""
+        """Queue the writes that a client sent in one message, to be validated and proposed in the next loop pass."""
         self._inbox.append((sink, client, low, ids, body, decoded))
         self.loop.wake_for_requests()
 
@@ -158,7 +158,9 @@ class Consensus(Part):
             self.has_heard = True
             self._from_peers.append((self.raft.step, (message,)))
             if kind is TimeoutNow:
-                self.wake()  # S12: apply must catch up before campaigning, so run all turns
+                # S12: this member must apply all committed entries before it campaigns. So request a full pass of the
+                # main loop, in which a follower does not defer applying.
+                self.wake()
         self.loop.wake_for_requests()
 
     def enqueue(self, step: Callable[..., object], *arguments: Any) -> None:
@@ -167,19 +169,22 @@ class Consensus(Part):
         self.wake()
 
     def tick(self) -> None:
-        """Tick Raft now if no input is pending, or else in the first turn that has handled all peer messages."""
+        """Tick Raft now if no input is pending, or else once `turn` has handled all queued peer messages."""
         if self._from_peers or self.completions or self._is_tick_due:
             self._is_tick_due = True
             self.loop.wake_for_requests()
             return
-        # Tick directly, without waking the loop. Most ticks change nothing, and a pass over all parts for each would be
-        # half the CPU cost of an idle node.
+        # Tick Raft directly, without waking the main loop. Most ticks change nothing, and running all of the node's
+        # components for each tick would be half the CPU cost of an idle node.
         self.raft.tick()
         if self.dispatch_ready():
             self.loop.wake_for_requests()
 
     def turn(self) -> bool:
-        """Feed pending input to Raft, then dispatch one `Ready`. Return True if peer messages are left."""
+        """Feed pending input to Raft, then dispatch one `Ready`. The main loop calls this.
+
+        Return True if the time ran out before all messages from other members were handled.
+        """
         raft = self.raft
         is_drained = self._drain_peers()
         while self.completions:
@@ -223,7 +228,9 @@ class Consensus(Part):
         handlers = self.handlers
         for name, fields in ready.notes:
             self.log(name, **fields)
-            self.wake()  # other parts must see changes of role or leader, which all have a note
+            # Raft emits a log event for every change of role or leader. Wake the main loop, so that the node's other
+            # components see such a change.
+            self.wake()
         if ready.messages:
             # Thesis §10.2.1: the leader's appends need not wait for its own disk.
             handlers.send(ready.messages)
@@ -243,7 +250,7 @@ class Consensus(Part):
             handlers.to_snapshotter(member)
 
     def _drain_peers(self) -> bool:
-        """Handle messages of the peers until the turn's time is up. Return True if none is left."""
+        """Handle queued messages from other members for up to `TURN_BUDGET_S`. Return True if none is left."""
         if not self._from_peers:
             return True
         ends = self.clock() + TURN_BUDGET_S
@@ -256,8 +263,8 @@ class Consensus(Part):
 
     def _propose_internal(self) -> None:
         if self.raft.role is not Role.LEADER:
-            # Only a leader proposes internal entries, so drop them. If this member leads again, it decides afresh what
-            # to propose.
+            # Drop the queued entries that the node itself wanted to propose, because only a leader may propose them. If
+            # this member leads again, it decides afresh what to propose.
             self._internal.clear()
         while self._internal and self.raft.propose(self._internal[0]) is not None:
             self._internal.popleft()
@@ -290,7 +297,9 @@ class Consensus(Part):
                 waiter.received_at = now
                 self.forwarder.submit(waiter)
         if self._permits:
-            self._permits.clear()  # any notes left over belong to writes that were refused
+            # Discard the lock kinds (semaphore or election) that `note_lock` recorded and no put has used. They belong
+            # to writes that were refused.
+            self._permits.clear()
 
     def _admit(
         self, sink: Sink, ids: Ids, decoded: list[Any], size: int
@@ -328,7 +337,10 @@ class Consensus(Part):
         return {position: (Resolved.PERMITS, *note) for position, note in enumerate(found) if note}
 
     def _asker(self, sink: Sink) -> list[list[str]]:
-        """Return the client's name and address to append to a lease grant, or `[]` if no holder can be recorded."""
+        """Return `[[program name, address]]` of the client, which a lease grant records as the lease's holder.
+
+        Return `[]` if `sink` is not a client's connection, or if the cluster version does not record holders.
+        """
         if not isinstance(sink, ClientSink) or not LEASE_HOLDERS.is_on(self.machine.version):
             return []
         return [[sink.program, sink.peer]]
@@ -373,8 +385,8 @@ class Consensus(Part):
         # A write cannot be larger than its frame, so single writes are measured only if the frame exceeds a size limit.
         is_measured = size > self.options.max_request_bytes or size > WRITE_BYTES_SAFE_FOR_0_2
         if is_run(decoded) and not is_measured:
-            # Fast path: most frames are a compact run of plain puts. These are always valid, so only the space is
-            # checked.
+            # Fast path: most clients' messages contain only plain puts of a key and a value, in a compact encoding.
+            # Such puts need no further validation, so check only that the store has space for them.
             has_space = self.has_space(size + 256 * count)
             if has_space:
                 return NOTHING, None
@@ -406,6 +418,7 @@ class Consensus(Part):
     def _fits_allowance(self, write: list[Any], growth_bytes: int) -> bool:
         if not has_allowance(self.machine.version, write) or not self.has_allowance(growth_bytes):
             return False
-        # Apply limits what a large write adds only while the NOSPACE alarm is on. Without the alarm, allow only small
-        # writes.
+        # The allowance is extra space beyond the quota for small writes, such as those of locks. While the NOSPACE
+        # alarm is on, the state machine itself refuses a write that adds too much. Without the alarm it does not, so
+        # the write's size must be checked here.
         return self.machine.no_space or len(encode(write)) <= ALLOWANCE_WRITE_BYTES

@@ -42,20 +42,23 @@ class Copied(NamedTuple):
 
 @define
 class CopyLimiter:
-    """Checks how much the `ignore_value` puts in each frame copy. Call `begin` at the start of each turn."""
+    """Checks how many bytes clients' `ignore_value` puts would copy, since each stores its key's value again.
+
+    Value sizes are cached, so call `begin` before each batch of checks.
+    """
 
     value_bytes: Callable[[bytes], int]
     fits: Callable[[list[Any], int], bool]
     """Returns True if the quota lets this write grow the store by this many bytes."""
     pending: Callable[[], Iterable[Waiter]]
-    """Returns the frames of this member that are not applied yet."""
+    """Returns the batches of writes that this member has accepted from its clients, but has not applied yet."""
     max_request_bytes: int
     _sizes: dict[bytes, int] = field(factory=dict)
     _read_bytes: int = 0
     _pending_bytes: int | None = None
 
     def begin(self) -> None:
-        """Discard the value sizes and totals that were cached during the previous turn."""
+        """Start a new batch of checks, by discarding the value sizes and totals that the previous batch cached."""
         if self._pending_bytes is not None:
             self._sizes = {}
             self._read_bytes = 0
@@ -92,9 +95,10 @@ class CopyLimiter:
 
 
 def split_frame(whole: Waiter, copied: dict[int, Copied]) -> Iterator[Waiter]:
-    """Split a frame into parts that each stay within one log entry's limit on copied bytes.
+    """Split a client's batch of writes so that the `ignore_value` puts of each part fit into one log entry.
 
-    A write that exceeds the limit by itself is the only copying write in its part.
+    Such puts copy their key's current value, and one entry may copy at most `ENTRY_COPIED_BYTES_MAX`. A write that
+    exceeds the limit by itself is the only copying write in its part.
     """
     begin = size_bytes = worst_bytes = 0
     for position, one in copied.items():

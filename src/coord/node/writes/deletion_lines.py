@@ -119,7 +119,9 @@ class DeletionLines:
         if victim.client and self.machine.has_client(victim.client):
             return requester.id == victim.client
         if (holder := victim.holder) is None:
-            return True  # older cluster versions record no holder, so assume a match
+            # Older cluster versions do not record which client holds a lease, so assume that the client that requested
+            # the delete is the holder.
+            return True
         is_alike = requester.name in ("", holder.name) or (is_user_agent(requester.name) and is_user_agent(holder.name))
         is_near = not requester.address or host_of(requester.address) == host_of(holder.address)
         return is_alike and is_near and holder.user in ("", requester.user)

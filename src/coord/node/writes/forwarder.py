@@ -82,7 +82,8 @@ class Forwarder(Part):
     """Forwarded entries that wait for room in the log. This is bounded, since each sender limits its bytes in
     flight."""
     _refusal: ApiError | None = None
-    """Set at shutdown. Frames that the leader refuses then fail with this error, instead of being retried."""
+    """An error that is set at shutdown. From then on, forwarded writes that the leader declines to propose fail with
+    this error, instead of being retried."""
 
     def __attrs_post_init__(self) -> None:
         self.context.on_disconnect.append(self.forget)
@@ -99,31 +100,32 @@ class Forwarder(Part):
 
     @property
     def is_idle(self) -> bool:
-        """True if every frame has been proposed or answered."""
+        """True if no client's write is queued here, and none that was forwarded still awaits the leader's reply."""
         return not self._queue and not self.waiters.sent
 
     def pending(self) -> Iterator[Waiter]:
-        """Yield the frames that are not applied yet."""
+        """Yield each batch of clients' writes that is queued, forwarded or proposed, but not applied yet."""
         yield from self._queue
         for proposal in self.waiters:
             yield from proposal.waiters
 
     def submit(self, waiter: Waiter) -> None:
-        """Queue a frame for the log."""
+        """Queue a client's batch of writes, to be proposed by this member or forwarded to the leader."""
         if self.bytes + self.waiters.placed_load.bytes > DECODED_BYTES_MAX:
             waiter.drop_decoded()
         self._queue.append(waiter)
         self._queue_bytes += len(waiter.frame.body)
 
     def turn(self) -> None:
-        """Propose the queued frames if this member leads, or else forward them to the leader."""
+        """Propose the queued writes if this member leads, or else forward them to the leader."""
         if self._held:
             self._propose_held()
         raft = self.raft
         if self.waiters.sent and (self._target != raft.leader_id or self._target in self._refused_by):
-            # Entries are in flight to a leader that has been replaced, or that has refused one. It may still refuse
-            # them, and later frames must not overtake them, so wait for its reply. The wait is limited even if no frame
-            # is queued. Otherwise clients would hang until the link to a stalled leader times out.
+            # Forwarded entries still await a reply from a leader that has since been replaced, or that has refused an
+            # earlier entry. It may refuse these too, and later writes must not overtake them, so wait for its reply.
+            # The wait has a timeout even if no write is queued. Otherwise clients would hang until the link to a
+            # stalled leader times out.
             if not raft.leader_id or self._awaits_former_leader():
                 return
             self.waiters.lose_sent(_UNANSWERED)
@@ -158,7 +160,7 @@ class Forwarder(Part):
             for waiter in refused:
                 self.waiters.answer(waiter, self._refusal)
             return
-        # The leader did not propose these frames, so queue them for a retry, ahead of all later frames.
+        # The leader refused to propose some forwarded writes, so queue them for a retry, ahead of all later writes.
         self._refused_by.add(message.sender)
         self._retry_at = self.clock() + self.retry_s
         self._queue = deque(sorted((*refused, *self._queue), key=lambda waiter: waiter.number))
@@ -170,8 +172,9 @@ class Forwarder(Part):
         self._propose_held()
 
     def _propose_held(self) -> None:
-        # Law 4: hold forwarded entries back while the log is at capacity. The followers can commit without this
-        # leader's stalled disk, so their clients keep writing, and nothing else would bound the log in memory.
+        # Hold entries from other members back while this leader's log is at capacity (law 4: everything has a bound).
+        # If the leader's disk stalls, the followers can still commit without it. Their clients then keep writing, and
+        # nothing else would bound the log in memory.
         while self._held and (self.raft.role is not Role.LEADER or self.has_capacity()):
             self._propose(self._held.popleft())
 
@@ -211,8 +214,8 @@ class Forwarder(Part):
                 continue
             self._queue.append(waiter)
             if any(deadline <= now for _, deadline in waiter.ids):
-                # Only some of the frame's writes have timed out. The frame stays queued for the others and may still be
-                # proposed as a whole, so the outcome is unknown.
+                # Only some writes of this client's batch have timed out. The batch stays queued for the others and may
+                # still be proposed as a whole, so the outcome of the timed-out writes is unknown.
                 self.waiters.answer(waiter, OutcomeUnknown(str(self.no_leader())), now)
 
     def refuse_all(self, error: ApiError) -> None:
@@ -224,14 +227,16 @@ class Forwarder(Part):
             self.waiters.answer(waiter, error)
 
     def forget(self, sink: Sink) -> None:
-        """Send no more answers to `sink`."""
+        """Send no more replies to the closed connection `sink`. Its queued writes are still proposed."""
         for waiter in self._queue:
             if waiter.sink is sink:
                 waiter.sink = None
 
     def _awaits_former_leader(self) -> bool:
         if self._target == self.raft.suspect:
-            return False  # the old leader has already been silent for too long
+            # Raft already suspects the former leader of being dead, because it has been silent for too long. So do not
+            # wait for its reply to the forwarded entries.
+            return False
         now = self.clock()
         if self._waits_since is None:
             self._waits_since = now
@@ -264,7 +269,10 @@ class Forwarder(Part):
             self.send(messages)
 
     def _merge(self) -> Proposal:
-        """Merge the frames at the head of the queue into one entry. They stay in the queue until `_dequeue`."""
+        """Merge the clients' batches of writes at the head of the queue into one log entry.
+
+        They stay in the queue until `_dequeue`.
+        """
         queue = self._queue
         count = size = copied = 0
         for waiter in islice(queue, ENTRY_FRAMES_MAX):

@@ -23,7 +23,7 @@ class Importer(Part):
     _proposed_at: float = 0.0
 
     def turn(self) -> bool:
-        """Propose the next part of an import, once the previous part has been applied."""
+        """Propose the log entry that applies the next part of a bulk import, once the previous part is applied."""
         if not self.machine.imports.committed or self.machine.alarms:
             return False
         due = min(self.machine.imports.due())

@@ -23,7 +23,10 @@ class QuotaCounter(Part):
     _proposed_at: float = 0.0
 
     def turn(self) -> bool:
-        """Propose the next counting step, once the previous step has been applied."""
+        """Propose the log entry that counts the next batch of existing keys towards a newly set prefix quota.
+
+        Only one such entry is in flight at a time, unless it is not applied within `_RETRY_S`.
+        """
         quotas = self.machine.quotas
         if not quotas.counting:
             return False

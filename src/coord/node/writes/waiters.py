@@ -39,7 +39,10 @@ Waiting = list[tuple[int, float]] | IdRun
 
 @define(eq=False)
 class Waiter:
-    """A client's frame of writes that awaits its replies. `number` increases with each frame that this member gets."""
+    """A frame (the batch of writes in one client message) that awaits its replies.
+
+    `number` increases with each frame that this member receives.
+    """
 
     number: int
     sink: Sink | None
@@ -49,7 +52,8 @@ class Waiter:
     """The client's address. It is copied here because the client may disconnect before the write is applied."""
     copied_bytes: int = 0
     copied_bytes_max: int = 0
-    """The most bytes that the frame's `ignore_value` puts can copy. `copied_bytes` is the likely amount.
+    """The most bytes that the `ignore_value` puts in this batch of writes can copy, by storing their keys' values
+    again. `copied_bytes` is the likely amount.
 
     See `copy_limiter.py`."""
     received_at: float = 0.0
@@ -65,19 +69,19 @@ class Waiter:
 
     @property
     def is_registration(self) -> bool:
-        """True if the frame registers a client."""
+        """True if this batch of writes is a client's request to register, by which it obtains its client id."""
         return self.frame.decoded is not None and registers(self.frame.decoded)
 
     def drop_decoded(self) -> None:
-        """Free the frame's decoded form, which can take thirty times the memory of its bytes (S39).
+        """Free the decoded form of these writes, which can take thirty times the memory of their encoding (S39).
 
-        `decoded_frame` decodes it again when it is needed.
+        `decoded_frame` decodes them again when they are needed.
         """
         if len(self.ids) > 1 or not self.is_registration:
             self.frame = self.frame._replace(decoded=None)
 
     def decoded_frame(self) -> Frame:
-        """Return the frame with its decoded body."""
+        """Return this batch of writes as a `Frame`, decoding it again if `drop_decoded` freed its decoded form."""
         if self.frame.decoded is None:
             self.frame = self.frame._replace(decoded=decode_trusted(self.frame.body))
         return self.frame
@@ -85,7 +89,10 @@ class Waiter:
 
 @define(eq=False)
 class Proposal:
-    """A log entry that is not applied yet, with one waiter for each of its frames, in order."""
+    """A log entry with writes from this member's clients that is not applied yet.
+
+    `waiters` has one `Waiter` for each client message whose writes were merged into the entry, in order.
+    """
 
     waiters: Sequence[Waiter]
     header: WritesHeader
@@ -112,7 +119,7 @@ class Proposal:
 
 @define
 class Load:
-    """The total number of frames and bytes in a set of proposals."""
+    """The total size of a set of pending log entries, in bytes and in frames (clients' batches of writes)."""
 
     frames: int = 0
     bytes: int = 0
@@ -137,11 +144,15 @@ class Abandoned:
     """
 
     _entries: dict[int, tuple[int, list[tuple[Writer, int]]]] = field(factory=dict)
-    """Maps the number of each abandoned entry to its checksum and its writers, the oldest entry first."""
+    """The entries that this member has stopped waiting for, oldest first. Maps each entry's serial number to its
+    checksum, and to the clients that sent its writes, each with its number of writes."""
     _frames: int = 0
 
     def add(self, proposal: Proposal) -> None:
-        """Remember the writers of a proposal that this member has stopped waiting for."""
+        """Remember which clients sent the writes of an entry that this member has stopped waiting for.
+
+        The entry may be committed anyway, and those clients are then recorded as the authors of its revisions.
+        """
         self._entries[proposal.number] = crc32c(proposal.data), [waiter.writer for waiter in proposal.waiters]
         self._frames += len(proposal.waiters)
         while self._frames > ABANDONED_FRAMES_MAX:
@@ -180,7 +191,7 @@ class Waiters:
 
     @property
     def frames(self) -> int:
-        """How many frames are in flight."""
+        """How many frames (clients' batches of writes) have been forwarded or proposed, but not applied yet."""
         return self.placed_load.frames + self.sent_load.frames
 
     def place(self, proposal: Proposal, term: int, index: int) -> None:
@@ -198,14 +209,17 @@ class Waiters:
         self.sent_load.add(proposal)
 
     def take_sent(self, number: int) -> Proposal | None:
-        """Remove and return an entry that was sent."""
+        """Remove and return the forwarded entry with this serial `number`, if it still awaits the leader's reply."""
         proposal = self.sent.pop(number, None)
         if proposal is not None:
             self.sent_load.remove(proposal)
         return proposal
 
     def take_applied(self, number: int, data: bytes) -> Proposal | None:
-        """Remove and return a forwarded proposal that is being applied before the leader has reported its index."""
+        """Remove and return a forwarded entry that is being applied before the leader has reported its log index.
+
+        If the applied `data` differs from what was forwarded under `number`, fail the forwarded entry and return None.
+        """
         proposal = self.take_sent(number)
         if proposal is not None and proposal.data != data:
             self._answer_all(proposal, LOST)
@@ -213,10 +227,11 @@ class Waiters:
         return proposal
 
     def take_placed(self, term: int, index: int, data: bytes) -> Proposal | None:
-        """Remove and return the proposal whose term, index and bytes match this log entry, or return None."""
+        """Remove and return the pending proposal whose term, index and bytes match this log entry, or return None."""
         proposal = self.placed.pop(index, None)
-        # S13: compare the entry's bytes too. The index came from the leader, which may have meant an entry with the
-        # same number from an earlier data directory of this member (S1).
+        # S13: compare the entry's bytes too. The leader reports the index of a forwarded entry by the entry's serial
+        # number. It may have meant another entry with the same number, which this member sent from an earlier data
+        # directory (S1).
         if proposal is not None and (proposal.term != term or proposal.data != data):
             self._lose(proposal)
             return None
@@ -225,7 +240,10 @@ class Waiters:
         return proposal
 
     def writers_of(self, applied: ApplyResult, data: bytes) -> list[tuple[Writer, int]]:
-        """Return `Waiter.writer` for each frame of the entry being applied, if this member received its writes."""
+        """Return who sent the writes of the entry being applied, as `(client identity, number of writes)` pairs.
+
+        The list is empty unless this member received those writes from its own clients, and still remembers them.
+        """
         if self.applying is not None:
             return [waiter.writer for waiter in self.applying.waiters]
         return self.abandoned.take(applied.number, data)
@@ -239,7 +257,7 @@ class Waiters:
                     self._lose(self.placed.pop(index))
 
     def term_began(self, term: int) -> None:
-        """Fail all placed proposals of older terms, because an entry of `term` is being applied.
+        """Fail the pending proposals that were appended in older terms, because an entry of `term` is being applied.
 
         No entry of an older term can follow that entry in any log.
         """
@@ -252,7 +270,7 @@ class Waiters:
             self._lose(self.placed.pop(skipped))
 
     def lose_applying(self) -> None:
-        """Fail the partly applied proposal, because a snapshot replaces it. Its outcome is unknown here."""
+        """Fail the partly applied entry's writes with an unknown outcome, as a snapshot replaces the state."""
         if self.applying is not None:
             self._answer_all(self.applying, LOST)
             self.applying = None
@@ -270,8 +288,9 @@ class Waiters:
         for proposal in list(self):
             self._answer_all(proposal, _TIMED_OUT, now)
             if proposal.is_answered and not is_leader:
-                # A follower drops a proposal that nobody waits for, because the entry may never reach its log. A leader
-                # keeps its own, so that they count as pending until they are applied or overwritten.
+                # A follower stops tracking an entry for which no client waits any more, because the entry may never
+                # reach its log. A leader keeps tracking it, so that it counts as pending until it is applied or
+                # overwritten.
                 self._drop(proposal)
 
     def forget(self, sink: Sink) -> None:
@@ -284,7 +303,7 @@ class Waiters:
     def answer(
         self, waiter: Waiter, error: ApiError, now: float | None = None, proposal: Proposal | None = None
     ) -> None:
-        """Answer all open requests of `waiter` with `error`, or only those past their deadline at `now`."""
+        """Reply with `error` to the unanswered writes of `waiter`, or only to the overdue ones if `now` is given."""
         if waiter.sink is None:
             return
         due = [one for one, deadline in waiter.ids if one != ANSWERED and (now is None or deadline <= now)]
@@ -325,7 +344,8 @@ class Waiters:
     def _lose(self, proposal: Proposal | None) -> None:
         if proposal is not None:
             self.placed_load.remove(proposal)
-            # Remember the writers. An entry that was overwritten here may survive in another member's log, and still be
-            # committed if that member leads next.
+            # Remember which clients sent the writes, so that they can still be recorded as the authors. An entry that
+            # was overwritten in this member's log may survive in another member's log, and be committed if that member
+            # leads next.
             self.abandoned.add(proposal)
             self._answer_all(proposal, LOST)

@@ -71,8 +71,9 @@ def _likeliest(found: list[tuple[float, Hashable, bool]]) -> tuple[bool, int, fl
     if agreeing > 1 and abs(difference) < _NEAR_S:
         return True, support, difference
     if agreeing < 2:
-        # Retry with a wider tolerance, because a loaded host logs late. The result is rough, so it gets the lowest
-        # weight, and any estimate by way of a third node wins over it.
+        # Fewer than two occurrences agree closely on the clock offset. Retry with a wider tolerance, because a loaded
+        # host logs late. The result is rough, so it gets the lowest weight, and any estimate by way of a third node
+        # wins over it.
         (agreeing, _, difference) = _densest(found, _NEAR_S)
         support = 1
     if agreeing > max(near, 1) and abs(difference) >= _NEAR_S:
@@ -89,8 +90,9 @@ def _densest(found: list[tuple[float, Hashable, bool]], within_s: float) -> tupl
     """
     seconds = [difference for difference, _, _ in found]
     runs = [(bisect_left(seconds, one - within_s), bisect_right(seconds, one + within_s)) for one in seconds]
-    # A partition can delay a vote and the news of the election's winner by the same amount, so that two pairs agree on
-    # a false offset. Among groups of equal size, prefer the one with more pairs that are sure.
+    # A partition can delay a vote and the news of the election's winner by the same amount, so that two pairs of events
+    # agree on a false clock offset. So among groups of equal size, prefer the one with more "sure" pairs, whose time
+    # difference no delay or gap in the logs could explain.
     sure = [0, *accumulate(is_sure for _, _, is_sure in found)]
     first, end = max(runs, key=lambda run: (run[1] - run[0], sure[run[1]] - sure[run[0]], -abs(seconds[run[0]])))
     moments = {moment for _, moment, _ in found[first:end] if sure[first] < sure[end]}
@@ -162,8 +164,8 @@ class _Partners:
 
         That is the case if neither a gap in the logs nor a delayed message could explain it.
         """
-        # A term has only one real election, so these two events are about the same one. Only a delayed message could
-        # then explain their difference.
+        # Apart from pre-votes, a candidate campaigns only once in a term, so the two nodes' events are about the same
+        # election. Only a delayed message or a clock offset could then explain the difference between their timestamps.
         if one.line.get("pre") is False:
             earlier, later = sorted((one, other), key=attrgetter("logged_s"))
             return (later.node, later.term) in self._prompt_votes or later.logged_s > earlier.logged_s + _HELD_S_MAX

@@ -195,7 +195,9 @@ def _copy_starts(new: Cluster, old: Cluster, restored: str) -> None:
         start = next((one for one in new.events if (one.node, one.name) == (node, "node.identity.loaded")), None)
         last = [run for run in old.runs if run.node == node][-1].stretches[-1]
         if start and node != restored and start.number("boot") > 1:
-            continue  # The log lacks the node's first start in the new cluster.
+            # The earliest logged start of this node in the new cluster is not its first, so it does not show when the
+            # node left the old cluster.
+            continue
         # Require the old process's last line and the new one's first line to be adjacent in the input. Only then is it
         # certain that no other process ran between them.
         if first and start and first.first_seq == 1 and first.first_place == last.last_place + 1:

@@ -61,8 +61,8 @@ class Run:
     stretches: list[Stretch] = field(factory=list)
     cluster: str = ""
     is_mixed: bool = False
-    """True if the run's first lines may belong to a different process than the rest. That is so if a gap follows them,
-    or if two processes with the same node name started at the same time."""
+    """True if the first log lines that are attributed to this process may belong to a different process than the rest.
+    That is so if a gap follows them, or if two processes with the same node name started at the same time."""
 
 
 class Numbering:
@@ -122,8 +122,8 @@ def _continued(runs: list[Run], one: Stretch) -> Run | None:
     if in_file := [run for run in exact if run.stretches[-1].last_place + 1 == one.first_place]:
         return in_file[-1]
     exact = [run for run in exact if not run.cluster]
-    # A process that failed to start may have ended on a sequence number that fits too. Ignore candidates that ended
-    # before the latest candidate began.
+    # Several processes may have a last sequence number that the new lines would continue, such as a process that failed
+    # to start. Ignore those that ended before the latest of them began.
     exact = [run for run in exact if run.stretches[-1].last_s >= exact[-1].stretches[0].first_s]
     if exact and (exact[-1] is runs[-1] or one.first_s < exact[-1].stretches[-1].last_s + _STARTING_S):
         for run in exact:

@@ -191,8 +191,8 @@ class Logs:
 
     def _learn_member(self, event: Event) -> None:
         member = event.text("member")
-        # Learn nothing from these events: a joining node has no member id at first, and a refused peer may not be a
-        # member of this cluster.
+        # Do not learn a member's id and name from this event if the id is missing, as it is at first on a joining node.
+        # Do not learn them from a refused hello either, because that peer may not be a member of this cluster.
         if member in ("", "0") or event.name == "peer.hello.refused":
             return
         if name := event.node if event.name in ("node.identity.loaded", "node.arrival.joined") else event.text("name"):
@@ -262,8 +262,9 @@ class Logs:
         """
         news = self._voters[: bisect_right(self._voters, at_s, key=AT)][-1:]
         news = [event for event in news if among in ("", *event.texts("voters"))]
-        # The list of voters may come from a member that was replaying old membership changes. So require a node whose
-        # log is complete since then, and whose own latest list, if it has one, is the same.
+        # The latest logged list of voters may come from a member that was replaying old membership changes. So trust it
+        # only if some node's log is complete since then, and the latest voters that this node logged itself, if any,
+        # are the same.
         own = {one.node: set(one.texts("voters")) for one in _between(self._own_voters, -inf, at_s)[-_NEWS_MAX:]}
         return any(
             self.coverage.is_whole(node, event.at_s, at_s) and own.get(node) in (None, set(event.texts("voters")))
@@ -289,8 +290,8 @@ class Logs:
 
     def is_starting(self, event: Event) -> bool:
         """Return whether the process that logged `event` is known to have been still starting, and not serving."""
-        # With a coarse clock, the next process can start with the same timestamp as this event, so search from just
-        # before it.
+        # Find the start of the process that logged `event`. With a coarse clock, the node's next process can start with
+        # the same timestamp as `event`, so search from just before it.
         before_s = event.at_s - 1e-6 * bool(event.text("role"))
         since_s = self.coverage.run_at(event.node, before_s)[0]
         steps = self.named("node.process.started", "node.service.ready", since_s=since_s, until_s=before_s)

@@ -17,7 +17,8 @@ from coord.observe.explain.rules.holders import EXPIRIES, KINDS, LOCK_DELETED, L
 from coord.observe.lock_names import is_named
 
 ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
-"""The events that name locks, services or keys. When there is a question, only those that match it are kept."""
+"""The events that name locks, services or keys. If the user asks about one name with `--lock`, `--service` or `--key`,
+such events are kept only if they match it."""
 ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
 """The events that tell why a lease has ended."""
 LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."
@@ -105,7 +106,10 @@ class Question:
         return (self.about == "key" or finding.kind in KINDS) and self.is_told_by(finding)
 
     def is_only_about_lease(self, incident: Incident) -> bool:
-        """Return whether an incident matches only by a lease from `in_history`, and not by the name in question."""
+        """Return whether an incident about a lost lock or service does not name the one that the user asked about.
+
+        Such an incident was selected only because it concerns a lease that the store's history links to that name.
+        """
         by_name = evolve(self, in_history=None)
         events = (Event(str(line["event"]), "", 0, 0, line, "", 0) for line in incident.evidence)
         return incident.kind in KINDS and not any(one.name in LOSSES and by_name.matches(one) for one in events)
@@ -125,8 +129,9 @@ class Question:
         if (history := self.in_history) is not None:
             if event.name in ABOUT_LEASES and event.text("lease") in history.leases:
                 return True
-            # Also keep the lines about other locks that the same transaction deleted. They show whether it was a normal
-            # release, or deleted the keys of several leases.
+            # The store's history shows which writes affected the lock or service that the user asked about. If one was
+            # a transaction, also keep the log lines about other locks that it deleted. They show whether it was a
+            # normal release, or deleted the keys of several leases.
             is_in_txn = event.name == LOCK_DELETED and event.text("operation") == "txn"
             if is_in_txn and self.about != "key" and event.number("revision") in history.revisions:
                 return True

@@ -87,8 +87,9 @@ def _without_new_leader(logs: Logs, finding: Finding, began_s: float, ended_s: f
     # For a restart, look one second further back, because a leader transfers its leadership just before it stops.
     since_s = began_s - (finding.kind == "member_restarted")
     witnesses = [one for one in logs.voters(began_s) - finding.away if logs.coverage.is_whole(one, since_s, ended_s)]
-    # The log of a member that died counts as complete too, but shows nothing until its next start. So keep only the
-    # witnesses that were actually running.
+    # `witnesses` are the voters whose logs would show a change of leader during the fault. The log of a member that
+    # died counts as complete too, but shows nothing until its next start. So keep only the voters that were actually
+    # running.
     witnesses = [
         one
         for one in witnesses

@@ -13,23 +13,29 @@ from attrs import frozen
 
 
 class Cause(IntEnum):
-    """Why one of the two clusters was told to stop. A cause with a higher value overrules one with a lower value."""
+    """Why either an old cluster or its restored or recovered successor was told to stop, when both were running.
+
+    A cause with a higher value overrules one with a lower value.
+    """
 
     NOT_MET = 0
     UNUSED = 1
-    """The new cluster is unused, but the old cluster's quorum has not served continuously since the new cluster was
-    made. The old cluster stops."""
+    """The old cluster stops. Its restored or recovered successor has no writes or new members yet, but the old
+    cluster's quorum has not served continuously since the successor was made."""
     UNBROKEN = 2
-    """The new cluster is unused, and the old cluster's quorum has served without interruption. The new cluster
-    stops."""
+    """The restored or recovered cluster stops, because it has no writes or new members yet, and the quorum of the old
+    cluster that it was to replace has served without interruption."""
     USED = 3
     """The new cluster has acknowledged a write or taken a new member, so the old cluster stops."""
     OPERATOR = 4
-    """An operator has run `coord recover --resume`."""
+    """An operator chose whether the old cluster or its successor keeps serving, by running `coord recover --resume`."""
 
 
 class Side(IntEnum):
-    """Which cluster stops: the old one or its successor. Between choices of equal rank, stopping the old one wins."""
+    """Which cluster stops when both run: the old one, or its restored or recovered successor.
+
+    If two decisions conflict and are otherwise equal, the one that stops the old cluster wins.
+    """
 
     NEITHER = 0
     NEW = 1
@@ -45,7 +51,8 @@ class Choice:
 
     cause: Cause
     rank: int = 0
-    """A counter that orders the choices made by operators, who can reverse the decision any number of times."""
+    """A counter that orders operators' decisions on whether the old cluster or its successor stops. Operators can
+    reverse the decision any number of times, and the highest rank wins."""
     stops: Side
 
     def overruled(self, *, stops: Side) -> Choice:

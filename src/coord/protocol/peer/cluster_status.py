@@ -52,8 +52,8 @@ class Replacement:
     choice: Choice = NO_CHOICE
     old_urls: tuple[str, ...] = ()
     floor: int = 0
-    """The revision that the cluster that keeps serving must reach before it accepts a write, so that fencing tokens
-    never fall (S55)."""
+    """Of an old cluster and its restored or recovered successor, only one keeps serving. It must raise its revision to
+    this value before it accepts a write, so that fencing tokens never fall (S55)."""
     source: Interval = (0, 0)
     """How much of the old cluster's history the new cluster has: the last revision that it certainly has, and the last
     that it may have. 0 means unknown."""
@@ -65,7 +65,7 @@ class Replacement:
 
     @property
     def stopped(self) -> int:
-        """The id of the cluster that must stop serving, or 0 if that is not decided yet."""
+        """The id of whichever must stop serving, the old cluster or its successor, or 0 if that is not decided yet."""
         return {Side.OLD: self.old, Side.NEW: self.new}.get(self.choice.stops, 0)
 
     @property
@@ -80,7 +80,10 @@ class Replacement:
 
     @classmethod
     def from_wire(cls, item: Any) -> Replacement:
-        """Build a replacement from the list that `to_wire` returned. Raises `DecodeError`."""
+        """Parse the record that one cluster replaces another from the list that `to_wire` returned.
+
+        Raises `DecodeError`.
+        """
         old, new, made_ms, choice, urls = read_fields("a replacement", item, _REPLACEMENT)
         later = item[len(_REPLACEMENT) :] or [0, 0, 0, 0, []]
         floor, committed, copied, first, keys = read_fields("a replacement", later, _REPLACEMENT_SINCE_0_6)

@@ -183,7 +183,8 @@ def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
     for event in actions:
         place = event.text("prefix").partition("/")[0]
         if event.name == AUDITED and event.text("operation") != "put":
-            # Group these writes by their exact keys, so that the delete of one key does not hide the delete of another.
+            # Group audited writes other than puts by their exact keys, and not by prefix. Each group is reported as one
+            # action, and the delete of one key must not hide the delete of another.
             place = str(event.texts("keys"))
         actor = event.text("user"), program_of(event.text("client")), event.host
         alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)

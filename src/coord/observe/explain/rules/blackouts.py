@@ -146,6 +146,7 @@ def _is_gone(logs: Logs, other: str, down: Finding, start: Event) -> bool:
     dials = [one for one in logs.named("peer.link.failed", since_s=start.at_s) if logs.other(one) == other]
     if not dials or not logs.coverage.has_info(other):
         return False
-    # If `other` had kept running, it would have logged the loss of its links. One log may end early by chance, but
-    # hardly all of them, so an unobserved death suggests that all went down. A refused connection is evidence too.
+    # The log of the member `other` ends before the restart, but may just be truncated. Conclude that `other` is down if
+    # its port refuses connections, or if no node logged the restarted member's death. A running member would have
+    # logged that death, and it is unlikely that all logs end early by chance.
     return down.is_unwitnessed or dials[-1].line.get("is_refused") is True

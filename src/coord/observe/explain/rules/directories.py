@@ -42,7 +42,9 @@ def _own_proofs(logs: Logs) -> Iterator[tuple[str, Event]]:
         if event.name == STARTED:
             if before and logs.coverage.ran_until(node, before.at_s) > event.at_s:
                 del starts[node]
-                continue  # A duplicate process, started while the member's own still ran.
+                # Ignore the start of a duplicate process, which was launched while the member's real process was still
+                # running.
+                continue
             starts[node] = event
             boot = (event.text("incarnation"), event.number("boot"))
             created = logs.named("node.identity.created", since_s=event.at_s - 1, until_s=event.at_s)

@@ -145,7 +145,8 @@ def _silent_since_s(logs: Logs, expiry: Event) -> float:
     if expiry.text("counted_from") != "election":
         return since_s
     near = partial(logs.named, since_s=since_s - _COMMIT_S_MAX, until_s=since_s + _ELECTION_S)
-    # If the `lease.clock.started` line is missing, the election of that term is the closest approximation.
+    # The new leader logs `lease.clock.started` when it begins to count down the leases. If that line is missing, the
+    # time of its election is the closest approximation.
     starts = near(_CLOCK_STARTED) + near(*LEADER_KNOWN)
     return min(since_s, next((one.at_s for one in starts if one.term == expiry.term), since_s))
 
@@ -155,16 +156,17 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
     since_s = _silent_since_s(logs, expiry)
     (began_s, ended_s) = interval
     is_inherited = expiry.text("counted_from") != "renewal"
-    # A renewal that was queued in a socket is counted just after the fault ends. If the countdown began any later, the
-    # client survived this fault, so it is not the cause.
+    # If the lease's last countdown began well after this fault ended, the lease survived the fault, which is then not
+    # the cause of its expiry. Allow some slack, because a renewal that was queued in a socket is counted just after the
+    # fault ends.
     if since_s > ended_s + (_ELECTION_S if is_inherited else 1):
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
     if is_inherited and expiry.term in terms:
-        # A long fault of one member can span several leaders, each of which served renewals. So count the outage only
-        # from the last election before the term of the expiry.
+        # A long fault of one member can span several leaders, each of which served lease renewals. So count the outage
+        # only from the last election before the term in which the lease expired.
         elections = logs.named(LEADER_KNOWN[1], since_s=began_s, until_s=since_s)
         began_s = max([began_s, *(one.at_s for one in elections if one.term < expiry.term)])
         return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s

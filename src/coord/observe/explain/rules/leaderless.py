@@ -52,7 +52,8 @@ def _without_leader(logs: Logs) -> Iterator[Absence]:
         at_s = event.at_s
         if event.name in LEADER_KNOWN:
             found_s[node] = at_s
-        # This skips a member that is still joining. It knows neither a leader nor voters, and has no vote yet.
+        # The member has lost its leader or has restarted, so a period without a leader begins. Skip an event that names
+        # neither a leader nor voters, because it comes from a member that is still joining and has no vote yet.
         elif event.text("leader") or event.texts("voters"):
             known_s = max(at_s, known_until_s(logs, node, at_s))
             yield Absence(node, unheard_since_s(event), min(found_s.get(node, inf), known_s))
@@ -64,7 +65,8 @@ def _complaints(logs: Logs) -> Iterator[Absence]:
     Those are warnings, so they are available even in a log without info lines.
     """
     for event in logs.named("cluster.leader.missing"):
-        # Skip this reason, because a member whose leader does not confirm its reads may still acknowledge entries.
+        # Do not count a member as leaderless merely because its leader did not confirm its reads. It may still be
+        # acknowledging that leader's entries.
         if event.reason_code != ReasonCode.READ_UNCONFIRMED:
             yield Absence(event.node, event.at_s - event.seconds(), event.at_s)
 
@@ -81,7 +83,8 @@ def known_down(logs: Logs, finding: Finding) -> Iterator[Absence]:
     The proof is the member's own log, or the way in which connections to its port failed.
     """
     if finding.kind == "unknown":
-        # With an unknown cause, the member may simply have been removed, so it does not count as an absent voter.
+        # If it is unknown why the member disappeared, it may simply have been removed from the cluster. So do not count
+        # it as a voter that is down.
         return
     name = finding.node or ""
     began_s = finding.began_s
@@ -116,8 +119,8 @@ def _absences(logs: Logs) -> Iterator[Absence]:
     yield from _without_leader(logs)
     yield from _complaints(logs)
     for stall in logs.named(*STALLS):
-        # Skip summary lines, because they combine the duration of the longest stall with the time of the last one, and
-        # so describe no real interval.
+        # Skip `log.condition.ended` lines, which summarize repeated stalls. They combine the duration of the longest
+        # stall with the time of the last one, and so describe no real interval.
         if not stall.is_end:
             yield Absence(stall.node, stall.at_s - stall.seconds(), stall.at_s)
     for down in logs.findings:
@@ -126,7 +129,10 @@ def _absences(logs: Logs) -> Iterator[Absence]:
 
 
 def leaderless_spans(logs: Logs) -> list[tuple[float, float]]:
-    """Return the (start, end) of each period in which at least half of the voters were absent, in time order."""
+    """Return the (start, end) of each period in which at least half of the voters were down or had no leader.
+
+    A stalled voter counts as down. The periods are in time order.
+    """
     absences = [one for one in _absences(logs) if one.began_s < one.ended_s]
     edges = [(one.began_s, 1, one.member) for one in absences] + [(one.ended_s, -1, one.member) for one in absences]
     spans: list[tuple[float, float]] = []

@@ -37,8 +37,8 @@ _REELECTION_S: Final = 10.0
 _ELECTION_S_MAX: Final = 30.0
 _ELECTION_TERMS_MAX: Final = 3
 _ELECTION_EVENTS_MAX: Final = 30
-"""This constant and the two above limit which events count as part of one election: by their age, by how many terms
-back they are, and by their number."""
+"""At most this many log events count as part of the election that led to a leader change. `_ELECTION_S_MAX` and
+`_ELECTION_TERMS_MAX` limit how many seconds and terms before the change they may be."""
 _CAUSE_S: Final = 2 * TIMEOUT_S
 """An election is assumed to follow the fault that caused it within this time."""
 _CURRENT_S: Final = 3 * TIMEOUT_S
@@ -131,8 +131,8 @@ def _lost_quorum(logs: Logs, began_s: float, known_s: float, until_s: float, cau
     The cluster provably had no leader until `known_s`, and the faults in `causes` lasted until `until_s`.
     """
     causes = [one for one in causes if one.began_s < known_s and began_s < one.ended_s]
-    # If a cause is intermittent, claim only the proven period. Between its repeats, the same leader may have regained
-    # its quorum without any election.
+    # If one of the faults is intermittent, report the quorum as lost only for the period that was provably leaderless.
+    # Between the fault's repeats, the same leader may have regained its quorum without any election.
     ended_s, election_s = (
         (known_s, PROMPT_S) if any(one.is_repeated for one in causes) else (max(known_s, until_s), _REELECTION_S)
     )
@@ -178,13 +178,13 @@ def _follows_promptly(lost: Event, elected: Event) -> bool:
 def _failover(logs: Logs, cause: Finding, old: str, elected: Event, lost: list[Event]) -> str:
     """Return a sentence on how long writes paused before an election, or "" if the logs do not show it."""
     own = next((one for one in lost if one.node == elected.node), elected)
-    # Use the event's time only if it comes from the winner, or from a member that took part in the election. Any other
-    # member can learn of the result much later.
+    # The event `elected` dates the end of the election only if the winner logged it, or a member that took part in the
+    # election. Any other member can learn of the result much later.
     if not (elected.name == LEADER_KNOWN[1] or _follows_promptly(own, elected)):
         return ""
     lost = [one for one in lost if known_until_s(logs, one.node, one.at_s) >= elected.at_s - PROMPT_S]
-    # Writes stopped when half of the voters had lost the old leader, or when that leader itself gave up, whichever came
-    # first.
+    # Estimate when writes stopped before the election. That was when half of the voters had lost the old leader, or
+    # when that leader itself gave up, whichever came first.
     starts = sorted(map(unheard_since_s, lost))[(len(logs.voters(elected.at_s)) - 1) // 2 :]
     starts += [unheard_since_s(one) for one in lost if one.node == old]
     if own is not elected:

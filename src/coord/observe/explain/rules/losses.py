@@ -128,7 +128,7 @@ def large_deletes(logs: Logs) -> Iterator[Finding]:
 
 
 def _may_be_planned(logs: Logs, deleted: Event) -> bool:
-    """Return whether the keys were deleted by a lease expiry that their program may have intended.
+    """Return whether `deleted` records a lease expiry that the lease's owner may have intended, as with a TTL.
 
     Such a delete is listed as a change, and not as an incident. A lease is known to have been meant to last only if it
     was renewed, or held a lock or a service instance.

@@ -149,8 +149,9 @@ def _working(logs: Logs, outages: list[Outage], began_s: float, ended_s: float) 
             continue
         if _has_told_its_end(ends[sender, receiver], ends[receiver, sender]):
             working.add((sender, receiver))
-        # The reverse direction worked if its link stayed up for longer than a ping timeout. A shorter time is enough if
-        # the sender is a follower that kept the receiver as its leader, since it must have been getting heartbeats.
+        # Messages from `sender` to `receiver` were lost. The opposite direction worked if its link stayed up for longer
+        # than a ping timeout. A shorter time is enough if `sender` is a follower that kept `receiver` as its leader,
+        # since it must have been getting heartbeats.
         is_quiet = not any((one.sender, one.receiver) == (receiver, sender) for one in outages)
         keeps = is_quiet and all(_follows(logs, sender, receiver, at_s) for at_s in (began_s, began_s + _FOLLOWS_S))
         proof_s = _FOLLOWS_S if keeps else PEER_PING_IDLE_S + PEER_PING_TIMEOUT_S + PROMPT_S
@@ -208,13 +209,14 @@ def _excludes_pause(logs: Logs, name: str, outage: Outage) -> bool:
     # counted, and gets no line of its own.
     if coverage.ran_since(name, first.at_s) > outage.began_s - LONG_STALL_QUIET_S:
         return False
-    # A process that resumes from a pause first handles the queued messages, and only then logs its stall. So the log
-    # must continue for a while after its first event.
+    # A process that resumes from a pause first handles the queued messages, and only then logs its stall. So to rule
+    # out a pause, the member's log must continue for a while after the first event that it logged in the later half of
+    # the outage or afterwards.
     since_s = (outage.began_s + first.at_s) / 2
     last_s = coverage.whole_until(name, since_s)
     own = [one for one in logs.events_of(name, since_s, min(last_s, outage.ended_s + _WAKE_S_MAX)) if not one.is_end]
-    # A link that the member closed as "silent" also shows that it was running, because only a running process counts
-    # the ticks of that timeout.
+    # A pause is also ruled out if the member's first event is that it closed a link because the peer was silent. Only a
+    # running process counts the ticks of that timeout.
     return not own or own[0].at_s < max(first.at_s, last_s - PROMPT_S) or own[0].text("end") == "silent"
 
 
@@ -228,8 +230,8 @@ def _ran(logs: Logs, name: str, outage: Outage) -> bool:
         return False
     if was_waiting(logs, name, first.at_s) or not _excludes_pause(logs, name, outage):
         return False
-    # If the member's log is complete, it would show a pause or a restart. That is not enough for a broken link, which a
-    # running process would have logged as well.
+    # The member's log is complete and shows no pause or restart, so the member was running. If its peer saw the link
+    # break, that is not proof enough, because a running member would have logged the broken link too.
     if first.text("end") != "broken" and coverage.ran_until(name, outage.began_s) >= first.at_s + PROMPT_S:
         return True
     until_s = min(outage.ended_s - PROMPT_S, first.at_s + SETTLING_S)
@@ -284,8 +286,8 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
         Finding, began_s=began_s, ended_s=ended_s, events=events, members=involved, lasting="It still lasts.",
         links=pairs, length=f"It lasted {span(ended_s - began_s)}." if is_timed else "",
     )  # fmt: skip
-    # Judge the directions only up to the first restored link. Messages that arrive after that say nothing about the
-    # fault.
+    # To decide which directions between the members still worked, look only at the time before the first link was
+    # restored. Messages that arrive after that say nothing about the fault.
     healed_s = min([ended_s, *(one.at_s for one in events if is_link_up(one))])
     working = _working(logs, outages, began_s, healed_s)
     one_way = {(sender, receiver) for sender, receiver in down - working if (receiver, sender) in working}
@@ -312,7 +314,8 @@ def _cut(logs: Logs, outages: list[Outage]) -> Finding:
 def _without_log(logs: Logs, name: str, outages: list[Outage]) -> Finding:
     """Return the finding for an unreachable member whose own log does not show whether it was running.
 
-    Only the other members' logs can be used, so the kind is `member_paused` if they prove that, or else `unknown`.
+    Only the other members' logs can be used. The kind is `member_paused` if they prove that its process was paused, or
+    else `unknown`.
     """
     began_s = outages[0].began_s
     ended_s = max(one.ended_s for one in outages)

@@ -122,8 +122,8 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                 accepted_s[link] = event.at_s
             for end in link:
                 outage = down.get((*link, end))
-                # A new link also ends the outage that the other end recorded, because that member's log may be
-                # truncated.
+                # When one member logs that a link is up again, also end the outage that the member at the other end
+                # recorded, because that member's log may be truncated.
                 if outage and (end == node or event.at_s > outage.events[0].at_s + PROMPT_S):
                     del down[*link, end]
                     outage.ended_s = event.at_s
@@ -135,9 +135,11 @@ def link_outages(logs: Logs) -> Iterator[Outage]:
                     if not is_slow and outage.ended_s - outage.began_s >= (TIMEOUT_S if was_up else _START_S):
                         yield outage
         elif is_inbound and event.at_s < accepted_s.get(link, -inf) + PROMPT_S:
-            continue  # This is the close of the old link that the new one replaced.
+            # A new link from this peer was accepted a moment ago. This event is only the close of the old link that it
+            # replaced, and not an outage.
+            continue
         elif event.reason_code == ReasonCode.MEMBER_NOT_JOINED:
-            continue  # The peer answered, so the network works.
+            continue  # The peer replied that it has not joined yet. It did reply, so this is not a network outage.
         elif other and event.text("end") != "local":
             down.setdefault((*link, node), Outage(*link, _began_s(event), inf, [])).events.append(event)
     for outage in down.values():
@@ -175,8 +177,8 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     own = [one for one in soon if one.node == node]
     heard = {logs.name(one.text("voter")) for one in own if one.text("voter")} - {node}
     is_alone = own and not heard and not any(one.name in LEADER_KNOWN for one in soon)
-    # The follower is not isolated if it got an answer that is not logged as a vote: one with a higher term, or one that
-    # came after the election had ended.
+    # A follower that logged no votes after losing its leader looks isolated. It is not if it got an answer that is not
+    # logged as a vote: one with a higher term, or one that came after the election had ended.
     terms = logs.named("raft.term.advanced", "raft.election.lost", since_s=at_s, until_s=at_s + PROMPT_S)
     is_alone = is_alone and not any(one.node == node for one in terms)
     if is_alone and lost.reason_code != _SUSPECTED and logs.coverage.is_whole(node, at_s, at_s + PROMPT_S):
@@ -186,8 +188,9 @@ def _unheard_by_follower(logs: Logs, lost: Event, leader: str) -> set[str]:
     is_confirmed = any(
         one.node == leader if one.name == "raft.quorum.lost" else one.reason_code == ReasonCode.LEADER_HEARD
         for one in (*near, *own)
-        # A voter that still hears the leader confirms nothing after a mere suspicion. Even if the leader has really
-        # gone silent, some voter always heard it a little later than the first one that suspects it.
+        # If the follower merely suspected its leader, before a full election timeout, ignore voters that refused it
+        # because they still heard that leader. Even if the leader has really gone silent, some voter always heard it a
+        # little later than the first one that suspects it.
         if one.name == "raft.quorum.lost" or lost.reason_code != _SUSPECTED
     )
     may_be_away = logs.coverage.ran_until(leader, at_s - TIMEOUT_S) <= at_s

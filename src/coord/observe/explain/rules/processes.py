@@ -54,7 +54,8 @@ def ended_processes(logs: Logs) -> Iterator[Finding]:
     ends = (down for down in without_stops(logs, downtimes(logs)) if not any(map(_tells_removal, down.signs)))
     downs = [one for one in (_ended(logs, down) for down in ends) if not _was_removed(logs, one)]
     for loss in (*rollbacks(logs), *lost_disks(logs)):
-        # The restart that came with a rolled-back or lost disk is part of that incident, so merge it in.
+        # A member finds its disk rolled back or lost when it restarts. Merge the finding for that restart into the
+        # finding for the disk, so that they are reported as one incident.
         for down in reversed(downs):
             is_same = not {one for one in down.events if one.name == STARTED}.isdisjoint(loss.events)
             is_near = down.node == loss.node and down.began_s <= loss.began_s <= down.ended_s + SETTLING_S
@@ -118,8 +119,8 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     saved, alive_s = last_life(logs, down)
     kind, cause, advice = _how_it_ended(logs, down, lost, saved.text("state") if saved else "")
     if kind != "unknown" and not _has_own_log(logs, down):
-        # Without the member's own log, date the downtime from its first sign. Until then, the process may have been
-        # running behind a partition.
+        # Without the member's own log, date its downtime from the first event that shows that its process had ended.
+        # Until then, the process may have been running behind a partition.
         began_s = max(began_s, first.at_s - PROMPT_S)
     cause = cause.replace("{0}", name, 1)
     advice = advice.format(name)
@@ -134,7 +135,9 @@ def _ended(logs: Logs, down: Downtime) -> Finding:
     if is_unwitnessed and not saved:
         cause += " No log shows when it ended, so the time is that of its return."
     elif down.back and logs.is_removed(name, ended_s, slack_s=0):
-        ended_s = inf  # `Logs.add` sets the end to the time of the removal.
+        # The member was removed from the cluster before it came back. Leave the end of its downtime open, because
+        # `Logs.add` then sets it to the time of the removal.
+        ended_s = inf
     elif down.back and not is_unwitnessed and _has_own_log(logs, down) and logs.is_unbroken(events):
         length = f"It was back after {span(ended_s - began_s)}."
     elif ended_s < inf:
@@ -212,7 +215,8 @@ def _how_it_ended(logs: Logs, down: Downtime, lost: list[Event], state: str) -> 
     # before it has read the announcement.
     is_abrupt = any((one.text("direction"), one.reason_code) == ("in", ReasonCode.END_OF_STREAM) for one in proven)
     is_abrupt |= state == "serving"
-    is_abrupt &= not farewells  # A crashed process closes no link cleanly.
+    # If the process announced its exit on any link, it did not crash, however its other links ended.
+    is_abrupt &= not farewells
     if (is_abrupt or _would_show_shutdown(logs, down)) and not any(one.reason_code in FAREWELLS for one in told):
         return "member_died", died, _LOOK_AT_HOST
     what = "The port of {0} refused connections." if any(one.name == GONE for one in signs) else "{0} closed its links."
@@ -246,8 +250,8 @@ def _would_show_shutdown(logs: Logs, down: Downtime) -> bool:
     """
     if not down.start or not _has_own_log(logs, down):
         return False
-    # If another member's log has a gap at that time, whatever caused it may also have lost the last lines of this
-    # process.
+    # No event shows how this process ended. If any member's log has a gap at the time of the restart, whatever caused
+    # that gap may also have lost the lines about a clean shutdown.
     if not down.signs and any(logs.coverage.is_in_gap(node, down.start.at_s) for node in logs.nodes):
         return False
     since_s = logs.coverage.ran_since(

@@ -15,8 +15,8 @@ from coord.reasons import ReasonCode
 _PASSING: Final = ("not-ready", "returning", "unknown-member", "removed", "not-added", "other-name", "unknown-key")
 _COPIED: Final = ("copied", "earlier-start")
 _PASSING_S: Final = 10.0
-"""Refusals with a code in `_PASSING` are normal during a start or a membership change, until all members have learned
-of it. They become an incident if they last this long."""
+"""Some refusals of a peer's connection, whose codes are listed in `_PASSING`, are normal during a start or a membership
+change, until all members have learned of it. They become an incident if they last this long."""
 _RELOADED: Final = "Nodes read new files themselves."
 _TLS_ADVICE: Final[dict[str, str]] = {
     ReasonCode.TLS_SETTINGS: "Compare the TLS settings of both sides: http:// or https://, and the files.",
@@ -129,8 +129,8 @@ def refused_peers(logs: Logs) -> Iterator[Finding]:
             # If a process on a copied data directory was refused, the real member keeps running, so it is not
             # unavailable.
             away = frozenset() if code in _COPIED else alone
-            # A refused process on a copied data directory exits by itself, so do not claim that its refusal still
-            # lasts.
+            # Choose the sentence for a refusal with no logged end. A refused process on a copied data directory exits
+            # by itself, so do not claim that its refusal still lasts.
             lasting = "It still lasts." if away else "No end is logged."
             yield Finding(
                 kind="peer_refused",

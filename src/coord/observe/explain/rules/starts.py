@@ -75,8 +75,8 @@ def _failed_start(logs: Logs, name: str, events: list[Event], ended_s: float) ->
         alone = frozenset()
         advice = "Leave that one and its data alone, if it serves."
     elif ended_s < inf:
-        # Claim a successful later start only if the log shows one. Otherwise, the process that was seen later may have
-        # been running all along.
+        # The member was seen running after its failed start. Say that a later start succeeded only if its log shows
+        # one, because otherwise an earlier process may have been running all along.
         ready = logs.named("node.service.ready", since_s=last_s, until_s=ended_s + LOADED_S)
         cause += " A later start succeeded." if any(one.node == name for one in ready) else f" {name} ran later."
     remedy = f"Mend what the error names, and start {name} again."

@@ -19,10 +19,11 @@ _RESTORED: Final = "raft.state.restored"
 _REFUSALS: Final = ("peer.hello.refused", "peer.link.refused")
 _KINDS: Final = ("cluster_met", "cluster_stopped")
 _STOP_S: Final = 1.5
-"""When a member stops in favour of another cluster, the log lines about that are at most this far apart."""
+"""When a member shuts down because another cluster has replaced its own, as after a restore, the log lines about that
+are at most this far apart."""
 _REPEAT_S: Final = 70.0
-"""While two clusters keep meeting, the events about it are logged again within this time. Events that are further apart
-belong to separate incidents."""
+"""While an old cluster and its restored or recovered replacement keep contacting each other, their nodes log that again
+within this time. Such events that are further apart belong to separate incidents."""
 
 
 def stopped_members(logs: Logs) -> Iterator[Finding]:
@@ -62,7 +63,9 @@ def other_clusters(logs: Logs) -> Iterator[Finding]:
         met = [one for one in run if one.name == _MET]
         stopped = sorted({logs.other(one) for one in run if one.text("code") == "stopped"})
         if not met and not stopped:
-            continue  # These refusals may come from an unrelated cluster.
+            # Nothing shows that the peers in these refused connections belong to a cluster that replaced this one, or
+            # that this one replaced. They may belong to an unrelated cluster.
+            continue
         cause = advice = ""
         if met:
             old = met[0].text("old")

@@ -98,8 +98,8 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
     cause += f" ({texts})." if texts else "."
     meaning = CATALOGUE[name].meaning if name in CATALOGUE else "This release of coord does not know that event."
     if name in ("peer.hello.refused", "peer.link.refused"):
-        # The rule `refused_peers` found this refusal harmless. Add a caution, because the refusal's own text may tell
-        # the user to empty the data directory of a healthy member.
+        # This refusal of a peer's connection is harmless, or the rule `refused_peers` would have reported it. Add a
+        # caution, because the refusal's own text may tell the user to empty the data directory of a healthy member.
         meaning = "Starts, cuts and changes of members cause this for a moment. Follow its text only if it goes on."
     is_passing = name in SAYS and name != "client.connection.refused" and not _may_lack_quorum(logs, run[-1])
     is_passing &= not (name == "peer.connection.refused" and any(one.number("status") in _WRONG_PORT for one in run))
