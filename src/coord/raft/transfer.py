@@ -26,8 +26,8 @@ class Transfer:
     pinned_term: int = 0
     """The term for which an operator has chosen this member as the leader."""
     _pinned_by: int = 0
-    """The previous leader, if it runs an older release whose TimeoutNow does not say whether an operator requested the
-    transfer. Otherwise 0."""
+    """The id of the leader that transferred leadership to this member, if its TimeoutNow did not say whether an
+    operator requested the transfer, as in older releases. Otherwise 0."""
     _pins: bool = False
 
     def start(self, to: int, pins: bool = False) -> int:
@@ -100,9 +100,10 @@ class Transfer:
         self._pinned_by = message.sender if message.pins is None else 0
 
     def restarted(self, member: int) -> None:
-        """Unpin this leader if `member` handed over to it without giving a reason, and has now restarted.
+        """Stop treating this leader as an operator's choice if the previous leader, `member`, has restarted.
 
-        The restart shows that the transfer was part of a shutdown, and not an operator's choice.
+        This applies only if `member` ran an older release, whose TimeoutNow does not say why it transferred leadership.
+        The restart shows that the transfer was part of a shutdown.
         """
         if member == self._pinned_by:
             self.pinned_term = 0

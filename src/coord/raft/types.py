@@ -56,7 +56,8 @@ class Configuration:
 
     def has_quorum(self, members: frozenset[int] | set[int]) -> bool:
         """Return True if `members` are a majority of the voters, and of the old voters while joint."""
-        # This runs several times for each read, so for speed it avoids looping over `sides()`.
+        # This quorum check runs several times for each linearizable read. So for speed it tests the new and the old
+        # voters directly, instead of looping over `sides()`.
         counted = members - self.blank if self.blank else members
         has_voters = 2 * len(self.voters & counted) > len(self.voters)
         return has_voters and (not self.outgoing or 2 * len(self.outgoing & counted) > len(self.outgoing))

@@ -46,8 +46,8 @@ class VoteGuard:
     """The members that reported being voters. The configuration on a rolled-back disk may not list them as voters
     yet."""
     _deferred: dict[tuple[int, type], RaftMessage] = field(factory=dict)
-    """The messages that arrived while waiting for the peers' reports. Only the latest per sender and type is kept,
-    since Raft resends what is lost."""
+    """The Raft messages that this member has put off after a restart, while it waits for the other voters to report
+    their state. Only the latest per sender and type is kept, since Raft resends what is lost."""
 
     def await_peers(self, listen_ticks: int) -> None:
         """Defer all messages until every other voter has reported its state, or an election timeout has passed.
@@ -59,7 +59,10 @@ class VoteGuard:
         self._listen_ticks = listen_ticks
 
     def listen_longer(self, ticks: int) -> None:
-        """If this member is the only voter and still waits for unknown peers to connect, wait `ticks` more."""
+        """Wait `ticks` more for unknown members to connect, if this restarted sole voter is still waiting for them.
+
+        Its disk may have been rolled back to a copy from before those members joined (S34).
+        """
         state = self._state
         if self.is_awaiting_peers and state.configuration.all_voters == {state.member_id}:
             self.await_peers(state.ticks + ticks)
@@ -73,21 +76,23 @@ class VoteGuard:
         voters = state.configuration.all_voters
         if state.ticks < self._listen_ticks and len(voters) <= _FEW_VOTERS and state.member_id in voters:
             return True
-        # Wait until every other voter has reported, for at most an election timeout. A refused connection does not
-        # count as a report, because that member may be starting up too.
+        # After a restart, wait until every other voter has reported its log's end in a handshake, for at most an
+        # election timeout. A refused connection does not count as a report, because that member may be starting up too.
         return state.ticks < state.options.election_ticks and bool(voters - {state.member_id} - self._log_ends.keys())
 
     def on_evidence(self, member: int, evidence: RollbackEvidence) -> int:
-        """Record the state that `member` reported.
+        """Record the state of the log that `member` reported in its handshake.
 
-        Return the last term in which a rollback may have erased our own vote.
+        Return the last term in which this member may have cast a vote that it has forgotten, if its own disk was rolled
+        back to an older copy.
         """
         log = self._state.log
         term, index = evidence.committed
         if index > log.committed and not log.holds(index, term):
             self.committed = max(self.committed, evidence.committed)
-        # In its first report, the peer's current term counts too: it may be a candidate that still holds a vote which
-        # this member gave before the restart. Its later campaigns ask for new votes, so later reports do not count.
+        # If this member's disk was rolled back, it may have forgotten a vote. The peer may be a candidate that still
+        # counts on that vote, so the term in its first handshake since our restart is one in which we may have voted.
+        # Its later campaigns ask for new votes, so the terms in later handshakes do not matter.
         campaigned = evidence.term if self.until and member not in self._log_ends else 0
         self._log_ends[member] = min(self._log_ends.get(member, evidence.last), evidence.last)
         self.reachable.add(member)
@@ -96,21 +101,27 @@ class VoteGuard:
         return max(term, evidence.last[0], campaigned)
 
     def on_vote_request(self, request: VoteRequest) -> None:
-        """Lower the recorded end of the candidate's log, which a leader may have truncated since the handshake."""
+        """Update where the candidate's log is known to end, if its vote request shows a shorter log than before.
+
+        A leader may have truncated the candidate's log since the candidate reported its end in the handshake.
+        """
         if request.sender in self._log_ends:
             self._log_ends[request.sender] = min(
                 self._log_ends[request.sender], (request.last_term, request.last_index)
             )
 
     def defer(self, message: RaftMessage) -> bool:
-        """Queue `message` for `release_deferred` while waiting for the peers' reports. Return True if it was queued."""
+        """Put off a Raft message if this restarted member still waits for the other voters to report their state.
+
+        Return True if the message was queued. `release_deferred` returns it when the wait is over.
+        """
         if not self.is_awaiting_peers:
             return False
         self._deferred[message.sender, type(message)] = message
         return True
 
     def release_deferred(self) -> list[RaftMessage]:
-        """Return the messages that can be handled now."""
+        """Return the Raft messages that `defer` queued after a restart, once the wait for the other voters is over."""
         if not self._deferred or self.is_awaiting_peers:
             return []
         deferred, self._deferred = self._deferred, {}

@@ -39,7 +39,9 @@ def _page_that_forks_wipe() -> mmap.mmap | None:
             page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
             page.madvise(_MADV_WIPEONFORK)
             try:
-                page.madvise(_UNKNOWN_ADVICE)  # this must fail: older versions of qemu accept any advice, and ignore it
+                # Check that `madvise` really works, by passing an invalid value that must be rejected. Older versions
+                # of qemu accept and ignore any advice, so the page would not be zeroed at a fork.
+                page.madvise(_UNKNOWN_ADVICE)
             except OSError:
                 page[0] = 1
                 return page
@@ -77,7 +79,7 @@ def register(one: Inherited) -> None:
 
 
 def registered() -> list[Inherited]:
-    """Return the registered objects that still exist."""
+    """Return the objects that were registered to be reset after a fork, and have not been garbage-collected."""
     return [one for known in tuple(_inherited) if (one := known()) is not None]
 
 
@@ -90,7 +92,9 @@ def _notice() -> None:
     pid = os.getpid()
     thread = get_ident()
     if _first_threads.get(pid) == thread:
-        return  # reentered: a reset, or a signal handler during a reset, called `count`
+        # This thread is already running the resets after a fork. It got here again because one of the resets, or a
+        # signal handler that interrupted them, called `count`.
+        return
     try:
         while _first_threads.setdefault(pid, thread) != thread:
             time.sleep(0.001)
@@ -115,7 +119,9 @@ def _in_child() -> None:
 
 def _in_hook() -> None:
     global _pid  # noqa: PLW0603
-    _pid = 0  # force a reset: in a new PID namespace, a child can have its parent's id
+    # Clear the saved process id, so that the fork is always detected and the child's state is reset. In a new PID
+    # namespace, a child can have the same id as its parent.
+    _pid = 0
     _notice()
 
 

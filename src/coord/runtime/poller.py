@@ -178,8 +178,8 @@ class Poller:
         Return the events that were left unhandled because many tasks have become runnable.
         """
         readers = self._readers
-        # Only in a client do messages wake tasks. A node, which is recognized by having called `let_linger`, handles
-        # them in callbacks, and so skips the check for runnable tasks below.
+        # Incoming messages wake tasks only in a client process. A server node handles them in callbacks, so it skips
+        # the check below for too many runnable tasks. Only a node calls `let_linger`, which sets `_runnable`.
         wakes_tasks = self._runnable is None
         left: list[tuple[int, int]] = []
         self._is_reading = True

@@ -24,14 +24,14 @@ class ClosedError(Exception):
 
 
 class BusyError(RuntimeError):
-    """Another task is waiting for the same thing already."""
+    """Raised if a second task waits on a socket, link or watch that allows only one waiting task at a time."""
 
 
 class NoBusyPoll:
     """A `BusyPoll` that does nothing, for the event loops that never busy-poll."""
 
     def sent(self) -> None:
-        """Do nothing."""
+        """Ignore the report that a message was sent, because this event loop never busy-polls."""
 
 
 class ParkingLot:

@@ -86,8 +86,9 @@ def _hosts_to_bind(urls: Sequence[Url]) -> Iterator[tuple[Url, str | None]]:
     for position, url in enumerate(urls):
         same_port = [other for other in urls if url.port and other.port == url.port]
         if not url.is_unspecified or any(not other.is_unspecified or other.is_tls != url.is_tls for other in same_port):
-            # Bind exactly this address. That also applies to a wildcard if another URL has the same port with a
-            # specific host or another scheme, because that URL may be meant for the other address family.
+            # Bind only the URL's own address. A wildcard such as 0.0.0.0 normally binds both IPv4 and IPv6, but not if
+            # another URL has the same port with a specific host or another scheme, because that URL may be meant for
+            # the other address family.
             yield url, url.host
         elif not any(other in same_port for other in urls[:position]):
             yield url, None

@@ -26,7 +26,7 @@ class NoConnection:
         return False
 
     def fail(self, error: Exception) -> None:
-        """Raise the error."""
+        """Re-raise an unexpected error from handling the request, because there is no connection to close instead."""
         raise error
 
 

@@ -35,7 +35,10 @@ class Platform:
         return fields
 
     async def while_waiting(self) -> str:
-        """Run while the node waits for its cluster. Return only if the process must end, with the reason."""
+        """Watch for a reason to end the process while the node waits to found or join its cluster, and return it.
+
+        On an ordinary host this never returns. In a Kubernetes pod it returns when the chart's size or CA changes.
+        """
         await trio.sleep_forever()
 
     async def while_serving(

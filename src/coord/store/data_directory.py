@@ -83,15 +83,17 @@ class JoinMode(IntEnum):
     BOOTSTRAPPED = 1
     """The member is one of the initial members of a new cluster, such as those named by the bootstrap flags."""
     JOINED = 2
-    """The member joined an existing cluster. It counts in no quorum until the log has recorded its incarnation."""
+    """The member joined an existing cluster. It counts in no quorum until the Raft log has recorded the random id of
+    its data directory (its incarnation)."""
 
 
 @frozen
 class Identity:
-    """The content of the identity file.
+    """The content of the identity file, by which other members detect a wiped, rolled-back or cloned disk (S1).
 
-    `incarnation` and `nonce` are random numbers from 1 to 2⁶⁴−1, and `boot` counts starts from 1. `member` is 0 for a
-    new member that has no id yet. `is_id_assigned` is True if the id came from the cluster, and not from the flags.
+    `incarnation` is the directory's random id, `boot` counts the starts from 1, and `nonce` is drawn anew at each
+    start. Both random numbers are from 1 to 2⁶⁴−1. `member` is 0 for a new member that has no id yet. `is_id_assigned`
+    is True if the id came from the cluster, and not from the flags.
     """
 
     member: int
@@ -115,8 +117,9 @@ class Identity:
 class DataDirectory:
     """A data directory that this process has locked, and the paths in it.
 
-    `peers` holds the last `(incarnation, boot, nonce)` of each member whose hello this member has answered. `history`
-    holds the evidence of which members' disks were rolled back.
+    It also keeps what is needed to detect a wiped or rolled-back disk. `peers` holds the last known directory id
+    (incarnation), start counter and nonce of each member whose handshake this member has answered. `history` holds the
+    evidence of which members' disks were rolled back.
     """
 
     path: Path
@@ -140,7 +143,10 @@ class DataDirectory:
 
     @property
     def peers(self) -> Mapping[int, tuple[int, int, int]]:
-        """The last known `(incarnation, boot, nonce)` of each other member, by member id."""
+        """For each other member's id, the `(incarnation, boot, nonce)` from its last handshake.
+
+        These are the random id of its data directory, its number of starts, and a random number for that start.
+        """
         return self._peers
 
     def decide(self, join_mode: JoinMode) -> None:
@@ -175,11 +181,14 @@ class DataDirectory:
 
     @property
     def is_saved(self) -> bool:
-        """True if `peers` and `history` are durable."""
+        """True if the other members' identities (`peers`) and the evidence of rollbacks (`history`) are on disk."""
         return self._saved_peers == self._peers and self._saved_history == self.history
 
     def write_unsaved(self) -> None:
-        """Make `peers` and `history` durable. Any thread may call this. Raises `DiskFullError`."""
+        """Write and sync any changes to the other members' identities and to the evidence of disk rollbacks.
+
+        Any thread may call this. Raises `DiskFullError`.
+        """
         with self._saving:
             if (peers := self._peers) != self._saved_peers:
                 rows = [[known, *peers[known]] for known in sorted(peers)]
@@ -191,7 +200,10 @@ class DataDirectory:
 
     @disk_wait()
     def save(self) -> None:
-        """Save `peers` and `history` synchronously, for callers on the event loop. This blocks while it writes."""
+        """Save the other members' identities and the evidence of disk rollbacks, from the event loop.
+
+        This blocks the loop while it writes.
+        """
         self.write_unsaved()
 
     def remember_history(self, history: PeerHistory) -> None:
@@ -213,20 +225,24 @@ class DataDirectory:
             self.lineage = lineage
 
     def replace_lineage(self, before: Lineage, lineage: Lineage) -> None:
-        """Save `lineage`, unless the current lineage is no longer `before`. Any thread may call this."""
+        """Save a new record of which clusters replaced which, unless it has changed since the caller read `before`.
+
+        Any thread may call this.
+        """
         with self._saving:
             if self.lineage is before:
                 write_lineage(self.disk, self.path / LINEAGE_NAME, lineage)
                 self.lineage = lineage
 
     def set_new_incarnation(self, incarnation: int) -> None:
-        """Save a new incarnation after this disk was found to be rolled back.
+        """Give the data directory a new random id (incarnation), after its disk was found to be rolled back.
 
-        The member then joins the cluster again, with the new incarnation and its old data (S1). Raises `DiskFullError`.
+        The member then joins the cluster again, with the new id and its old data (S1). Raises `DiskFullError`.
         """
         self.begin_replay()
-        # Record the old incarnation as a former one first. If the process crashes between the two writes, the next
-        # start finds its own incarnation among the former ones, and chooses a new one.
+        # Add the directory's old id (incarnation) to the list of its former ids before saving the new id. If the
+        # process crashes between the two writes, the next start finds its current id in that list, and chooses a new
+        # one.
         self.remember_history(self.history.with_former(self.identity.incarnation))
         self._change(incarnation=incarnation, join_mode=JoinMode.JOINED)
 
@@ -249,7 +265,7 @@ class DataDirectory:
         self.disk.sync_directory(self.path)
 
     def forget_others(self) -> None:
-        """Delete the saved identities of other members and all rollback evidence, to start a new cluster."""
+        """Delete the saved identities of the other members and all evidence of disk rollbacks, for a new cluster."""
         for name in (_PEERS, _HISTORY):
             remove_if_there(self.disk, self.path / name)
         self.disk.sync_directory(self.path)
@@ -265,7 +281,8 @@ class DataDirectory:
             self._change(needs=cluster_version)
 
     def _change(self, **changes: Any) -> None:
-        with self._saving:  # `need` calls this from a worker thread
+        # Lock, because the identity file is also rewritten from a worker thread, by the method `need`.
+        with self._saving:
             identity = evolve(self.identity, **changes)
             _write_identity(self.disk, self.path, identity)
             self.identity = identity
@@ -332,9 +349,10 @@ def open_data_directory(
             identity = Identity(member, token_sha256, incarnation=random64(), boot=1, nonce=random64())
         else:
             if log is not None and is_unused(disk, log) and (found.join_mode is not JoinMode.JOINED or not member):
-                # S1: a member whose log is unused has promised nothing, so it may forget how it meant to enter the
-                # cluster, and start over with the current flags. The exception is a member that joined an existing
-                # cluster, but whose flags now say to bootstrap. It must not bootstrap a new cluster.
+                # S1: a member that has never written to its Raft log has promised nothing. So reset its member id and
+                # its decision to bootstrap or join, and start over with the current flags. The exception is a member
+                # that joined an existing cluster, but whose flags now say to bootstrap. It must not bootstrap a new
+                # cluster.
                 clear(disk, log)
                 found = evolve(
                     found, member=0, token_sha256=token_sha256, join_mode=JoinMode.UNDECIDED, is_id_assigned=False
@@ -372,9 +390,9 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
 
 
 def read_lineage(disk: Disk, file: Path) -> Lineage:
-    """Read a lineage file, or return an empty lineage if the file is missing.
+    """Read the lineage file, which records which clusters replaced which after restores and recoveries.
 
-    Raises the same errors as `open_data_directory`.
+    Return an empty `Lineage` if the file is missing. Raises the same errors as `open_data_directory`.
     """
     return Lineage.from_items(items) if (items := read_items(disk, file, LINEAGE_FORMAT)) else Lineage()
 
@@ -419,8 +437,8 @@ def _read_identity(disk: Disk, path: Path, knows: int, *, ignores_others: bool =
     try:
         needs = 1
         if found >= IDENTITY_FORMAT:
-            # `needs` and `release` come first in all future formats too, so that this release can always say why it
-            # cannot read a newer directory.
+            # All future formats of the identity file also begin with the cluster version that the directory requires
+            # and the name of a coord release. So this release can always say why it cannot read a newer directory.
             needs, release, *items = items
             if why := why_unreadable(needs, release, newest=knows):
                 raise DataDirError(f"{path} is not for this release: {why}")

@@ -71,7 +71,11 @@ class Engine(Protocol):
         """
 
     def join_ends(self, positions: Sequence[bytes], heads: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-        """Concatenate each of `heads` with the last `size` bytes of its record. See `Backend.join_ends`."""
+        """Return one byte string in which each of `heads` is followed by the end of the matching stored record.
+
+        `positions` says which records to read, and `sizes` how many of their last bytes to take. This builds a range
+        response from the stored values without decoding the records. See `Backend.join_ends`.
+        """
 
     def sizes(self, keys: Sequence[int]) -> list[int]:
         """Return the sizes of the records with these keys, which must all exist.
@@ -80,7 +84,11 @@ class Engine(Protocol):
         """
 
     def scan(self, low: int, high: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yield `(revision, sub, record)` for `low <= key <= high`, as of the start of the iteration."""
+        """Yield the records (versions of keys) whose store keys are from `low` to `high` inclusive, in order.
+
+        A store key is `revision << 32 | sub`, where `sub` numbers the changes within a revision. Each item is
+        `(revision, sub, record)`. The data is as of the start of the iteration.
+        """
 
     def record_count(self) -> int:
         """Return how many records were committed and not removed, without reading them."""
@@ -89,11 +97,11 @@ class Engine(Protocol):
         """Return the rows of a table."""
 
     def commit(self, segments: Sequence[Segment]) -> None:
-        """Write the segments in order, and the index and term of the last segment, in one transaction.
+        """Write batches of applied changes in order, with the last one's log index and term, in one transaction.
 
-        If the last segment is a spill (part of an entry that is too large for memory), a restart does not see the data
-        until a later commit ends with an ordinary segment. Until then, `view` raises `DiskFullError`. If `commit`
-        itself raises `DiskFullError`, nothing was written, and the call can be repeated.
+        If the last batch is a spill (part of an entry that is too large for memory), a restart does not see the data
+        until a later commit ends with an ordinary batch. Until then, `view` raises `DiskFullError`. If `commit` itself
+        raises `DiskFullError`, nothing was written, and the call can be repeated.
         """
 
     def sync(self) -> None:
@@ -133,10 +141,10 @@ class Engine(Protocol):
         """Replace this store with the staged store, which must be finished."""
 
     def switch_steps(self) -> Iterator[Switch]:
-        """Do the work of `switch` as an iterator of two steps, so that a worker can do the disk I/O.
+        """Replace this store with the newly built (staged) one in two steps, so that a worker can do the disk I/O.
 
-        The first step yields a callback that makes the switch in memory, without touching the disk (S54). Until the
-        callback is called, reads see the old store, and nothing may be committed.
+        The iterator's first step yields a callback that makes the switch in memory, without touching the disk (S54).
+        Until the callback is called, reads see the old store, and nothing may be committed.
         """
 
     def end_views(self) -> None:

@@ -59,7 +59,8 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
             # Sleep for as long as the write took, so that the log and the store get half of the disk's time.
             time.sleep(time.monotonic() - began)
     finally:
-        # If the loop ended early, closing the pipe makes `copy` fail at its next write, so that its thread ends.
+        # Close the pipe's read end first. If the copying was aborted, the thread that runs `copy` then fails at its
+        # next write to the pipe, and ends instead of blocking forever.
         os.close(source)
         thread.join()
     if failures:

@@ -19,7 +19,10 @@ LINEAGE_FORMAT: Final = 1
 
 
 class Quorum(NamedTuple):
-    """A majority that the cluster needs: this member, and `needed` of the other `voters`, given by their peer URLs."""
+    """What a stopped cluster needs for a quorum: this member, and `needed` of the other `voters` running.
+
+    Each voter is given by its peer URLs.
+    """
 
     needed: int
     voters: tuple[tuple[str, ...], ...]
@@ -48,7 +51,8 @@ class Lineage:
     """The Unix time at which this member saw its cluster start from old data, or resume in place of another cluster.
     Release 0.6 drops this field when it rewrites the file."""
     restored_floor: int = 0
-    """If the cluster resumed in place of another cluster, the revision that it had to reach before it did so."""
+    """If this cluster took over again from another cluster, the minimum revision that it had to reach first, so that
+    fencing tokens never fall. Otherwise 0."""
 
     def continued(self, made: Replacement, first_index: int) -> Lineage:
         """Return the lineage of a new cluster that is restored or recovered from this cluster, as `made` describes.
@@ -61,7 +65,10 @@ class Lineage:
         return Lineage((*earlier, made)[-REPLACEMENTS_MAX:], first_index=first_index)
 
     def serving(self, replacements: tuple[Replacement, ...]) -> Lineage:
-        """Return a copy with these `replacements`, without the fields that only a stopped member needs."""
+        """Return a copy for a cluster that is serving, with `replacements` as the list of which cluster replaced which.
+
+        The copy omits the fields that a member needs only while its cluster is stopped in favour of another.
+        """
         return Lineage(
             replacements, first_index=self.first_index, restored_ms=self.restored_ms, restored_floor=self.restored_floor
         )
@@ -69,7 +76,8 @@ class Lineage:
     def new_id(self, random: int) -> int:
         """Choose the id for a cluster that has none yet, from the random id `random`.
 
-        A cluster whose members were restored separately gets an id in the family of the old cluster.
+        If the members were each restored from a backup, the new id is derived from the old cluster's id, so that the
+        two are recognized as related. Otherwise it is `random` itself.
         """
         return next((restored_id(one.old, random) for one in self.replacements if not one.new), random)
 
@@ -83,7 +91,7 @@ class Lineage:
             yield evolve(one, new=cluster_id) if not one.new and is_related(one.old, cluster_id) else one
 
     def to_items(self) -> list[Any]:
-        """Return the lineage as the list of items that is stored in the file."""
+        """Serialize this record of which clusters replaced which, as the list of items in the `lineage` file."""
         quorums = [[one.needed, [list(urls) for urls in one.voters]] for one in self.quorums]
         later = quorums, self.revision, list(self.other_urls), self.other_revision, self.first_index
         restored = self.restored_ms, self.restored_floor
@@ -91,9 +99,9 @@ class Lineage:
 
     @classmethod
     def from_items(cls, items: list[Any]) -> Lineage:
-        """Build a lineage from the result of `to_items`.
+        """Deserialize the list of items in the `lineage` file, which records which clusters replaced which.
 
-        Release 0.5 wrote only three items, and later ones may add more.
+        Release 0.5 wrote only three items, and later releases may add more.
         """
         rows, stopped, member_urls, *later = items
         of_0_5 = tuple(map(Replacement.from_wire, rows)), stopped, tuple(member_urls)

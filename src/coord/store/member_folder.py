@@ -106,7 +106,8 @@ def _is_just_restored(disk: Disk, data_dir: Path) -> bool:
         identity, _ = read_data_directory(disk, data_dir)
         return identity.boot == 1 and read_lineage(disk, data_dir / LINEAGE_NAME).first_index > 0
     except NodeError:
-        return False  # the error is reported later, when the directory is opened
+        # Treat an unreadable directory as not freshly restored. The error is reported later, when the node opens it.
+        return False
 
 
 def guard_log(disk: Disk, log: Path) -> None:

@@ -23,8 +23,8 @@ RECORD_OVERHEAD_BYTES: Final = 120
 """The memory of a record besides its data: the bytes object, the key, and the slot in the dict."""
 REMOVAL_BYTES: Final = 48
 SPILL_BYTES: Final = OVERLAY_BYTES_MAX + ENTRY_COPIED_BYTES_MAX + 16 * MIB
-"""When the open segment's records reach this size, they are written to disk ("spilled") even if their log entry is only
-half applied. No entry of puts that this release proposes is large enough for that."""
+"""When the newest batch of unflushed key versions (records) reaches this size, it is written to disk ("spilled") even
+if its log entry is only half applied. No entry of puts that this release proposes is large enough for that."""
 ROW_KEY_BYTES_MAX: Final = 511
 """The longest key of a row, which is LMDB's limit for keys."""
 
@@ -50,9 +50,10 @@ class Segment:
         return len(self.records) + len(self.removals) + sum(map(len, self.rows.values()))
 
     def parts(self) -> Iterator[Segment]:
-        """Yield the segment in pieces that may be committed separately. Only a spill is split into several.
+        """Yield this batch of changes in pieces that may be committed separately.
 
-        A spill can be huge, and LMDB keeps all pages of a transaction in memory.
+        Only a spill, which is the early flush of a half-applied large log entry, is split into several pieces. It can
+        be huge, and LMDB keeps all pages of a transaction in memory.
         """
         if not self.is_spill:
             yield self
@@ -69,7 +70,10 @@ class Segment:
 
 @define
 class Overlay:
-    """The queue of segments with unflushed changes. `index` and `term` are those of the last call of `seal`."""
+    """The changes that are applied but not yet on disk, as a queue of batches (segments).
+
+    `index` and `term` are those of the last log entry that was marked as completely applied, by `seal`.
+    """
 
     index: int
     term: int
@@ -77,7 +81,8 @@ class Overlay:
     closed: list[Segment] = field(factory=list)
     _closed_bytes: int = 0
     _row_bytes: int = 0
-    """The size of the rows and removals in the open segment."""
+    """The size of everything except new key versions in the batch that is still being filled (`open`): changes to table
+    rows, such as leases, and removals of old key versions."""
     _last_key: int = 0
     _sealed_key: int = 0
 
@@ -95,7 +100,10 @@ class Overlay:
         return self.open.size_bytes - self._row_bytes >= SPILL_BYTES or bool(self.closed and self.closed[-1].is_spill)
 
     def append(self, revision: int, sub: int, record: bytes) -> None:
-        """Add a record. Raises `ValueError` unless its position is above all earlier ones."""
+        """Add a new version of a key.
+
+        Raises `ValueError` unless `(revision, sub)` is above that of all earlier ones.
+        """
         key = revision << 32 | sub
         if key <= self._last_key:
             raise ValueError(f"record {revision}.{sub} does not come after the last one")
@@ -135,7 +143,7 @@ class Overlay:
         self._row_bytes += REMOVAL_BYTES * len(positions)
 
     def seal(self, index: int, term: int) -> None:
-        """Mark everything so far as the result of the entries up to `index`."""
+        """Record that the changes made so far are the complete result of applying the log up to the entry `index`."""
         if index < self.index:
             raise ValueError(f"sealed at index {index}, but {self.index} was sealed already")
         self.index = index
@@ -146,9 +154,10 @@ class Overlay:
         self._sealed_key = self._last_key
 
     def cut(self) -> bool:
-        """Close the open segment so that it can be flushed, and open a new one.
+        """Close the current batch of changes (the open segment) so that it can be flushed, and start a new one.
 
-        Do nothing and return False if the segment is empty, or has records that were added after the last `seal`.
+        Do nothing and return False if the batch is empty, or if it has records of a log entry that `seal` has not yet
+        marked as completely applied.
         """
         segment = self.open
         has_changes = segment.index > 0 or segment.size_bytes > 0
@@ -163,9 +172,10 @@ class Overlay:
         return True
 
     def spill(self, stored: tuple[int, int]) -> None:
-        """Move the open segment's records into a closed spill segment, so that they can be flushed in mid-entry.
+        """Queue the key versions (records) in the current batch for flushing, although their entry is half applied.
 
-        The rows and removals stay in the open segment. `stored` is the applied index and term on disk.
+        This frees memory during a very large log entry. Changes to table rows and removals stay in the current batch.
+        `stored` is the applied index and term on disk.
         """
         segment = self.open
         index, term = (self.closed[-1].index, self.closed[-1].term) if self.closed else stored
@@ -176,7 +186,7 @@ class Overlay:
         segment.size_bytes = self._row_bytes
 
     def take(self, durable_index: int) -> tuple[Segment, ...]:
-        """Return the closed segments that may be flushed. They stay in the queue.
+        """Return the closed batches of changes up to the log index `durable_index`, for flushing. They stay queued.
 
         S3: the member's own log must have made their entries durable. Otherwise, after a power loss, the store could
         hold entries that are not in its log.
@@ -208,13 +218,17 @@ class Overlay:
         return frozenset(chain.from_iterable(segment.removals for segment in (*self.closed, self.open)))
 
     def records(self, low: int, high: int) -> Iterator[tuple[int, bytes]]:
-        """Yield the records with `low <= key <= high` in order, including removed ones."""
+        """Yield the unflushed key versions whose `revision << 32 | sub` is from `low` to `high` inclusive, in order.
+
+        This includes versions that have been removed since.
+        """
         for segment in (*self.closed, self.open):
             records = segment.records
             if not records:
                 continue
-            # S39: a segment can have millions of records, so do not build a list of its keys. Step through them
-            # instead: the next key is nearly always the next `sub`, or the first of the next revision.
+            # S39: a batch can have millions of records, so do not build a list of the dict's keys. Step through them
+            # instead. A key is `revision << 32 | sub`, so the next one is nearly always one higher, or the first of the
+            # next revision.
             key = max(low, next(iter(records)))
             last = min(high, next(reversed(records)))
             while key <= last:
@@ -259,8 +273,8 @@ class ValueCache:
     def keep(self, key: int, record: bytes) -> bool:
         """Cache a record that was read from disk.
 
-        Return True if the generations were rotated, so that the caller must refresh its references to `young` and
-        `old`.
+        Return True if the cache's `young` dict became full and replaced its `old` dict. The caller must then refresh
+        its references to both.
         """
         self._is_read = True
         self.young[key] = record
@@ -275,7 +289,10 @@ class ValueCache:
             self.keep_all(records, size_bytes)
 
     def keep_all(self, records: dict[int, bytes], size_bytes: int) -> bool:
-        """Cache many records, unless they would evict all others. Return True if the generations were rotated."""
+        """Cache many records, unless they would evict all others.
+
+        Return True if the cache's `young` dict became full and replaced its `old` dict, as `keep` does.
+        """
         self._is_read = True
         if size_bytes * 2 >= self.capacity_bytes:
             return False

@@ -49,7 +49,10 @@ class PeerHistory:
         return evolve(self, acknowledged={**self.acknowledged, member: (incarnation, entry)})
 
     def with_rolled_back(self, member: int, incarnation: int) -> PeerHistory:
-        """Return a copy that records that this incarnation of `member` was rolled back, or `self` if that is known."""
+        """Return a copy that records that `member`'s disk was rolled back, or `self` if that is already recorded.
+
+        `incarnation` is the random id of the data directory that was rolled back.
+        """
         known = self.rolled_back.get(member, ())
         if incarnation in known:
             return self

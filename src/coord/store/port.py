@@ -73,7 +73,7 @@ class ReplaceJobPort(JobPort, Protocol):
         """True after the last step."""
 
     def switch(self) -> bool:
-        """Switch to the new file if the last step made it ready, and return True if so.
+        """Make the store use its replacement file if the job's latest step has finished it. Return True if so.
 
         Call this after each step, before the next flush or sync.
         """
@@ -129,7 +129,7 @@ class StorePort(Backend, Protocol):
 
     @property
     def must_spill(self) -> bool:
-        """True if the records of a half-applied entry take too much memory (S39).
+        """True if the key versions that a half-applied log entry has written so far take too much memory (S39).
 
         Applying must then wait until a `spill_job` has written them to disk.
         """
@@ -139,14 +139,15 @@ class StorePort(Backend, Protocol):
         """True if no entry was ever applied to this store."""
 
     def seal(self, index: int, term: int) -> None:
-        """Mark everything written so far as the result of the entries up to `index`, of `term`."""
+        """Record that all writes so far are the complete result of applying the log up to the entry `(index, term)`."""
 
     def flush_job(self, durable_index: int) -> FlushJobPort | None:
-        """Return a job that flushes the changes sealed at or below `durable_index`, or None if there are none (S3).
+        """Return a job that writes the changes of completely applied log entries up to `durable_index` to disk (S3).
 
-        The state machine must have written its rows first (`flush_rows`). Rows and removals that were written after the
-        last `seal` count as part of that seal. Only one flush job exists at a time. If it raised `DiskFullError`, run
-        the same job again.
+        Return None if there are no such changes. `seal` marks an entry as completely applied. The state machine must
+        have written its table rows first (`flush_rows`). Rows and removals that were written after the last `seal`
+        count as part of that seal. Only one flush job exists at a time. If it raised `DiskFullError`, run the same job
+        again.
         """
 
     def spill_job(self) -> FlushJobPort | None:

@@ -531,14 +531,14 @@ class Cluster:
 
 
 def innermost(error: BaseException) -> BaseException:
-    """Return the first error in a group that is not a group itself."""
+    """Unwrap nested exception groups, and return the first exception inside them."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def leaves(error: BaseException) -> list[BaseException]:
-    """Return all errors in a group that are not groups themselves."""
+    """Flatten nested exception groups into a list of the exceptions inside them."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [leaf for inner in error.exceptions for leaf in leaves(inner)]

@@ -128,14 +128,18 @@ class Isolation:
         is_for_node = self._redirect is not None and names == {self._redirect.node}
         if driver.is_of_module and not is_for_node:
             if is_of_variable and not names & self._forbidden:
-                driver.is_of_module = False  # the test has pointed it at its own server, so allow it
+                # This client was created during an import, which would normally make its endpoints forbidden. But it
+                # got them from an environment variable that the test has pointed at its own server, so allow it.
+                driver.is_of_module = False
             else:
                 self._forbidden |= names
         if self._redirect is None:
             return
         if driver.is_of_module or names & self._forbidden:
             self._redirect.add(driver)
-        elif is_for_node and is_of_variable:  # otherwise a longer-lived fixture may own it, so leave it
+        # Close and reset a client of the test's node between tests only if it got its endpoint from the environment. A
+        # client with an explicit endpoint may belong to a longer-lived fixture, so leave it alone.
+        elif is_for_node and is_of_variable:
             _of_earlier_tests.add(driver)
             self._redirect.add_new(driver)
 

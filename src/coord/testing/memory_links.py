@@ -56,7 +56,7 @@ class MemoryLink(Link):
         self.peer = peer
         self.subprotocol = subprotocol
         self.other: MemoryLink = self
-        """The other end. The wire sets it."""
+        """The other end of this in-memory connection. `MemoryWire` sets it when it connects the two ends."""
         self.own_key = b""
         """The certificate key that this end presents, which the other end reads from its `key` property."""
         self.delay_s = 0.0
@@ -316,7 +316,7 @@ class MemoryWire:
         self.client.is_held = self.server.is_held = True
 
     def release(self) -> None:
-        """Deliver what was held."""
+        """End the simulated partition that `hold` began, and deliver the messages that were held back."""
         for end in (self.client, self.server):
             end.is_held = False
             end.transmit()

@@ -41,7 +41,10 @@ class Program:
 
 @define(eq=False)
 class Programs:
-    """The programs of a simulation, with the newest run of each."""
+    """The application programs that a test has launched beside a simulated cluster.
+
+    `by_name` has the newest run of each program.
+    """
 
     network: SimNetwork
     freezer: Freezer

@@ -81,7 +81,9 @@ class _DevelopersCluster:
         self.watch_imports()
         if self._isolation is None:
             for name, value in self.inherited.items():
-                if os.environ.get(name) == value:  # keep a variable that the tests have changed
+                # Unset a `COORD_…` variable only if it still has the value from the developer's shell. If the tests
+                # have changed it, keep it.
+                if os.environ.get(name) == value:
                     self._patch.delenv(name)
             named = endpoints_named_by(self.inherited) | endpoints_named_by(self.after_imports) | self._of_late_imports
             namespace = self.inherited.get("COORD_NAMESPACE", "").strip()
@@ -94,7 +96,7 @@ class _DevelopersCluster:
             self._isolation.end_redirect()
 
     def show(self) -> None:
-        """Put the variables and the clients back as they were."""
+        """Undo `hide`: restore the developer's `COORD_…` variables, and point clients back at their own cluster."""
         try:
             self.end_redirect()
         finally:
@@ -112,7 +114,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker `coord_cluster`, and note the developer's variables."""
+    """Register the marker `coord_cluster`, and record the `COORD_…` variables from the developer's shell."""
     config.stash[_DEVELOPER] = _DevelopersCluster()
     config.add_cleanup(config.stash[_DEVELOPER].stop_watching)
     config.addinivalue_line(
@@ -171,7 +173,10 @@ def coord_endpoints(coord_node: str, request: pytest.FixtureRequest, monkeypatch
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Record the clients and the variables, as from a `.env` file, that importing the test modules has created."""
+    """Record which clusters the imported test modules point at, so that tests can be kept away from them.
+
+    An import may have created clients, or set `COORD_…` variables, for example by loading a `.env` file.
+    """
     developer = session.config.stash[_DEVELOPER]
     developer.after_imports = _variables()
     if any({"coord_node", "coord_cluster"} & set(getattr(item, "fixturenames", ())) for item in session.items):

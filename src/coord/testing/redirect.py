@@ -58,9 +58,9 @@ class Redirect:
             driver._portal = None
 
     def add_new(self, driver: BlockingDriver) -> None:
-        """Track a client that the test itself created for the node, so that `end` closes its sessions too.
+        """Track a client that the test created for the test's node, so that its sessions are closed after the test.
 
-        No state is restored for such a client, so it stays closed if the test closes it.
+        Unlike a redirected client, it has no earlier state to restore, so it stays closed if the test closes it.
         """
         self._before[driver] = {}
 
@@ -96,8 +96,8 @@ def _changing(driver: BlockingDriver) -> Iterator[None]:
     """
     pause_views(driver)
     yield
-    # Reinitialize the state in place instead of replacing it, because each existing queue object holds a reference to
-    # it.
+    # Reset the state that the client's work queues share, because it belongs to the previous cluster. Do so in place,
+    # because each existing queue object holds a reference to it.
     state = state_of(driver, driver.clock, driver.rotation.random, "")
     QueueState.__init__(state, state.clock, state.random, state.unix_time, driver.credentials.user)
 
@@ -111,8 +111,8 @@ def pause_views(driver: BlockingDriver) -> None:
     for informer in existing(BlockingInformer):
         if informer._driver is driver and not informer._is_stopped:
             informer._is_stopped = True
-            # Wait for pending thread starts, and then search the live threads, because the informer's `_is_running`
-            # would miss a thread that is just starting.
+            # Wait until the thread that updates this cache has ended. First let pending thread starts finish, and then
+            # search the live threads, because the cache's `_is_running` flag would miss a thread that is just starting.
             threads.await_starts()
             while any(getattr(one, "_target", None) == informer._run for one in threading.enumerate()):
                 if (inner := informer.cache._inner) is not None:

@@ -130,7 +130,7 @@ def delivered_to(task: Task[Any]) -> int:
 
 
 def _redeliver(task: Task[Any]) -> None:
-    """Deliver the cancellations of coord's scopes that were held back from a task."""
+    """Cancel `task` for each of its cancel scopes that has been cancelled, but has not interrupted it yet."""
     scope = _innermost.get(task)
     while scope is not None:
         if scope.is_due:
@@ -146,8 +146,9 @@ def _redeliver_foreign(task: Task[Any]) -> None:
     """
 
     def check(cancelling: int) -> None:
-        # If the count has risen, a timeout expired in the same loop iteration. Both cancellations then produce a single
-        # `CancelledError`, which the timeout takes for its own and swallows. So deliver the outside cancellation again.
+        # If the task's `cancelling()` count has risen, a timeout expired in the same loop iteration in which a
+        # postponed cancellation from outside coord was delivered. Both produce a single `CancelledError`, which the
+        # timeout takes for its own and swallows. So deliver the outside cancellation again.
         if task.cancelling() > cancelling:
             _redeliver_foreign(task)
 
@@ -286,10 +287,10 @@ class Scope:
             self.deliver()
 
     def withdraw(self) -> None:
-        """Take this scope's cancellation out of the task's `cancelling()` count while it is held back.
+        """Call `uncancel` on the task and mark this scope's cancellation as undelivered, to postpone it.
 
-        Otherwise a timeout that starts later would include it in its baseline count, and would mistake the
-        `CancelledError` for its own when it is finally delivered.
+        If it stayed in the task's `cancelling()` count, a timeout that starts later would include it in its baseline
+        count, and would mistake the `CancelledError` for its own when it is finally delivered.
         """
         self._is_delivered = False
         current_task().uncancel()

@@ -45,7 +45,7 @@ class FairLimit:
         self._held[address] += 1
 
     def remove(self, address: str) -> None:
-        """Undo `add`."""
+        """Stop counting a connection from `address` against the limit, because it has closed."""
         self.count -= 1
         self._held[address] -= 1
         if not self._held[address]:
@@ -64,10 +64,10 @@ class OperatorReserve:
     _opened_at: dict[Link, float] = field(factory=dict)
 
     def add(self, link: Link, now: float) -> bool:
-        """Give `link` a reserved slot, evicting the oldest link if necessary. Return False if none is available.
+        """Give `link` one of the connection slots that are reserved for operators. Return False if none is available.
 
-        A link younger than `OPERATOR_CONNECTION_S_MIN` is never evicted. Otherwise clients that reconnect would keep
-        evicting each other before any of them got a response.
+        If all are taken, the oldest link is evicted, unless it is younger than `OPERATOR_CONNECTION_S_MIN`. Otherwise
+        clients that reconnect would keep evicting each other before any of them got a response.
         """
         if len(self._opened_at) >= self.limit:
             oldest, opened_at = next(iter(self._opened_at.items()))

@@ -45,8 +45,8 @@ _IS_ERROR: Final = 0x84
 _REQUESTS_AT_ONCE: Final = 16
 _RECEIVING_INTERVAL_S: Final = 0.2
 _RECEIVING_GAP_S: Final = 1.0
-"""If data arrives this long after the next "still receiving" notice was due, it is treated as the start of a new
-transfer, and no notice is sent yet."""
+"""While a large request is being uploaded, the node sends the client periodic "still receiving" notices. If data
+arrives this long after the next notice was due, it counts as the start of a new upload, and no notice is sent yet."""
 
 
 class Connection(ClientSink):
@@ -103,7 +103,7 @@ class Connection(ClientSink):
         self.link.send(shutdown_notice(reason))
 
     def drop(self, reason: str) -> None:
-        """Close the connection."""
+        """Close the client's connection with the WebSocket code for a policy violation, and tell it the `reason`."""
         self.link.close(CLOSE_POLICY, reason)
 
     # ---- from the client
@@ -122,7 +122,10 @@ class Connection(ClientSink):
             message = decode_message(data, self._check_login)
             if size_bytes > SHORT_MESSAGE_BYTES:
                 if self.link.on_partial is not None:
-                    self._tell_receiving()  # With TLS, a small message can arrive in one piece, unseen by `on_partial`.
+                    # Tell the client that its data is arriving, so that it does not time out. The link's `on_partial`
+                    # callback normally does that, but with TLS a message can arrive in one piece, without a call of
+                    # that callback.
+                    self._tell_receiving()
                 yield None
             if type(message) is Writes:
                 is_taken = self.submit_writes(message.client, message.low, message.ids, message.body, message.decoded)
@@ -143,11 +146,13 @@ class Connection(ClientSink):
 
     def _note_waits(self, waits: Mapping[int, PutWait]) -> None:
         for request_id, wait in waits.items():
-            if request_id in self.open:  # The node may have refused the put already.
+            # Prepare to wait for the lock only if the put of the contender's key is still pending. The node may have
+            # refused that put already.
+            if request_id in self.open:
                 key, kind, permits, _ = self._waits[request_id] = wait
-                # Record the kind of lock if the key alone would be misleading (S25). That includes a lock with
-                # unrelated keys under its prefix: an etcd client would wait for those keys too, but a native contender
-                # does not.
+                # Tell the node which kind of lock this put contends for (such as a semaphore or an election), if the
+                # key alone would be misleading (S25). That includes a plain lock with unrelated keys under its prefix:
+                # an etcd client would wait for those keys too, but a client of coord's own protocol does not.
                 if needs_note(key, kind, permits) or (not kind and self.node.has_other_keys(prefix_of(key))):
                     self.node.note_lock(self, request_id, permits, kind == LockKind.ELECTION)
 
@@ -191,8 +196,9 @@ class Connection(ClientSink):
         """
         now = trio.current_time()
         if now >= self._notice_due:
-            # Send no notice for the first data of a transfer, so that a quick transfer gets none at all. Otherwise, on
-            # a fast network, each retry of a request would extend its timeout.
+            # A "still receiving" notice makes the client extend its timeouts. Send none for the first data of an
+            # upload, so that a quick upload gets none at all. Otherwise, on a fast network, each retry of a request
+            # would extend its timeout.
             if now < self._notice_due + _RECEIVING_GAP_S:
                 self.link.send(receiving_notice(self.open))
             self._notice_due = now + _RECEIVING_INTERVAL_S
@@ -278,7 +284,7 @@ class Connection(ClientSink):
         self.link.send_many(frames)
 
     def is_slow(self) -> bool:
-        """Return True if too much waits to be sent, to this client or to all together."""
+        """Return True if too much unsent output is buffered, for this client alone or for all clients together."""
         link = self.link
         budget = self.link.budget
         return link.buffered_bytes + self._bytes > SEND_BUFFER_HIGH_BYTES or (budget is not None and budget.is_full)

@@ -157,8 +157,9 @@ class JoinService:
         if not found:
             (found, *_), _ = await self._change(Method.MEMBER_ADD, [f"https://{url.authority}"], True)
         await self._change(Method.MEMBER_KEY, found, host_key)
-        # Grant the token's role to the token's user, as a marker. By that marker, the leader distinguishes this learner
-        # from one that an operator has added after a failed join.
+        # A used join token is stored as a role and a user of the same name. Grant that role to that user, to record
+        # that the join added this learner. The leader removes such a learner if it abandons the join, but leaves alone
+        # a learner that an operator has added after a failed join.
         record = token.record(self.node.cluster_id)
         await self._change(Op.USER_GRANT, record, record)
 
@@ -169,9 +170,10 @@ class JoinService:
         return result
 
     def _is_claimed(self, token: Token, claim: str) -> bool:
-        """Return True if `claim` has already redeemed the token, and False if the token is still unused.
+        """Return True if the joining host has already redeemed this join token, and False if the token is unused.
 
-        Raises `RefusedError` if the token is invalid or expired, or if another host has used it.
+        `claim` is the hash that identifies the host's join attempt, so that it can retry. Raises `RefusedError` if the
+        token is invalid or expired, or if another host has used it.
         """
         auth = self.node.machine.auth
         record = token.record(self.node.cluster_id)

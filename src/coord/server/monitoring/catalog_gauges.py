@@ -114,7 +114,7 @@ class CatalogCounter:
 
     @property
     def _revision(self) -> int:
-        """The last revision whose changes are all in the index."""
+        """The last revision whose changes are all in the key index. The newest may be incomplete during an apply."""
         return self.node.machine.revision - self.node.machine.is_applying
 
     def _publish(self) -> None:

@@ -37,7 +37,9 @@ class EventSaver:
         path = directory.path / EVENTS_NAME
         boot = directory.identity.boot
         if self._file is not None:
-            self._file.boot = boot  # S49: a node whose cluster was replaced restarts in the same process.
+            # The saver is already running, so only update the number of the node's current start. This happens when a
+            # node whose cluster was replaced by another restarts within the same process (S49).
+            self._file.boot = boot
             return
         self._file = file = EventFile(
             disk, path, boot, self._log, time.monotonic, lambda: time.clock_gettime(_SINCE_BOOT)

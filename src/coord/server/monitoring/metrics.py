@@ -26,8 +26,9 @@ _COUNT_PAUSE_FACTOR: Final = 50
 of the node's time."""
 _COUNT_PAUSE_S_FRESH: Final = 30.0
 _COUNT_PAUSE_FACTOR_MIN: Final = 9
-"""The pause is cut to `_COUNT_PAUSE_S_FRESH`, because alerts need fresh numbers, but is always at least this many times
-as long as the count took. So counting never takes more than 10 % of the time."""
+"""The pause between two counts of the queues and jobs is at least this many times as long as a count took, so counting
+never takes more than 10 % of the node's time. This overrides the usual cap on the pause, `_COUNT_PAUSE_S_FRESH`, which
+keeps the numbers fresh for alerts."""
 
 
 async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
@@ -48,8 +49,8 @@ async def count_queues_and_jobs(metrics: Metrics, node: Node) -> None:
         began_s = trio.current_time()
         is_counted = await counter.update()
         took_s = trio.current_time() - began_s if is_counted else 0.0
-        # Base the pause on the shorter of the last two counts, because a single slow one may merely have waited for an
-        # election.
+        # The longer it takes to count the queues and jobs, the longer the pause before the next count. Use the shorter
+        # of the last two durations, because a single slow count may merely have waited for an election.
         await trio.sleep(_pause_after(min(took_s, before_s)))
         before_s = took_s
 

@@ -89,9 +89,10 @@ class DirectoryCheck:
     log: Log
 
     async def run(self, setting: str, path: Path, worker: Worker) -> None:
-        """Check the directory of a setting repeatedly, and report its problems, until it has none.
+        """Check that the directory `path` is usable, and keep reporting its problem and retrying until it is.
 
-        The checks run on the `worker` thread that uses this directory, because its disk may hang.
+        `setting` is the name of the option that configures the directory, such as `data-dir`. The checks run on the
+        `worker` thread that uses this directory, because its disk may hang.
         """
         reported = ""
         while why := await run_on_worker(worker, lambda: self._find_fault(setting, path)):

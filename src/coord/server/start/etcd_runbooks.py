@@ -54,8 +54,9 @@ def why_refused(config: ServeConfig) -> list[str]:
             return [] if may_start else how_to_move(config)
         database = data_dir / ETCD_DATABASE
         if path != data_dir:
-            # Detect a restored `member` directory that was copied into the existing one instead of replacing it, so
-            # that both kinds of data are present.
+            # Refuse to start if there is an etcd database beside coord's data that was never converted. That happens if
+            # an operator copies a `member` directory restored by etcd's tools into the existing one, instead of
+            # replacing it.
             if database.exists() and not _is_converted(database, path):
                 return how_to_choose(data_dir, [path], database.parent)
         elif os.path.lexists(path / MEMBER_DATA / IDENTITY_NAME) or (has_other and not _is_converted(database, path)):
@@ -128,7 +129,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
 
         digest = snapshot.view.sha256()
         cluster = _cluster_of(config, restored, digest)
-        # Write the guard file and the marker before `restore` creates the identity file. Otherwise a crash could leave
+        # Write two files before `restore` makes the converted data usable: a dummy etcd WAL segment that keeps older
+        # coord releases out, and a marker that says which etcd database was converted. Otherwise a crash could leave
         # both etcd's and coord's data, with nothing to show that one was converted from the other.
         guard_log(disk, _etcd_log(config))
         _write(disk, path / _CONVERTED, _stamp(database, path))

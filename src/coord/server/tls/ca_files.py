@@ -57,7 +57,7 @@ class HostCaFiles:
         return ""
 
     async def read(self) -> CaState:
-        """Return the state on the disk."""
+        """Read the cluster's CA and the state of its rotation from this host's files, on a worker thread."""
         return await _in_thread(lambda: read_ca_state(self.certificate.config))
 
     async def save(self, state: CaState) -> None:
@@ -79,9 +79,12 @@ class HostCaFiles:
         # Reload synchronously, because clients on this host may now trust only the new CA. A handshake waits only
         # briefly for changed files, so on a busy host the next command could otherwise still get the old certificate.
         self.reload()
-        # If the configured CA files are in the same directory, as after `coord init --dir`, update them too.
+        # The rotated CA has been saved in the node's own files. Also overwrite the CA files that the configuration
+        # names, if they are in that same directory, as after `coord init --dir`.
         if {path.parent for path in self._given} == {self.host.ca.parent}:
-            with suppress(OSError):  # If this fails, the `hint` property tells the operator which files to copy.
+            # If the configured CA files cannot be overwritten, the `hint` property gives the operator the `cp` commands
+            # to update them by hand.
+            with suppress(OSError):
                 _write(*self._given, state)
 
 

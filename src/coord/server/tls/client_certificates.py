@@ -74,7 +74,7 @@ class ClientCertificates:
                 del self._closed[max(self._closed.values(), key=_expires_at).name]
 
     async def run(self, metrics: Metrics, warnings: dict[str, str], log: Log) -> None:
-        """Call `report` periodically, until cancelled."""
+        """Periodically update the warnings and the metric for client certificates that expire soon, until cancelled."""
         while True:
             await trio.sleep(_POLL_S)
             self.report(metrics, warnings, log)

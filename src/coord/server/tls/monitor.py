@@ -88,11 +88,15 @@ class MonitoredFiles:
         self, context: ssl.SSLContext, metrics: Metrics, warnings: dict[str, str], log: Log
     ) -> None:
         if self.reloading.error:
-            return  # The certificate in the file is not the one in use.
+            # Skip the expiry check, because the files failed to load. The node still uses an earlier certificate, so
+            # the dates in the files do not apply to it.
+            return
         try:
             expiries = await off_loop(lambda: list(self._expiries(context)))
         except OSError:
-            return  # `ReloadingContext` already reports invalid files.
+            # Skip the expiry check if a TLS file cannot be read. The code that reloads the files (`ReloadingContext`)
+            # already reports that.
+            return
         for label, what, file, expires_at, warn_days in expiries:
             metrics.server_certificate_ends_at_seconds[label] = int(expires_at)
             left_days = max(expires_at - time.time(), 0.0) / _DAY_S

@@ -34,7 +34,10 @@ MakeSuccessor = Callable[[CaState], tuple[str, str, str]]
 
 
 def make_none(*_: object) -> NoReturn:
-    """Raise `ConfigError`, as the default `MakeCertificate` and `MakeSuccessor` outside of `coord serve`."""
+    """Raise `ConfigError` instead of creating a certificate or a CA.
+
+    This is the default for the callbacks that create them. Only `coord serve` passes real ones.
+    """
     raise ConfigError("only `coord serve` makes certificates: give --cert-file and --key-file")
 
 

@@ -161,7 +161,8 @@ def _for_metrics(clients: ServerTls) -> ReloadingContext:
         context.set_alpn_protocols(["http/1.1"])
         return context
 
-    # Ignore errors here, because the context for clients uses the same files and already reports them.
+    # Ignore errors from reloading the TLS files for the metrics port. The client port's TLS context uses the same
+    # files, and already reports those errors.
     return _reloading(make, clients, lambda _: None)
 
 

@@ -24,7 +24,8 @@ WARN_INTERVAL_S: Final = 3_600.0
 async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
     """Log warnings about weak TLS settings, and check again every hour, as certificates and members change."""
     found = None
-    with suppress(OSError):  # Invalid files are reported by another log event.
+    # Skip the checks of the certificate if its files are unreadable. The code that loads them logs that error.
+    with suppress(OSError):
         if config.cert_file:
             found = await off_loop(partial(read_certificate, config.cert_file, config.key_file))
         if found is not None and found.slow_key:
@@ -46,7 +47,8 @@ def _weaknesses(config: ServeConfig, members: Collection[Member]) -> Iterator[st
         return
     if config.peer_tls != "require":
         yield f"with --peer-tls={config.peer_tls}, a man in the middle can force links without TLS: go on to 'require'"
-    with suppress(OSError):  # Invalid files are reported by another log event.
+    # Skip the check for wildcard names if the peer certificate is unreadable. The code that loads it logs that error.
+    with suppress(OSError):
         found = read_certificate(config.peer_cert_file, config.peer_key_file)
         for name in shared_wildcards(found.hosts if found else (), members):
             yield f"a certificate for {name} passes for several members: give each one a certificate for its own host"

@@ -36,7 +36,8 @@ _DAMAGED: Final = (
     lmdb.InvalidError,
     lmdb.VersionMismatchError,
     lmdb.IncompatibleError,
-    # LMDB raises the next two errors when a cursor has followed a damaged branch page of the B-tree.
+    # `CursorFullError` and `BadTxnError` also mean corruption: LMDB raises them when a cursor has followed a damaged
+    # branch page of the B-tree.
     lmdb.CursorFullError,
     lmdb.BadTxnError,
 )

@@ -80,9 +80,10 @@ def with_private_table(path: Path) -> Iterator[Path]:
 
 
 def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
-    """Link `alias` to `path`, and the alias's `-lock` file to a memfd.
+    """Create symbolic links so that LMDB, when it opens `alias`, keeps its table of readers in memory.
 
-    Return False if the system has no memfds or no symbolic links. LMDB's table of readers then stays on the disk.
+    `alias` points to the data file `path`, and `<alias>-lock` points to a memfd. Return False if the system has no
+    memfds or no symbolic links. The table then stays on the disk.
     """
     if not hasattr(os, "memfd_create") or not _DESCRIPTORS.is_dir():
         return False
@@ -91,7 +92,9 @@ def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
         cleanup.callback(os.close, descriptor)
         _table_of(alias).symlink_to(_DESCRIPTORS / str(descriptor))
         alias.symlink_to(path.name)
-        _table_of(alias).stat()  # fails on a `nosymfollow` mount, which creates links but does not follow them
+        # Check that the new symbolic link can be followed. A `nosymfollow` mount lets links be created, but not
+        # followed.
+        _table_of(alias).stat()
     except OSError as error:
         if error.errno not in _NOT_OFFERED:
             raise

@@ -99,8 +99,8 @@ class StoreMap:
                 continue
             bounds, permissions, _, _, _, *name = line.split(maxsplit=5)
             # Accept only read-only, shared maps, because releasing the pages of a private map would discard written
-            # data. Also accept the suffix "(deleted)": after a spill has renamed the file and renamed it back, Linux
-            # still lists it that way.
+            # data. Also accept the suffix "(deleted)". The store's file is renamed and renamed back when a very large
+            # log entry is written, and Linux lists it with that suffix afterwards.
             if name in ([path], [f"{path} (deleted)"]) and permissions == "r--s":
                 first, end = (int(bound, 16) for bound in bounds.split("-"))
                 yield first, end - first

@@ -106,9 +106,9 @@ class ReplacedFile:
     _lock: threading.Lock = field(factory=threading.Lock)
 
     def release(self, user: object) -> None:
-        """Record that `user` no longer needs the old file. Any thread may call this.
+        """Record that `user` no longer needs the store's old file, which a packed copy has replaced.
 
-        The call for the last user also closes and frees the file, which takes a while.
+        Any thread may call this. The call for the last user also closes and frees the file, which takes a while.
         """
         with self._lock:
             is_last = self.users == {user}

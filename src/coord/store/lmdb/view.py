@@ -111,22 +111,25 @@ class LmdbView:
         return env is self._env
 
     def committed(self, size: tuple[int, int, int]) -> None:
-        """Tell the view the store's `size` after a commit.
+        """Check after a commit whether this view's open read transaction has made the store's file grow too much.
 
-        If the view has made the file grow too much, this starts a thread that moves the view to a separate copy.
+        If so, start a thread that copies the view's data to a separate file, so that LMDB can reuse the pinned pages.
+        `size` is the result of `Engine.size` after the commit.
         """
         (file_before, data_bytes, limit) = self._initial_size
         (file_bytes, in_use, _) = size
         held = min(file_bytes - file_before, file_bytes - in_use)
         allowed = min(max(HELD_BYTES, data_bytes // 8), max(MIB, limit - file_before) // 4)
         if held > allowed and self._mover is None:
-            # Make the copy on a new thread. The view's reader cannot do it, because it may be blocked on a disk or a
-            # network.
+            # Copy the view's data to a separate file on a new thread, to free the pages that it pins. The thread that
+            # reads the view cannot do it, because it may be blocked on a disk or a network.
             self._mover = threading.Thread(target=self._move_out, name="coord-view", daemon=True)
             try:
                 self._mover.start()
             except RuntimeError:
-                self._mover = None  # No thread is available now. The next commit tries again.
+                # The thread that copies the view's data out of the store could not be started. The next commit tries
+                # again.
+                self._mover = None
 
     def _move_out(self) -> None:
         with self._lock:
@@ -168,7 +171,10 @@ class LmdbView:
                 self._copy.close()
 
     def remove_copy(self) -> None:
-        """Delete the file that this view was moved to, if there is one. Call this after `end`. It can take a while."""
+        """Delete the separate file to which this view's data was copied to unpin LMDB's pages, if there is one.
+
+        Call this after `end`. It can take a while.
+        """
         if self._mover is not None:
             with suppress(DiskError):
                 file = self._disk.open(self._copy_path)

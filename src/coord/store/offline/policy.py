@@ -41,8 +41,9 @@ class Policy:
     """Whether the operator has passed `--long-revisions`, to derive the revision from the clock as release 0.6 did.
     That gives revisions of more than 14 digits."""
     skipped: int = 0
-    """How many recoveries may have happened since the backup was made. The new cluster id, and a revision that is
-    raised by a fixed amount, are chosen above any that those recoveries could have produced."""
+    """How many times the cluster may have been recovered from quorum loss since the backup was made. Each recovery
+    raises the cluster id and the revision. So the new cluster id, and a revision that is raised by a fixed amount, are
+    chosen above any that those recoveries could have produced."""
     requires_keys: bool | None = None
     """Whether the new cluster accepts only certificates with registered keys (S52). None keeps the old data's
     setting."""

@@ -76,8 +76,9 @@ def force_new_cluster(
     finally:
         wal.close()
     survivor.engine.install()
-    # Write the new lineage last, because it clears the mark that the old cluster has stopped. If the recovery fails
-    # earlier, a stopped member must stay stopped.
+    # Write the `lineage` file, which records that the new cluster replaces the old one, last. Writing it also clears
+    # the flag that keeps a member of an already replaced cluster from serving. If the recovery fails earlier, that flag
+    # must stay set.
     write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage, survivor.committed_revision))
     chown_to_owner(survivor.path)
     return writer.revision, writer.notes
@@ -86,8 +87,8 @@ def force_new_cluster(
 def _membership(survivor: OfflineMember, keeps_others: bool, on_this_host: Callable[[Member], Member]) -> Membership:
     """Return the new cluster's members: the survivor as the only voter and, with `keeps_others`, the rest as learners.
 
-    All incarnations are cleared, so that the others can join with empty data directories (S1). Their registered keys
-    are dropped too (S52).
+    The recorded ids of all members' data directories (incarnations) are cleared, so that the others can join with empty
+    directories (S1). The others' registered certificate keys are dropped too (S52).
     """
     members = [evolve(member, incarnation=0) for member in survivor.machine.members.values()]
     return Membership(

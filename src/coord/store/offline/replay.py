@@ -177,9 +177,10 @@ class _Replay:
 
     def _apply(self, index: int, term: int, data: bytes, entry: Decoded) -> None:
         machine = self.machine
-        # Bound how many revisions this entry can add, to see whether it may overshoot the target revision and must be
-        # split. Each write adds at most one revision and takes more than a byte, so the entry's length is a bound. An
-        # import step does not contain its writes, so it uses the limit for a part.
+        # Bound how many revisions this log entry can add, to see whether it may overshoot the target revision and must
+        # be split. Each write adds at most one revision and takes more than a byte, so the entry's length is a bound.
+        # An entry that applies one part of a bulk import does not contain its writes, so the limit on writes per part
+        # is used for it.
         most = IMPORT_PART_WRITES_MAX + 2 if entry[0] == EntryKind.IMPORT_STEP else len(data)
         is_near = 0 < self.moment.revision < machine.revision + most
         for part in _parts(machine, *entry) if is_near else [entry]:
@@ -296,7 +297,8 @@ def _parts_of(frame: Frame) -> Sequence[Frame]:
     try:
         check_body(frame.decoded)
     except ApiError:
-        return [frame]  # the body is invalid, so none of its writes is applied
+        # Do not split an invalid batch of writes. It is rejected as a whole, so none of its writes is applied.
+        return [frame]
     return [
         frame._replace(
             resolved={0: frame.resolved[position]} if position in frame.resolved else NOTHING, decoded=[write]

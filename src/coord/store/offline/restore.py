@@ -76,10 +76,11 @@ class NewCluster:
     cluster id and token key are left for the first leader to choose."""
 
     def membership(self, incarnation: int) -> Membership:
-        """Return the new cluster's members.
+        """Return the members of the restored cluster.
 
-        Unless each member is restored separately, only `own` votes at first. The others are learners until they have
-        caught up (S1).
+        If every member restores the backup separately, all start as voters. Otherwise only `own`, the member whose
+        directory is being made, votes at first, and `incarnation` is that directory's random id. The others are
+        learners until they have caught up (S1).
         """
         if self.is_restored_by_each:
             return Membership((self.own, *self.others))

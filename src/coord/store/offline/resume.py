@@ -32,8 +32,9 @@ def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
     deadline = time.monotonic() + ANSWER_TIMEOUT_S
     with requesting(disk, path, nonce, is_forced=is_forced) as answer:
         chown_to_owner(path)
-        # Watch the lineage file for success, and not only the answer. The cluster may be resumed through another member
-        # meanwhile, and then this node never reads the request.
+        # Wait until the `lineage` file no longer marks the cluster as stopped, instead of waiting for the node's
+        # answer. The cluster may be resumed through another member meanwhile, and then this node never reads the
+        # request.
         while read_lineage(disk, path / LINEAGE_NAME).stopped:
             if refusal := answer():
                 raise DataDirError(f"nothing was changed, because {refusal}")

@@ -25,19 +25,24 @@ class UnfinishedImports:
 
     notes: list[str] = field(factory=list)
     _head: Pair | None = None
-    """The header row of a committed import. It is held back until the first row of a part shows whether to keep it."""
+    """The stored header of the committed bulk import that is being examined. It is held back until the import's first
+    data row shows whether the import has written any keys yet, and so must be kept."""
     _is_kept: bool = False
 
     def kept(self, rows: Iterable[Pair]) -> Iterator[Pair]:
-        """Yield the rows of the imports that have already written some keys. Call this with all rows, in key order."""
+        """Filter the stored state of unfinished bulk imports, and yield only that of imports which have written keys.
+
+        Call this with all rows of the imports' table, in key order.
+        """
         for key, row in rows:
             if len(key) == ID_KEY.size:
                 is_committed = Import(*decode_trusted(row[CHECKSUM_BYTES:])).is_committed
                 self._head = (key, row) if is_committed else None
                 self._is_kept = False
             elif self._head is not None:
-                # Parts are applied in order from number 0, and a part's rows are deleted when it is applied. So if the
-                # first remaining part's number is not 0, the import has already written something.
+                # A bulk import is stored in parts, which are applied in order from number 0, and deleted once applied.
+                # So if the first remaining part's number is not 0, the import has already written some keys and must be
+                # kept.
                 self._is_kept = any(key[ID_KEY.size :])
                 if self._is_kept:
                     self.notes.append("An import was written in part. The cluster writes the rest when it starts.")

@@ -82,7 +82,7 @@ class _MetaReader:
     meta: Meta | None = None
 
     def put(self, name: str, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Parse and keep the `Meta` row if these pairs are from its table, and ignore all other pairs."""
+        """Take a batch of a snapshot's pairs, and keep only the state machine's metadata, which has the revision."""
         if name == Table.META:
             self.meta = read_meta(values[0][CHECKSUM_BYTES:])
 

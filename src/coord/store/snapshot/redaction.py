@@ -1,4 +1,7 @@
-"""Views that leave something out of a snapshot: a secret, or what an older release would refuse."""
+"""Wrappers around a view of the store that omit data from the snapshot that is written from it.
+
+One omits the key that signs auth tokens, and the other omits data that an older release would refuse.
+"""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ class Machine(Protocol):
 
     @property
     def member_id(self) -> int:
-        """The member id on its disk."""
+        """The member id that is stored in this machine's data directory."""
 
 
 @define(eq=False)

@@ -59,7 +59,7 @@ class Operation:
 
     @property
     def is_done(self) -> bool:
-        """True if it certainly happened."""
+        """True if the client got a successful response, so that the operation certainly took effect."""
         return self.outcome is Outcome.DONE
 
     def precedes(self, other: Operation) -> bool:

@@ -19,7 +19,8 @@ class Ledger:
     committed_at: dict[int, float] = field(factory=dict)
     """For each log index, the time at which the first member learned that the entry was committed."""
     knows: dict[int, int] = field(factory=dict)
-    """For each log index, the newest cluster version that every release which has applied the entry supports."""
+    """For each log index, the newest cluster version that all members which committed the entry support. It is lower if
+    one of them ran an older release."""
     first_index: int = 1
     """The index of the cluster's first log entry. It is above 1 in a cluster that was restored from a backup."""
 

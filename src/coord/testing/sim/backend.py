@@ -103,7 +103,7 @@ class SimState:
         self.spilled = undo.spilled
 
     def undo_removals(self, count: int) -> None:
-        """Undo the last `count` removals."""
+        """Put back the last `count` records that the latest compaction step removed."""
         kept = len(self.removed) - count
         for key, record in self.removed[kept:]:
             self.set_record(key, record)

@@ -304,7 +304,7 @@ class SimHost:
         workers = self.workers()
         self.log.begin(_virtual_ns, _virtual_s)
         self.open_directory()
-        # --auto-rejoin is turned off when an older release is simulated, because those releases do not have it.
+        # Turn off `--auto-rejoin` when an older release is simulated, because those releases do not have that flag.
         flags = evolve(settings.flags, auto_rejoin=settings.auto_rejoin and self.release is OWN)
         await evolve(self._start, flags=flags).wait_for_cluster(self._listen, FoundingGuard(self._why_not_found))
         node = self.recover_node(workers)
@@ -440,7 +440,7 @@ class SimClient:
         return records[0][5] if records else None
 
     async def request(self, method: Method, arguments: list[Any], *, timeout_ms: int = 0) -> Any:
-        """Send any other request and return its result. Raises `ApiError`."""
+        """Send a request that is not a write, such as a range read, and return its result. Raises `ApiError`."""
         request_id = self._next_id()
         self.node.service.request(self, request_id, int(method), timeout_ms, arguments)
         return self._result(await self._reply(request_id))

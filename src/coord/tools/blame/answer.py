@@ -111,7 +111,11 @@ def _belongs_to(line: Mapping[str, Any], end: End) -> bool:
 
 
 def _still_counts(logged: Incident, found: Found) -> bool:
-    """Return whether to show a logged incident even though it matches none of the reported writes."""
+    """Return whether to show an incident from the logs that matches none of the writes reported from the history.
+
+    A logged bulk delete, bulk change or harmless action is shown only if it is older than the searched history. If a
+    single key was queried, it is also omitted when the history has writes to report for that key.
+    """
     if logged.kind not in (*_RANGE_KINDS, _ACTION):
         return True
     is_unsearched = all(line.get("revision", 0) <= found.searched_after for line in logged.evidence)
@@ -165,8 +169,9 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
     taken = {(line["event"], line.get("lease")) for line in evidence if line.get("event") in TAKEN}
     is_lent = main.holder is not None and any(names_another(line, main.holder) for line in lines)
     if is_logged_loss and is_lent:
-        # The logs name the client that was granted the lease as the holder, but a different client wrote this key. So
-        # the logged summary only adds information if the lease expired.
+        # One client was granted the lease and another wrote this key with it, so the summary from the logs names the
+        # wrong client as the key's holder. Append that summary only if the lease expired, and not if a client revoked
+        # it or deleted the key.
         of_lease = "" if taken else f"The lease was granted to another client, which the logs name: {logged}"
         sentences = [words.act(end), words.whose(end), of_lease]
     elif is_named and is_logged_loss and tells_write:

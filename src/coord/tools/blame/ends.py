@@ -123,7 +123,7 @@ class Queues:
             insort(self._created[prefix_of(pair.key)], pair.create_revision)
 
     def remove(self, pair: KeyValue) -> None:
-        """Undo `add`."""
+        """Remove a key from its lock's queue of holders and waiters, if it is in it."""
         if (recipe := recipe_of(pair)) and recipe.rivals:
             created = self._created[prefix_of(pair.key)]
             at = bisect_left(created, pair.create_revision)
@@ -208,7 +208,11 @@ def writes_of(ends: Iterable[End]) -> list[tuple[bytes, int]]:
 
 
 def judged(end: End, authors: Mapping[int, Author]) -> End:
-    """Return a copy of `end` with its author filled in, and with each key's holder and `Verdict`."""
+    """Return a copy of the delete or overwrite `end`, with its author and each affected key's holder filled in.
+
+    Each key also gets a `Verdict`, which says whether its holder gave it up or lost it. `authors` maps a revision to
+    the client that wrote it.
+    """
     author = authors.get(end.revision)
     # A client that releases its own keys only deletes keys of one lease. So if a write deletes keys of several leases,
     # it was not a release, even if its author looks like the holder.
@@ -250,8 +254,9 @@ def worth_telling(ends: Sequence[End]) -> list[End]:
         (removals, 1),
         (held, 1),
         ((end for end in held if end.main.is_loss), LOSSES_SHOWN),
-        # A lease revoked by an etcd client that looks like the holder may be a loss that nothing else would reveal. It
-        # is suspicious because etcd's clients release a lock with a delete, not a revoke.
+        # Also report the newest lease revocation by an etcd client that merely looks like the holder (same user agent,
+        # user and host). etcd's clients release a lock with a delete, not a revoke, so the holder may have lost the
+        # lock to another process, and nothing else would reveal that.
         ((end for end in held if end.main.verdict is Verdict.ALIKE and end.may_end_lease), 1),
         ((end for end in held if end.main.verdict in (Verdict.SAME_PROGRAM, Verdict.UNKNOWN)), 1),
         # Keys without a lease that are still missing may have been deleted by mistake, even by their own writer.

@@ -35,8 +35,9 @@ class Releases:
 
     def __init__(self, ends: Iterable[End], logged: Sequence[Incident]) -> None:
         self._verdicts: dict[tuple[int, str], Verdict] = {}
-        """Who ended each holding, keyed by (revision, lease id in hex). The log line of a revoke has no revision, so
-        possible revokes are also stored under revision 0."""
+        """For each delete or overwrite, whether the key's holder or somebody else made it, keyed by (revision, lease id
+        in hex). The log line of a lease revocation has no revision, so writes that may be revocations are also stored
+        under revision 0."""
         for end in ends:
             for one in end.holdings:
                 for revision in (end.revision, 0) if end.may_end_lease else (end.revision,):
@@ -50,7 +51,10 @@ class Releases:
                 self._ranges[line.get("revision", 0)] = line
 
     def taken_out_of(self, logged: Iterable[Incident]) -> Iterator[Incident]:
-        """Yield the incidents without their log lines about holders' own releases. Drop those with no loss left."""
+        """Yield the logged incidents without the log lines that only report a holder releasing its own lock.
+
+        An incident is dropped if such lines were removed and none of the rest reports a lost lock.
+        """
         for one in logged:
             kept = tuple(line for line in one.evidence if not self._is_release(line))
             if len(kept) == len(one.evidence):
@@ -59,9 +63,10 @@ class Releases:
                 yield self._retold(one, kept)
 
     def _retold(self, joined: Incident, kept: tuple[dict[str, Any], ...]) -> Incident:
-        """Rebuild an incident's summary, advice and times from only the log lines in `kept`.
+        """Rebuild a logged incident's summary, advice and times from only the log lines in `kept`.
 
-        The log analysis merges everything that one client deleted, so the original summary also mentioned the releases.
+        The log analysis merges everything that one client deleted into one incident. So the original summary also
+        covered locks that the client had held itself and released normally.
         """
         run = [_event(line) for line in kept if line["event"] in LOSSES]
         deleted = self._ranges.get(int(run[0].number("revision")))
@@ -81,8 +86,9 @@ class Releases:
         if revision and (len(self._leases[revision]) > 1 or _covers(self._ranges.get(revision), line)):
             return False
         if _is_holder(line, line.get("client"), line.get("user"), line.get("peer")):
-            # The deleting client looks like the holder. Outside a transaction, the node only logs such a delete if the
-            # two client ids differ, so it cannot have been the holder's own release.
+            # The deleting client has the holder's name, user and host. If it deleted the key in a transaction, take
+            # that for the holder's own release. Outside a transaction, the node logs such a delete only if the two
+            # client ids differ, so it was another client.
             return line.get("operation") == "txn"
         return verdict is not Verdict.UNKNOWN
 
@@ -103,7 +109,7 @@ def _covers(deleted: Line | None, line: Line) -> bool:
 
 
 def _is_holder(line: Line, name: str | None, user: str | None, address: str | None) -> bool:
-    """Return whether the client with this name, user and address looks like the holder named in the log line."""
+    """Return whether the client with this name, user and address looks like the lock holder in a node's log line."""
     holder = line.get("holder") or ""
     is_alike = holder == (name or "") or (is_user_agent(holder) and is_user_agent(name or ""))
     is_near = host_of(line.get("holder_peer") or "") == host_of(address or "")

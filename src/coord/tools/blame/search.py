@@ -147,7 +147,9 @@ class Search:
         if self.subject.until_ms:
             self._until = max(1, (yield from ask_once(history.revision_at(self.subject.until_ms))).high)
         if self.user:
-            with suppress(PermissionDenied, FailedPrecondition):  # the user's roles may change meanwhile
+            # Look up which keys the user may read. If that fails because the user's roles have just changed, search
+            # without that knowledge.
+            with suppress(PermissionDenied, FailedPrecondition):
                 self._readable = yield from _readable_by(self.user)
         yield from self._read_ranges()
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())

@@ -74,8 +74,8 @@ class Wording:
         grantee = held.grantee
         taker = held.taker
         is_lent = grantee and taker and (grantee.name, host_of(grantee.address)) != (taker.name, host_of(taker.address))
-        # If the lease was granted to the client that wrote the key, prefer the lease's record of that client, because
-        # it includes the port.
+        # `taker` attached the lease to the key, and `grantee` was granted the lease. If they are different clients,
+        # name `taker` as the holder. Otherwise prefer `grantee`, whose address includes the port.
         holder = taker if is_lent else grantee or taker
         said = f"Now: {holder or 'an unknown client'} holds {self.thing(pair)}, with the lease {pair.lease:x}."
         if is_lent:
@@ -109,7 +109,10 @@ class Wording:
         return said
 
     def included(self, end: End, said: str) -> str:
-        """Return a sentence that lists the affected keys, or "" if the preceding text `said` already names them."""
+        """Return "That included ..." with the keys that the write `end` deleted or overwrote.
+
+        Return "" if the preceding text `said` already names those keys.
+        """
         return "" if f"{self._ended(end)} " in said else f"That included {self._ended(end)}."
 
     def effect(self, end: End) -> str:

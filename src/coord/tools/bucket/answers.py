@@ -95,8 +95,9 @@ class Answer:
         """
         if self.is_of_cleanup or self.status == "409" or self.code in ("NoSuchUpload", "InvalidBlockList"):
             return True
-        # The write is in doubt if its only attempt got no response, or if a retry was rejected. If the retries got no
-        # response either, checking for the object would only make the caller wait again.
+        # The object may have been written if the only attempt got no response, or if a retry was rejected (the error
+        # text then mentions "retries"). If the retries got no response either, the storage is unreachable, and checking
+        # for the object would only make the caller wait again.
         return self.is_lost != (" retries, " in self.summary)
 
     @property

@@ -75,7 +75,9 @@ def read_signers(ca_file: Path, key_file: Path, now: datetime) -> tuple[KeyPair,
     """
     try:
         state = parse_ca_state(read_pem(key_file).decode("ascii", "ignore"))
-    except (OSError, ValueError):  # no rotation state, or a bad file, which the next line reports
+    # The key file has no state of a CA rotation, so read it as an ordinary CA key. If the file is unreadable or
+    # invalid, `read_ca_files` reports that.
+    except (OSError, ValueError):
         return (ca := read_ca_files(ca_file, key_file, now)), ca
     return _pair(state, state.signing_key), _pair(state, state.keys[0])
 
@@ -108,7 +110,9 @@ def sign_node(
     pair = make_node(ca, "coord node", [*map(read_host, hosts), *LOOPBACK_HOSTS], now, days, key, start=ALWAYS)
     write_all(directory, {"node": evolve(pair, chain=ca.chain)}, replace=True)
     if host is not None:
-        with suppress(OSError):  # the node already warns that it cannot write the members file
+        # Ignore a failure to write the host's key and root certificate. They are stored beside the members file, and
+        # the node already warns if it cannot write that.
+        with suppress(OSError):
             if not host.key.exists():
                 write_atomically(host.key, pair.key_pem().decode(), 0o600)
             write_atomically(host.root, _root(newest, now, pair.key)[0], 0o644)
@@ -120,7 +124,9 @@ def _make_ca(now: datetime) -> KeyPair:
 
 def _root(ca: KeyPair, now: datetime, key: PrivateKey | None) -> tuple[str, str]:
     root = make_client(ca, "root", _late_enough(now, ca.certificate, CA_DAYS), CA_DAYS, key, start=ALWAYS)
-    return _texts(evolve(root, chain=ca.chain))  # the chain is for members that lack the new CA
+    # Append the CA's cross-signed certificate, if any. During a CA rotation, members that still trust only the old CA
+    # need it to accept this client certificate.
+    return _texts(evolve(root, chain=ca.chain))
 
 
 def _late_enough(now: datetime, earlier: x509.Certificate, days: int) -> datetime:

@@ -96,7 +96,7 @@ def make_node(
 def make_client(
     ca: KeyPair, name: str, now: datetime, days: int, key: PrivateKey | None = None, *, start: datetime | None = None
 ) -> KeyPair:
-    """Return a client's certificate with the common name `name`. No server can use it."""
+    """Return a certificate with the common name `name` that is valid only for TLS clients, and not for servers."""
     return _make_signed(ca, name, [ExtendedKeyUsageOID.CLIENT_AUTH], None, now, days, key or new_key(), start)
 
 
