@@ -50,12 +50,13 @@ class CompareTarget(IntEnum):
 
 
 class UsageKind(IntEnum):
-    """Which keys a row of the disk usage sums up."""
+    """Which keys a row of a `disk_usage` response sums up: one key, a folder, or a group with a common prefix."""
 
     KEY = 0
     FOLDER = 1
     GROUP = 2
-    """The row sums up the keys that begin with its name and have no further `/` after it."""
+    """This row of a `disk_usage` response sums up the keys that begin with the row's name and have no further `/` after
+    it."""
 
 
 class SortOrder(IntEnum):

@@ -48,16 +48,19 @@ class Traces:
         """
         data_dir = Path(config.data_dir).absolute()
         if data_dir.match(str(MEMBER_DATA)):
-            data_dir = data_dir.parents[1]  # go above `member`, which etcd's runbooks delete
+            # `coord etcd` keeps its data in `DIR/member/coord`. Use `DIR` itself, because etcd's recovery instructions
+            # delete `member`, along with anything recorded inside it.
+            data_dir = data_dir.parents[1]
         folders = [backup.absolute().parent] if backup else []
         if config.backup_dir:
             folders.append(Path(config.backup_dir).absolute())
         return cls(data_dir, tuple(dict.fromkeys(folders)))
 
     def inform(self, policy: Policy) -> Policy:
-        """Return `policy` with the highest revision found in these directories, and where it was found.
+        """Find the highest revision that an earlier cluster left on this host, and return `policy` with it filled in.
 
-        Blocks on I/O.
+        `policy` has the settings of a restore or recovery, which choose the new cluster's first revision. The path at
+        which the revision was found is filled in too. Blocks on I/O.
         """
         found = [(0, "")]
         for place, read in self._sources():

@@ -597,7 +597,8 @@ async def _send_and_close(sock: socket.socket, data: bytes) -> None:
     Closing the socket with unread input would reset the connection, and the client could lose the response.
     """
     await write_all(sock, data)
-    # The other side may have hung up already. Ignore that error, so that `route` does not report it as another refusal.
+    # The other side may have hung up already. Ignore that error, because the response is sent, and `Router.route` would
+    # report an `OSError` as a refused connection.
     with suppress(OSError), trio.move_on_after(CLOSE_TIMEOUT_S):
         sock.shutdown(socket.SHUT_WR)
         while await _read_some(sock):

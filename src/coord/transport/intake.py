@@ -49,13 +49,14 @@ class _Turns:
     """Held while a large message is processed, so that only one is in memory in decoded form. The holder never waits
     for its client, so a slow client cannot block the others."""
     busy_until: float = float("-inf")
-    """Set to a time shortly ahead whenever a time slice runs out. Until that time, a large read is not processed
-    immediately, but queues for a time slice of its own."""
+    """Until this time, the event loop counts as busy with client input. It is set shortly ahead whenever a link uses up
+    its time slice. Meanwhile, a large amount of input from any link is not processed immediately, but queues for a time
+    slice of its own."""
 
     def turn(self, steps: Steps, done: Callable[[], None], deadline: float = 0.0) -> None:
-        """Run `steps` for one time slice, and then call `done`.
+        """Run `steps`, a generator that processes a client's input, for one time slice, and then call `done`.
 
-        Raises `_Unfinished` if the time runs out, or if a step asks to wait.
+        Raises `_Unfinished` if the time runs out, or if the generator asks to wait.
         """
         for waits_for in steps:
             now = trio.current_time()

@@ -115,10 +115,10 @@ class WalStatistics:
 
 @define
 class Wal:
-    """One member's write-ahead log, as used on the event loop. It plans jobs, which threads then run.
+    """One member's write-ahead log, as used on the event loop. It prepares disk work as jobs, which threads then run.
 
-    Use `recover` to create it. Planned entries are durable only when their job has run. A `ValueError` from `plan` is a
-    bug in the caller, and the log must not be used afterwards.
+    Use `recover` to create it. Entries passed to `plan` are durable only when the job that it returns has run. A
+    `ValueError` from `plan` is a bug in the caller, and the log must not be used afterwards.
     """
 
     _files: SegmentFiles

@@ -55,8 +55,8 @@ class Recovery:
     def last_index(self) -> int:
         """The index of the last entry, or of the snapshot if no entry follows it.
 
-        A store whose applied index is higher does not belong to this log. Neither does a store below `start_index`,
-        unless there is a snapshot to install.
+        A key-value store that has applied a higher index does not belong to this log. Neither does one whose applied
+        index is below `start_index`, unless there is a snapshot to install.
         """
         return self.start_index + len(self.entries)
 

@@ -70,9 +70,9 @@ class HelloReader:
     def feed(self, data: bytes) -> tuple[bytes, bytes, bytes | None]:
         """Consume `data`, and return the bytes to forward now, the bytes held back so far, and the hello if complete.
 
-        The HTTP upgrade request is forwarded, because the node must answer it before the peer sends its hello. The
-        hello is held back until the relay knows who sent it. Raises `ProtocolViolation` if the data is not WebSocket
-        traffic.
+        The hello is the first WebSocket message of a dialing peer, and says which peer it is. The proxy holds it back
+        until it knows the sender. The HTTP upgrade request is forwarded, because the node must answer it before the
+        peer sends its hello. Raises `ProtocolViolation` if the data is not WebSocket traffic.
         """
         if not self._is_past_head:
             self._head += data
@@ -145,9 +145,10 @@ class _Connection:
             raise
 
     async def discard(self, source: trio.SocketStream) -> None:
-        """Discard everything that `source` sends, and return only if the other side has already closed too.
+        """Discard everything that `source` sends, to simulate a connection that a firewall has silently dropped.
 
-        The side that closes first blocks here, so that its peer does not notice the close.
+        This is called once for each of the two sockets. The call whose socket closes first blocks, so that the other
+        socket stays open and does not learn of the close. The second call returns.
         """
         while await self.receive(source):
             pass
@@ -204,7 +205,9 @@ class Relay:
                 try:
                     await trio.serve_listeners(self._serve, self._listeners, handler_nursery=connections)
                 except* trio.ClosedResourceError:
-                    pass  # the node has died, so the listeners were closed
+                    # `_stop_listening` has closed the proxy's listeners because its node has died. Wait for the node to
+                    # restart.
+                    pass
                 finally:
                     self._stop_listening()
 
@@ -246,7 +249,8 @@ class Relay:
             connection.reset()
         finally:
             self._connections.discard(connection)
-        # The peer dials again as soon as the link closes. By then the relay must know whether the node lives.
+        # The connection may have ended because the node behind this proxy died. Check that before closing the dialing
+        # peer's socket: the peer redials immediately, and must then be refused, as it would be without a proxy.
         await trio.sleep(_DYING_S)
         if not await self._is_node_listening():
             self._stop_listening()

@@ -219,7 +219,9 @@ class GuardedCommand:
         self._guardian.wait()
 
     def _forward_typed_signals(self) -> None:
-        """Forward SIGINT and SIGQUIT until the guardian's next report, noting whether they came from the terminal.
+        """Forward SIGINT and SIGQUIT to the command, noting whether they came from the terminal.
+
+        This runs until the guardian, the process that supervises the command, writes its next status line.
 
         A command in this process group gets Ctrl-C directly from the terminal and must not get it twice, whereas `kill
         -INT` has to be forwarded. A Python signal handler cannot see the sender, so this uses `sigwaitinfo`: Linux

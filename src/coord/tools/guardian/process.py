@@ -147,9 +147,10 @@ class ErrorRelay:
         _thread.start_new_thread(self._run, ())
 
     def note_exit(self) -> None:
-        """Record that the command has exited, so that `tail` stops being updated shortly afterwards.
+        """Record that the command has exited, so that its stderr is only saved in the file `tail` for a moment longer.
 
-        The short delay catches output that passes through a filter. Anything later comes from other processes.
+        That moment catches output that is still passing through a pipeline, such as `tee`. Anything later comes from
+        processes that the command left behind.
         """
         self._keeps_until = time.clock_gettime(_CLOCK) + _POLL_S
 
@@ -158,7 +159,11 @@ class ErrorRelay:
         self._keeping.acquire()
 
     def wait_for_writers(self) -> None:
-        """Block until every writer has closed the stderr pipe. A daemon would die of SIGPIPE if the guardian left."""
+        """Keep forwarding the command's stderr until every process that inherited that pipe has closed it.
+
+        If this process exited earlier, a daemon started by the command would die of SIGPIPE at its next write to
+        stderr.
+        """
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap children automatically while waiting
         os.closerange(0, 2)
         self._passing.acquire()
@@ -176,8 +181,8 @@ class ErrorRelay:
         tail = b""
         is_last = False
         while not is_last:
-            # If forwarding was slow, the command's final output may still be in the pipe at the cutoff time, so read
-            # once more after it.
+            # Saving the command's stderr stops at `_keeps_until`, shortly after the command has exited. If forwarding
+            # was slow, its final output may still be in the pipe at that time, so read once more afterwards.
             is_last = time.clock_gettime(_CLOCK) >= self._keeps_until
             if select.select([self._source], [], [], 0 if is_last else _POLL_S)[0]:
                 if not (data := os.read(self._source, _PIPE_BYTES_MAX)):
@@ -186,7 +191,8 @@ class ErrorRelay:
                 try:
                     os.pwrite(self._tail, tail, 0)
                 except OSError:
-                    pass  # a full disk must not fail the command
+                    # Saving the end of the command's stderr is best effort: a full disk must not make the command fail.
+                    pass
                 _write_all(2, data)
 
 
@@ -235,8 +241,8 @@ class Job:
             return not self._is_subreaper and kill(-self.pid, 0)
         if self.exit_code is None:
             return True
-        # `waitpid` has shown that a child still exists. If the listing is empty, it has missed that child, so keep
-        # waiting.
+        # The command has exited, but `waitpid` has shown that some child still exists. If the list of descendants is
+        # empty nevertheless, it has missed that child, so keep waiting.
         everyone = self._everyone()
         return not everyone or bool(self._workers(everyone))
 
@@ -253,7 +259,8 @@ class Job:
     def terminate(self, number: int) -> None:
         """Send the signal `number` (SIGTERM or SIGKILL) to the command and its descendants, except spared daemons."""
         workers = self._workers(self._everyone())
-        # Signal the whole process group first, because that also reaches children that were forked after the listing.
+        # Signal the command's whole process group first, because that also reaches children that were forked after
+        # `workers`, the list of processes to terminate, was made.
         if _kill_and_continue(-self.pid, number) and not self._is_subreaper:
             self._terminated[f"process group {self.pid}"] = None
         for one in workers:
@@ -316,7 +323,7 @@ class Job:
                 return False
             os.tcsetpgrp(self._terminal, group)
         except OSError:
-            return False  # the terminal or the group has gone
+            return False  # The terminal was closed, or the process group that should get it no longer exists.
         return True
 
 
@@ -337,8 +344,9 @@ class Guardian:
         self._ended_at = _NEVER
         self._received = b""
         self._may_warn = job.relay is not None
-        """Whether to warn about waiting for leftover processes. Only commands run by a coord worker, which have a
-        relay, do so. Under cron, the warning would be mailed for every run of a script with a slow filter."""
+        """Whether to warn that processes left behind by the command keep the lock held. Only commands run by a coord
+        worker, whose stderr goes through `job.relay`, get this warning. Under cron, it would be mailed for every run of
+        a script whose output goes through a slow filter such as `gzip`."""
         self.is_lost = False
 
     def run(self) -> None:
@@ -451,7 +459,7 @@ def _write_all(fd: int, data: bytes) -> None:
         except BlockingIOError:
             select.select([], [fd], [])
         except OSError:
-            return  # the reader has gone
+            return  # Drop the data. Typically, the process that was reading from `fd` has exited.
 
 
 def _catch_signals() -> int:

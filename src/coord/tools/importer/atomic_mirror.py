@@ -41,7 +41,7 @@ _BY_PARTS: Final = "'coord mirror' copies part by part, and this import then goe
 
 
 class BatchFailed(MirrorError):
-    """The target has not confirmed a batch. It may still write it."""
+    """The target cluster has not confirmed an atomic set of imported changes, but may still apply it."""
 
 
 @define(eq=False)
@@ -55,20 +55,25 @@ class AtomicMirror(Mirror):
     notify: Callable[[str], None] = field(kw_only=True)
     """A callback that shows advice to the operator."""
     spared_until: Callable[[int], Catalog] = field(kw_only=True)
-    """Given a revision of the target, returns the queues and jobs that existed then and that the import must not
-    touch."""
+    """Given a revision of the target cluster, returns the coord work queues and scheduled jobs that existed there at
+    that revision. The import must not change their keys."""
     spared: Catalog = field(init=False, factory=Catalog)
 
     def begin(self, checkpoint: Checkpoint, revision: int) -> None:
-        """Take over the checkpoint, after finding the target's queues and jobs that existed before the import began."""
+        """Claim the checkpoint, the key in the target cluster that records how far the copy has got.
+
+        First find the work queues and scheduled jobs that the target had before the import began, because the import
+        must not change their keys. `revision` is the checkpoint key's mod revision, or 0 if there is none yet.
+        """
         began_at = checkpoint.began_at if revision else self.target.revision(self.mapping.target)
         with batch_errors():
             self.spared = self.spared_until(began_at)
         if self.spared.markers:
             checkpoint = evolve(checkpoint, began_at=began_at)
         elif checkpoint.began_at:
-            # Earlier runs skipped some keys that are no longer protected. Reset the checkpoint, because only a full
-            # comparison of both sides will find those keys.
+            # Earlier runs of this import skipped the keys of the target's own work queues and scheduled jobs, but this
+            # run has none to protect. Reset the recorded position, because only a full comparison of both clusters will
+            # find the skipped keys.
             checkpoint = evolve(checkpoint, began_at=0, revision=0, part=0)
         super().begin(checkpoint, revision)
 

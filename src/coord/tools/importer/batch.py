@@ -33,24 +33,26 @@ Item = tuple[bytes, bytes, int]
 _Result = TypeVar("_Result")
 
 _NESTED: Final = 16
-"""The most operations per level of the nested transaction that writes a small import. Only the longest list on each
-level counts against --max-txn-ops, so `_WHOLE` puts count as 49 operations."""
+"""A small import is written as one transaction with three levels of nesting, and this many operations per list. Only
+the longest list on each level counts against --max-txn-ops, so the maximum of 16³ puts (`_WHOLE`) counts as only 49
+operations."""
 _WHOLE: Final = _NESTED**3
 _WHOLE_BYTES: Final = MIB
 """The most bytes to send as a single transaction. This is below a node's default request size limit."""
 _PART: Final = 256
 _PART_BYTES: Final = 256 * KIB
-"""The most bytes in one uploaded part. A part of this size hardly delays other clients."""
+"""A large import is uploaded in several requests (parts), each with at most this many bytes of keys and values, unless
+a single key-value is larger. A request of this size hardly delays other clients."""
 _SENT_AT_ONCE: Final = 2
-"""How many parts are in flight at once. Each part waits for the nodes' disks, so the next one is sent in the
-meantime."""
+"""How many upload requests of a large import are in flight at once. Each one waits for the nodes' disks, so the next
+one is sent in the meantime."""
 _TTL_S: Final = 10
 """The TTL of the lease that owns the uploaded parts. If the command is killed, the cluster drops them after this
 time."""
 
 
 class ImportUnfinished(CommandError):
-    """The batch was committed, but waiting for the cluster to finish applying it failed."""
+    """The import was committed, but waiting for the cluster to apply all of its changes failed."""
 
 
 @define
@@ -70,15 +72,19 @@ class Batch:
     """Set by `commit`: the number of puts that were skipped because their key had a different lease at that moment
     (S51)."""
     is_unguarded: bool = False
-    """Set by `commit`: True if the cluster was too old to protect leased keys from the puts of an uploaded batch."""
+    """Set by `commit`: True if a large import may have overwritten keys that are attached to another lease, because the
+    cluster's version is too old to skip such keys."""
     _puts: list[Item] = field(factory=list)
     _others: list[list[Any]] = field(factory=list)
-    """The pending operations other than puts. Within a part, they are applied before the puts."""
+    """The import's operations other than puts, such as deletes and lease grants, that are not uploaded yet. They are
+    applied before the puts that are uploaded in the same request."""
     _locks: set[bytes] = field(factory=set)
-    """The prefixes of the locks that already have a holder's or waiter's key in `_puts`."""
+    """The key prefixes of the locks for which the pending puts (`_puts`) already include a holder's or a waiter's key.
+    A second key of the same lock must be written at a later revision, to keep the lock's order."""
     _size_bytes: int = 0
     _lease: int = 0
-    """The lease that owns the uploaded parts, or 0 if it has not been granted yet."""
+    """The lease to which the uploaded but uncommitted changes belong, so that the cluster drops them if this command
+    dies. 0 if it has not been granted yet."""
     _parts: int = 0
     _sent: deque[Future[Any]] = field(factory=deque)
     _refusal: CoordError | None = None
@@ -121,9 +127,10 @@ class Batch:
             self._commit_whole()
 
     def lease(self) -> int:
-        """Return the lease that owns the uploaded parts, granting it if necessary. `resolve_batch` takes this id.
+        """Return the lease to which this import's uploaded changes belong until the commit, granting it if necessary.
 
-        After this call, even a small batch is uploaded in parts rather than sent as one transaction.
+        Another command can pass this id to `resolve_batch`, to wait for the import or cancel it. After this call, even
+        a small import is uploaded and then committed, rather than sent as one transaction.
         """
         if not self._lease:
             self._lease = self._stack.enter_context(self._client.session(_TTL_S)).lease
@@ -173,8 +180,9 @@ class Batch:
             if not self._replaces_leased:
                 spare()
         except (Unimplemented, FailedPrecondition):
-            # The cluster has not finished upgrading to a version that supports this request. If the cause is something
-            # else, the commit below fails too.
+            # `IMPORT_SPARE`, which asks the cluster not to overwrite keys that have another lease, needs a newer
+            # cluster version. Continue without that protection. If the error has another cause, the commit below fails
+            # too.
             self.is_unguarded = True
         self._through_limit(_call, self._client, Op.IMPORT_COMMIT, [self._lease, self._parts])
         try:
@@ -204,7 +212,10 @@ def _failed_compares(responses: Sequence[object]) -> int:
 
 
 def resolve_batch(client: BlockingClient, lease: int) -> None:
-    """Settle a batch left by another command: wait for it if it was committed, and otherwise discard it for good."""
+    """Wait for another command's import if it was committed, and otherwise discard its uploaded changes for good.
+
+    `lease` is the lease to which those changes belong.
+    """
     with suppress(NotFound):
         client.lease_revoke(lease)
     _wait(client, lease)
@@ -219,7 +230,7 @@ def _call(client: BlockingClient, op: Op, arguments: list[Any]) -> Any:
 
 
 def _parts(puts: list[Item]) -> Iterator[list[list[Any]]]:
-    """Split `puts` into parts of limited count and size. Always yields at least one part, which may be empty."""
+    """Split `puts` into one list per upload request, limited in count and size. Yields at least one, maybe empty."""
     part: list[list[Any]] = []
     size_bytes = 0
     for key, value, lease in puts:
@@ -244,4 +255,6 @@ def batch(client: BlockingClient, *, replaces_leased: bool = False) -> Iterator[
             yield changes
             changes.commit()
         finally:
-            has_ended.set()  # stop the retries, because the pool waits for its threads
+            # Stop the uploads that keep retrying because a limit of the user is reached. Leaving the `with` block waits
+            # for the pool's threads, and would otherwise hang.
+            has_ended.set()

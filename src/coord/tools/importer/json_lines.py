@@ -140,7 +140,8 @@ class _Reader:
                 fields.append((name, self.text.value()))
         item = self._item(tuple(fields))
         if item.keys() - _ANSWER_FIELDS or item.get("kvs"):
-            self._add_single(item, _tool_of(item))  # not a response, just a record with a similar field
+            # The object is not an etcd range response after all, but a single key's record that has a similar field.
+            self._add_single(item, _tool_of(item))
         elif not count and _is_set(item.get("count")):
             raise self.text.wrong("counts keys, but has none", "get them without --count-only")
         elif item.get("more"):
@@ -182,7 +183,8 @@ class _Reader:
             raise text.wrong("has an empty key")
         if key in pairs:
             raise text.wrong("has a key for the second time", f"it is {quote(key[:_SHOWN_MAX])}")
-        for unknown in sorted(item.keys() - self._known):  # S42
+        # S42: nothing is dropped silently, so warn once about each unknown field of the records.
+        for unknown in sorted(item.keys() - self._known):
             if unknown == "flags" and not _is_set(item[unknown]):
                 continue  # Consul prints zero flags for every key, and ignoring them loses nothing
             if len(self._known) == _FIELDS_MAX:
@@ -198,9 +200,9 @@ class _Reader:
             raise too_large(text.name)
 
     def _settle(self, tool: _Tool, records: _CutOut) -> None:
-        """Decide whether the extracted records are in Base64, and add them.
+        """Decide whether records that were extracted from `tool`'s output, say with jq, are still Base64, and add them.
 
-        Warn if the other reading is possible too.
+        Warn if they could be read both as Base64 and as plain text.
         """
         about = f"{self.text.name} has single records of {tool.name}"
         each = ".[] | " if records.is_in_list else ""

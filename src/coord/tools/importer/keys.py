@@ -51,7 +51,7 @@ class ImportResult:
     counts: dict[str, Any] = field(factory=dict)
 
     def note(self, change: str, name: str) -> None:
-        """Add a row to a dry run, if there are not too many."""
+        """In a dry run, add a change to the list that is shown to the user, unless that list is full."""
         if self.is_dry_run and len(self.rows) < _ROWS_MAX:
             self.rows.append((change, name))
 
@@ -93,8 +93,8 @@ def import_keys(
 ) -> ImportResult:
     """Add a put to `changes` for each item that differs from what the cluster has.
 
-    Keys of the queues and jobs in `spared` are skipped. `existing` is the set of all keys in the cluster, if known, and
-    saves reading keys that do not exist.
+    `spared` lists the cluster's work queues and scheduled jobs, whose keys are skipped. `existing` is the set of all
+    keys in the cluster, if known, and saves reading keys that do not exist.
     """
     result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):

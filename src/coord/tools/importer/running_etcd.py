@@ -60,8 +60,9 @@ def cut_over(mirror: AtomicMirror, auth: StoredAuth) -> tuple[int, ImportResult]
         try:
             return _end(mirror, auth, result)
         except BatchFailed as error:
-            # Do not retry. The batch may still be applied, and it deletes the checkpoint, so a retry could not tell
-            # whether this command or another one had finished the import.
+            # The import's final changes were not confirmed, but may still be applied. Do not retry: they delete the
+            # checkpoint key that tracks the import, so a retry could not tell whether this command or another one had
+            # finished the import.
             raise CommandError(error.text, hint=error.hint) from error
 
     ended = finish(mirror, end)
@@ -88,8 +89,8 @@ def _end(mirror: AtomicMirror, auth: StoredAuth, result: ImportResult) -> int:
             changes.put((key, value, lease))
         for found in mirror.source.call("lease/leases", {}).get("leases", ()):
             leases.need(int(found["ID"]))
-        # Upload everything else first, so that the checkpoint is deleted last. As long as the checkpoint exists, a
-        # later command waits for this batch to finish.
+        # Upload everything else first, so that the checkpoint key, which records the import's progress, is deleted
+        # last. As long as that key exists, a later command waits until these changes are applied.
         changes.store()
         changes.delete(mirror.mapping.checkpoint_key)
     return len(leases.granted)

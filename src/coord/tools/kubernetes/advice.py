@@ -16,9 +16,10 @@ from attrs import frozen
 from coord.reasons import Reason, code_of
 from coord.tools.kubernetes.release import Release
 
-# Data cannot be moved aside in a pod that is not running, so each of the following texts says when it is safe to delete
-# a volume claim. A ready pod has a quorum, and so has every acknowledged write. `--wait=false` is needed because
-# kubectl can mistake the new pod or claim for the old one, and then waits forever.
+# The following texts tell a Kubernetes operator how to give a member an empty data directory. Data cannot be moved
+# aside in a pod that is not running, so each text says when it is safe to delete the PersistentVolumeClaim instead. A
+# ready pod has a quorum, and so has every acknowledged write. `--wait=false` is needed because kubectl can mistake the
+# new pod or claim for the old one, and then waits forever.
 _EMPTY_OWN: Final = (
     "if another pod is ready, run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data "
     "from the others. If none is, or this is the only member, keep the volume, which may have the last copy, and see "
@@ -48,7 +49,8 @@ _REMEDIES: Final = {
     "Restore this member from the others": f"To replace this member, {_EMPTY_OWN}",
     "keep a copy of its data directory, then remove|remove this member from the cluster and": _EMPTY_OWN,
     "check --data-dir, and put": _EMPTY_OWN,
-    # Members running earlier releases say "empty" instead of "move", and this node logs their error messages too.
+    # These patterns match both "move" and "empty" in advice about the data directory. Members running earlier releases
+    # say "empty", and this node logs their error messages too.
     "remove it with 'coord member remove|(empty|move|move aside) (its|the) --data-dir": _EMPTY_NAMED,
     "stop (it; to make this host|them, (empty|move) their)": _EMPTY_NAMED,
     "replace (it|the others), then run": (f"{_EMPTY_NAMED}. Then run '{{kubectl}} exec {{pod}} -- coord alarm disarm'"),
@@ -59,8 +61,9 @@ _REMEDIES: Final = {
     "correct the peer URLs, see": "this passes when the DNS of Kubernetes has the new addresses of the pods",
     "mount it for writing, and name it in ReadWritePaths": "check the volume with '{kubectl} describe pod/{pod}'",
 }
-"""Maps a regular expression for the start of host advice to its replacement for pods. Everything from the match to the
-end of the message is replaced."""
+"""Error messages end with advice for ordinary hosts, such as to run `systemctl`. This maps a regular expression for the
+start of such advice to the equivalent advice for Kubernetes. Everything from the match to the end of the message is
+replaced."""
 _START: Final = re.compile("|".join(f"(?P<at{number}>{start})" for number, start in enumerate(_REMEDIES)))
 _SCALED: Final = (
     "If 'kubectl scale' has removed pods, run '{kubectl} scale statefulset/{name} --replicas={size}': only the "
@@ -76,7 +79,10 @@ _FIELDS: Final = ("reason", "reasons", "error", "remedy")
 
 @frozen
 class Advice:
-    """Rewrites the advice in one pod's log events. `size` returns the cluster size configured in the Helm chart."""
+    """Rewrites the remedies that one pod's log events suggest, from commands for ordinary hosts to Kubernetes ones.
+
+    `size` returns the cluster size configured in the Helm chart.
+    """
 
     release: Release
     pod: str

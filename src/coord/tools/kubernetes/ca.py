@@ -25,7 +25,8 @@ from coord.tools.kubernetes.release import Release
 
 CA_CERTIFICATE: Final = "tls.crt"
 CA_KEY: Final = "tls.key"
-"""The data keys in a Secret of the type kubernetes.io/tls, which is also the type that cert-manager writes."""
+"""The names of the private key (`CA_KEY`) and the certificate (`CA_CERTIFICATE`) in a Secret of the type
+kubernetes.io/tls, which is also the type that cert-manager writes."""
 
 
 @frozen
@@ -43,7 +44,10 @@ class Cas:
 
     @classmethod
     def read(cls, given: Path, copied: Path) -> Cas:
-        """Read the directories of the two Secrets. Raises `CommandError` if neither has a CA that can sign."""
+        """Read the operator's CA Secret from the directory `given`, and the chart's copy of the CA from `copied`.
+
+        Raises `CommandError` if neither has a CA that can sign.
+        """
         copy = None
         with suppress(CommandError):
             copy = _read_pair(copied)
@@ -56,10 +60,10 @@ class Cas:
 
     @property
     def active(self) -> KeyPair:
-        """The CA to sign with: the copy, unless the operator's CA has the same key and subject, or there is no copy.
+        """The CA to sign with: normally the chart's saved `copy`, because the CA in the operator's Secret may change.
 
-        A CA renewed with the same key and subject is safe to switch to, because it verifies everything that the old one
-        signed.
+        The operator's CA (`given`) is used if there is no copy, or if it has the same key and subject as the copy. Such
+        a renewed CA is safe to switch to, because it verifies everything that the old one signed.
         """
         if self.copy is None:
             return self.given

@@ -44,15 +44,19 @@ class CaSecrets:
         return self.own or self.release.secret("ca")
 
     def settle(self, do_teams_trust_one: Callable[[], bool]) -> Cas:
-        """Create the CA's Secret and its copy if they are missing, and return the CAs. Raises `CommandError`."""
+        """Create the CA's Secret, and a second Secret with a copy of the CA in use, if they are missing.
+
+        Return the CAs of both. `do_teams_trust_one` says whether any client's Secret already has a CA certificate, in
+        which case this is not a new installation. Raises `CommandError`.
+        """
         namespace = self.release.namespace
         config = None
         copied = None
         if self.keeps_copy:
             config = self.api.get("configmaps", namespace, self.release.name)
             copied = self.api.secret(namespace, self.release.ca_copy)
-        # Ignore the copy if the release's ConfigMap does not exist. The copy is then left over from a failed
-        # installation, or is about to be garbage-collected.
+        # Ignore the Secret with the saved copy of the CA if the release's ConfigMap, which owns it, does not exist.
+        # That Secret is then left over from a failed installation, or is about to be garbage-collected.
         copy = (config and copied) or {}
         # Decide whether this is a new installation before reading the CA's Secret. In the other order, another Job
         # could create and copy the CA between the two steps, and the Secret would seem to have been lost.
@@ -120,7 +124,7 @@ class CaSecrets:
 
 
 def _check_ca_lasts(cas: Cas) -> None:
-    """Refuse a CA that expires soon, because each renewal needs a Helm upgrade and a restart of the teams' programs."""
+    """Refuse a CA that expires soon, because each renewal needs a Helm upgrade and a restart of the client programs."""
     end = cas.active.certificate.not_valid_after_utc
     if end < datetime.now(UTC) + timedelta(days=_CA_DAYS_MIN):
         hint = "give it ten years; with cert-manager, set duration: 87600h"

@@ -63,8 +63,8 @@ class Hooks:
 
         Helm 3 would even refuse a rollback if that Job still existed.
         """
-        # A tool that does not run hooks has applied the `unblock` Job together with the current Job, so it is new and
-        # must stay.
+        # Delete the old `unblock` Job only under a tool that runs Helm hooks, such as Helm or Argo CD. Other tools,
+        # such as `kubectl apply`, create all Jobs at once, so the `unblock` Job is new and must stay.
         if _runs_hooks(self._account()):
             self._delete_jobs("coord/step=unblock")
 

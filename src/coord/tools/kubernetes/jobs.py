@@ -33,8 +33,8 @@ Result = TypeVar("Result")
 
 _PAUSE_S: Final = 1.0
 _SECRET_WAIT_S: Final = 3.0
-"""How long a rollback waits for a team's Secret to become usable. It is short because the Secret's namespace may be
-gone for good."""
+"""How long a Helm rollback retries if it cannot read or write the Secret with the credentials of a team (an entry of
+the chart value `teams`). It is short because the Secret's namespace may be gone for good."""
 
 
 @frozen
@@ -47,8 +47,8 @@ class Values:
     """The name of the operator's own CA Secret, or empty if the chart creates the CA."""
     template: str
     storage: str
-    """A hash of the chart value `storage`. Like the pod template's hash in `template`, it is compared with the
-    StatefulSet's."""
+    """A hash of the chart value `storage`. It is compared with the hash recorded on the existing StatefulSet, to refuse
+    an upgrade that changes the volume claims, which Kubernetes does not allow."""
     digest: str = ""
     """A hash of all chart values. Empty under the chart of 0.6, whose Jobs have fewer permissions."""
     former_name: str = ""
@@ -107,9 +107,9 @@ class Job:
             self.say(f"Warning: {error.text}")
 
     def finish(self) -> None:
-        """Bring members and teams in line with the chart values, and wait until every pod is a voter.
+        """Bring the members, and the users and Secrets of the chart value `teams`, in line with the chart values.
 
-        Raises `CommandError`.
+        This Job runs after the StatefulSet has changed, and waits until every pod is a voter. Raises `CommandError`.
         """
         with self._as_hook():
             self._repeat(self._stateful_set)

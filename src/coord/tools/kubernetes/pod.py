@@ -38,8 +38,8 @@ _CA_WARNING: Final = "renewed CA"
 _END_BYTES: Final = 4_096
 _REMOVED: Final = "removed"
 _RESTORED: Final = "restored"
-"""A restore is unpacked into the sibling of the data directory with this name. `_REMOVED` names the sibling that keeps
-a removed member's data."""
+"""The name of the directory, next to the data directory, into which a backup is restored before it becomes the data
+directory."""
 
 
 @frozen
@@ -195,7 +195,9 @@ class Pod(Platform):
         file = self._backups / name
         if not file.is_file():
             if has_backups and _mark(file).exists():
-                return ""  # already restored, and since deleted in favor of newer backups
+                # The backup file is gone, but its marker file shows that it was already restored. It has since been
+                # deleted in favor of newer backups, so no restore is pending.
+                return ""
             copy = f"{self.release.kubectl} cp FILE {pod}:{file}"
             return f"{pod} lacks the backup of the value restore. Correct that value, or run '{copy}'"
         if _was_restored(file):
@@ -240,8 +242,8 @@ class Pod(Platform):
         revision = contents.restored_revision
         log("node.restore.finished", file=str(file), revision=revision, keys=contents.keys, notes=list(contents.notes))
         # Mark the backup as restored before the restored data is moved into place. After a crash in between, the
-        # members wait and log why. In the other order, a crash could leave the backup unmarked, and the members might
-        # restore it again months later, at their next data loss.
+        # members keep waiting with no data, and log why. In the other order, a crash could leave the backup unmarked,
+        # and the members might restore it again months later, at their next data loss.
         write_atomically(_mark(file), _fingerprint(file), 0o644)
         self._is_restored = True
         return True

@@ -63,7 +63,8 @@ class Release:
     def ca_copy(self) -> str:
         """The name of the Secret that holds a copy of the CA in use.
 
-        The dot prevents a clash, as no team or release has one.
+        The name contains a dot so that it cannot clash with the chart's other Secrets. Those are named after the Helm
+        release and the entries of the chart value `teams`, which have no dots.
         """
         return f"{self.name}-ca.active"
 

@@ -19,7 +19,8 @@ from coord.tools.kubernetes.release import SIZE_MAX, Release, StatefulSet
 from coord.tools.wait import Wait
 
 TAKEOVER_S: Final = 45.0
-"""How long to wait for a chart Job or an election to resolve the situation before this code intervenes itself."""
+"""How long to wait for a chart Job or an election to get a stalled StatefulSet update moving. After that, this module
+deletes outdated pods, or removes surplus members, itself."""
 
 
 @define
@@ -42,8 +43,8 @@ class Rollout:
         """
         pods = self._pods(stateful_set)
         outdated = [name for name, pod in pods.items() if _is_outdated(pod, stateful_set)]
-        # A running pod may still regain its quorum. Only replace it if no pod is ready after a long wait, and an
-        # updated pod is running, which shows that the new template works.
+        # An outdated pod that is running may still regain its quorum. Only replace it if no pod is ready after a long
+        # wait, and an updated pod is running, which shows that the new pod template works.
         is_stuck = (
             waited_s >= TAKEOVER_S
             and not any(map(_is_ready, pods.values()))
@@ -91,23 +92,25 @@ class Rollout:
         stays = pod in self.release.pods(stateful_set.size)
         self._was_beyond_size |= not stays
         if not self._was_beyond_size and not _is_outdated(own, stateful_set):
-            return True  # an eviction obeys the disruption budget; a deletion is deliberate
+            # The pod is not being stopped by a scale-down or an update, so do not delay it. Either it is being evicted,
+            # which obeys the PodDisruptionBudget, or somebody has deliberately deleted it.
+            return True
         voters = {self.release.pod(ordinal) for ordinal in members.voters()}
         if pod not in voters:
             return True
         if stays:
             ready = {name for name, one in self._pods(stateful_set).items() if _is_ready(one)}
             if self._was_beyond_size:
-                # The size was lowered and then raised again, but a pod's deletion cannot be cancelled. Count the
-                # terminating pods with lower ordinals as ready, so that the waiting pods stop one at a time, highest
-                # first.
+                # The cluster size was lowered and then raised again, but a pod's deletion cannot be cancelled, so
+                # several voters may be terminating and waiting for each other. Count those with lower ordinals as
+                # ready, so that they stop one at a time, highest first.
                 ending = self._pods(stateful_set, are_ending=True)
                 ready |= {name for name, one in ending.items() if name < pod and _is_running(one)}
             others = voters - {pod}
             return others <= ready or len(others & ready) > len(voters) // 2
         if waited_s >= TAKEOVER_S:
-            # No Job has removed the surplus members, and the kubelet will kill this pod after its grace period, so
-            # remove them from here.
+            # The cluster is being scaled down, but no chart Job has removed the surplus members. The kubelet will kill
+            # this pod after its grace period, so the pod removes them itself.
             with suppress(CoordError):
                 members.remove_beyond(stateful_set.size)
         return False

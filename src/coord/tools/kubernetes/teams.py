@@ -36,7 +36,7 @@ Problems = dict[str, CommandError]
 
 @frozen
 class _Saved:
-    """The profile in a team's Secret."""
+    """The coord client profile in the Kubernetes Secret of a team, which is an entry of the chart value `teams`."""
 
     text: str
     password: str
@@ -57,8 +57,8 @@ class Teams:
     say: Callable[[str], None]
     may_update: bool = True
     is_early: bool = False
-    """True for the `unblock` Job, which is not a Helm hook. Its service account is permanent, so it is given no
-    permissions in other namespaces."""
+    """True when this runs in the chart's `unblock` Job, during a rollout. That Job is not a Helm hook, so its service
+    account is permanent, and is therefore not allowed to access Secrets in other namespaces."""
 
     def check(self) -> None:
         """Raise `CommandError` if the teams in the chart values are invalid."""
@@ -104,8 +104,9 @@ class Teams:
     def _with_secrets(self, client: BlockingClient) -> list[str]:
         if not self.is_early:
             return list(self.values)
-        # The `unblock` Job skips teams in other namespaces, and teams with `keepOldPassword`. If two Jobs both set the
-        # same new password, the second would displace the old password that should be kept.
+        # The chart's `unblock` Job, which runs during a rollout, skips the teams whose Secrets are in other namespaces.
+        # It also skips teams with `keepOldPassword` that already have a password: if two Jobs both set the same new
+        # password, the second would displace the old password that should be kept.
         users = read_state(client).users
         return [
             name
@@ -120,7 +121,8 @@ class Teams:
         for change in changes:
             change.make(client)
             self.say(str(change))
-        # Root needs no password, because each pod signs a certificate for it.
+        # Authentication can be enabled without giving the user root a password, because each pod signs a client
+        # certificate for root.
         if not state.authentication:
             client.auth_enable()
             self.say("authentication: enable")

@@ -51,8 +51,8 @@ def parse_console(head: re.Match[str]) -> dict[str, Any] | None:
         for field, shown in _FIELD.findall(head.string, head.end()):
             event[field] = _READERS.get(kinds.get(field) or COMMON.get(field, Kind.TEXT), _text)(shown)
             if field == "condition" and (start := CATALOGUE.get(shown)):
-                # An event that ends a condition repeats the fields of the event that started it, so use that event's
-                # field types too.
+                # A log event with a `condition` field says that a repeated warning has ended. The field names that
+                # warning, whose fields the event repeats, so use the warning's field types too.
                 kinds = start.fields | kinds
     except ValueError:
         return None

@@ -76,8 +76,8 @@ class _Source:
     is_restarting: bool = False
     """True if a new process was started for this node, but has not logged anything yet."""
     is_later: bool = False
-    """True if `event` comes after the journal lines being interpreted, because the node had logged nothing before
-    them."""
+    """True if the node's log line `event` is later than the systemd or kernel lines that are being attributed to the
+    node. That happens for lines that came before the node had logged anything."""
 
 
 @define
@@ -96,7 +96,10 @@ class Journal:
     """Journal lines that came before the first line of any node. They are held until the node's name is known."""
 
     def note(self, event: Mapping[str, Any], line: str | Mapping[str, Any]) -> list[dict[str, Any]]:
-        """Record a node's log event and its raw line. Return the events for held lines that needed the node's name."""
+        """Record a node's log event and its raw line, and return events for any systemd or kernel lines before it.
+
+        Such lines do not name the node, so they are held back until the first log event in the file reveals its name.
+        """
         earlier = self._release(_Source(event, line, is_later=True)) if self._held else []
         known = self._sources.pop(node := str(event.get("node")), None)
         unit, pid = (known.unit, known.pid) if known else ("", "")
@@ -111,9 +114,9 @@ class Journal:
         return earlier
 
     def end(self) -> list[dict[str, Any]]:
-        """Return the events for the lines still held at the end of a file in which no node has logged.
+        """At the end of a file in which no node has logged, return the events for systemd's and the kernel's lines.
 
-        The host name is used in place of the unknown node name.
+        Those lines were held back until a node's name was known. The host name is used in its place.
         """
         host = self._held[0].host if self._held else ""
         event = {"node": host or "coord", "ts": show_time(self.now_s)}

@@ -71,7 +71,7 @@ class LineReader:
         self.events += sum(map(self.feed, self._journal.end()))
 
     def take(self, line: str) -> None:
-        """Read one line."""
+        """Parse one line of a log file. It may be only a piece of a split line or of a multi-line JSON object."""
         bare = line.strip()
         if not bare or (self._block and self._joins_block(line)):
             return

@@ -47,7 +47,8 @@ class Asked:
     present: dict[str, Present] = field(factory=dict)
     now: list[str] = field(factory=list)
     own: list[Incident] | None = None
-    """The incidents that a node found for this user. Only set for non-root users, who may not read the raw events."""
+    """The problems (incidents) concerning the logged-in user, which a node has derived from its log events. Only set
+    for non-root users, who may not read the raw events."""
     lines: list[str] = field(factory=list)
     serving: list[str] = field(factory=list)
     """The URLs of the nodes that answered and have a quorum."""
@@ -89,10 +90,11 @@ class _Asking:
             self.failures[tuple(urls)] = error
 
     async def _fetch_own(self, client: Client, url: str) -> bool:
-        """If the user is not root, fetch that user's own incidents and return True. Otherwise return False.
+        """If the user is not root, fetch the incidents that concern that user and return True. Otherwise return False.
 
-        Root is recognized from the fields of the overview, because a denied request for events would be logged as a
-        warning.
+        An incident is a problem that a node has derived from its log events, which only root may read directly. Root is
+        recognized by a field of the cluster overview that other users do not get, because a denied request for events
+        would be logged as a warning.
         """
         view = None
         with suppress(ApiError):

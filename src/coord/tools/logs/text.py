@@ -45,7 +45,7 @@ def folded_changes(changes: Sequence[Incident], width: int | None) -> list[str]:
 
 
 def _stays_visible(change: Incident) -> bool:
-    """Return True if a change must be shown in full rather than only counted.
+    """Return True if `coord explain` must show a change to the cluster in full, not just count it in a summary.
 
     A range delete may have been a mistake, and a new member that has not joined yet still needs attention.
     """
@@ -58,7 +58,8 @@ def _kind_of_change(change: Incident) -> str:
     event = str(change.evidence[0]["event"])
     if event == "client.order.ended":
         return "operator's request"
-    # These events are named "client.<subject>.<verb>", so "client.history.compacted" becomes "history compacted".
+    # Log events for a client's action are named "client.<subject>.<verb>". Drop the first word, so that
+    # "client.history.compacted" is shown as "history compacted".
     return " ".join(event.split(".")[1:])
 
 

@@ -32,7 +32,7 @@ class Change:
 
     @property
     def size_bytes(self) -> int:
-        """The estimated size of this change in a request, including the compare on its lease if it needs one."""
+        """The estimated size of this change in a request. A lock's key counts twice, as its lease is compared too."""
         return (CHANGE_BYTES + len(self.key)) * (2 if self.spared_lease else 1) + len(self.value or b"")
 
 
@@ -92,7 +92,9 @@ class TxnLimits:
         """
         group: list[Change] = []
         size = 0
-        is_nested = False  # the nested transactions of a group count as one more operation
+        # A change to a lock's key is wrapped in a nested transaction that checks its lease. If a group has any such
+        # change, the nesting counts as one more operation against the limit.
+        is_nested = False
         for change in changes:
             size += change.size_bytes
             is_nested |= change.spared_lease > 0
@@ -113,7 +115,11 @@ class TxnLimits:
 
 @frozen
 class Batch:
-    """The changes for one transaction on the target, and the checkpoint position (`revision`, `part`) after it."""
+    """The changes for one transaction on the target cluster, and how far the mirror has got after it.
+
+    The target then has all source changes up to `revision`. If `part` is not 0, it has only the first `part` changes of
+    that revision.
+    """
 
     changes: Sequence[Change]
     revision: int
@@ -147,7 +153,7 @@ class Backlog:
                 yield self._joined(step)
 
     def _joined(self, step: RevisionChanges) -> Batch:
-        """Return a batch of `step` and as many of the following queued revisions as fit completely."""
+        """Return one transaction with the source revision `step` and as many of the next queued ones as fit whole."""
         changes = list(step.changes)
         keys = {change.key for change in changes}
         while self._steps:
@@ -201,9 +207,10 @@ def _by_key(wanted: Iterable[Pair], found: Iterable[Pair]) -> Iterator[tuple[Pai
 
 def _changes_of(found: Pair, wanted: Pair | None) -> Iterator[Change]:
     key, value, lease = found
-    # S51: if the key has another lease in the target, delete it before the put. The owner of a claim or a partition has
-    # a fence on that key, and a put alone would leave the fence valid. If the lease is the same as in the source, it
-    # comes from an interrupted cutover, and needs no delete.
+    # S51: if the key has a different lease in the target than in the source, delete it before the put. A client that
+    # owns something through that key, such as a queue item or a partition, guards its writes with a compare on the key,
+    # which would still succeed after a put alone. If the lease is the same as in the source, an interrupted `--finish`
+    # attached it, and no delete is needed.
     if wanted is None or lease not in (0, wanted[2]):
         yield Change(key, None)
     # Put the key even if the value is equal when it still has a lease, because the copy would be deleted when that

@@ -33,8 +33,8 @@ class Checkpoint:
     """The lease id of a batch that `coord import` is uploading to the target, or 0. That batch's last write is a new
     checkpoint."""
     began_at: int = 0
-    """The target's revision when the import began, or 0 if the target had no queues or jobs then. Queues and jobs
-    created after this revision are the import's own copies."""
+    """The target's revision when `coord import` began, or 0 if the target had no work queues or scheduled jobs then.
+    The import must not change the ones that existed at this revision. Those created later are its own copies."""
 
     @property
     def since(self) -> int:

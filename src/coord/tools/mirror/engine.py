@@ -278,8 +278,8 @@ class Mirror:
 
     def forget(self) -> None:
         """Delete the checkpoint from the target, which ends the mirror."""
-        # Retry here rather than in `persist`: if the delete succeeds but its response is lost, there is no checkpoint
-        # left to resume from.
+        # Retry the delete directly instead of through `persist`, which rereads the checkpoint key before each retry. If
+        # the delete succeeded but its response was lost, that key no longer exists.
         delete = {"request_delete_range": {"key": text(self.mapping.checkpoint_key)}}
         try:
             self.retries.run(lambda: self._guarded([delete]))

@@ -230,8 +230,8 @@ class Cluster:
             except ResourceExhausted:
                 pass
             except MirrorError:
-                # Check that the cluster answers a small request, which raises otherwise. If it does, the page took too
-                # long or a proxy rejected its size, so a smaller page may work.
+                # The range request has failed. Check that the cluster answers a small request, which raises otherwise.
+                # If it does, the page took too long or a proxy rejected its size, so a page with fewer keys may work.
                 self.revision(prefix)
             size.shrink()
         try:
@@ -334,15 +334,16 @@ class Cluster:
             self._lacks_gateway = True
             try:
                 answers = self._exchange(path, body, bytes_max)
-                # A coord port that does not serve gRPC to this client rejects every message as too large. On first
-                # contact, treat that as "no gRPC".
+                # The endpoint has no JSON gateway, so the request was repeated over gRPC. A coord port that does not
+                # serve gRPC to this client rejects every message as too large. If the cluster has never answered
+                # before, take that error to mean that there is no gRPC either.
                 if not self.id and isinstance(_error(answers[-1].get("error", {})), ResourceExhausted):
                     raise error
             except (OSError, HTTPException, ValueError):
                 self.close()
                 self._lacks_gateway = False
-                # If the cluster has answered before, this is probably a proxy's error page while the cluster restarts,
-                # so treat it as transient.
+                # The response was not JSON, and gRPC has failed too. If the cluster has answered before (its id is
+                # known), this is probably a proxy's error page while the cluster restarts, so treat it as transient.
                 if self.id:
                     raise error from None
                 raise MirrorError(
@@ -390,7 +391,8 @@ class Cluster:
             sock.close()
             raise
         if is_grpc:
-            from coord.tools.mirror.grpc_client import GrpcConnection  # imported late, as it loads node code
+            # Imported only when needed, because this module also loads parts of the server's code.
+            from coord.tools.mirror.grpc_client import GrpcConnection
 
             host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
             return sock, GrpcConnection(sock, f"{'https' if context else 'http'}://{host}:{endpoint.port}")

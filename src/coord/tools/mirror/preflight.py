@@ -110,6 +110,7 @@ def _checkpoints(cluster: Cluster) -> Iterator[tuple[bytes, Checkpoint]]:
             if not key.startswith(_PROBES):
                 yield key.removeprefix(CHECKPOINTS), Checkpoint.from_value(value)
     except MirrorError as error:
-        # Ignore a refusal. The user may only have permission to read the mirrored keys, and not the checkpoints.
+        # Ignore a permanent error, such as a denied permission. The user may be allowed to read the mirrored keys, but
+        # not the keys in which mirrors record their progress.
         if error.is_transient:
             raise

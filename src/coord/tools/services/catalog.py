@@ -59,7 +59,10 @@ class _Entry:
         self._records: Records | None = None
 
     def records(self) -> Records | Rcode:
-        """Return the records. They are built on demand, so a burst of changes costs one build."""
+        """Return the service's DNS records, or the response code that says why there are none.
+
+        The records are built on demand, so a burst of changes costs one build.
+        """
         if self.failure is not None:
             return self.failure
         if self._records is None:
@@ -118,8 +121,9 @@ class Catalog:
         spellings = self._spellings(name)
         if found is Rcode.SERVFAIL and name.lower() in spellings:
             return found
-        # Resolvers randomize the letter case of their queries. So the query's own spelling is tried last, in case the
-        # service is too new to be in the list.
+        # Try the known services whose names differ from the query only in case. The query's own spelling comes last,
+        # because resolvers randomize the letter case. It is tried at all in case the service is too new to be in the
+        # cached list of services.
         for spelling in dict.fromkeys([*by_preference(spellings), name]):
             if spelling != name.lower() and (other := await self._records(spelling)) not in _ABSENT:
                 return other
@@ -171,7 +175,8 @@ class Catalog:
             empty = (key for key, one in self._entries.items() if one.failure is not None)
             self._entries.pop(next(empty, next(iter(self._entries)))).scope.cancel()
         self._nursery.start_soon(self._keep, name, entry)
-        self._names.refresh()  # warns if this service hides one that differs only in case
+        # Refresh the list of all services, which warns if two of them have names that differ only in case.
+        self._names.refresh()
         return entry
 
     async def _keep(self, name: bytes, entry: _Entry) -> None:
@@ -188,7 +193,9 @@ class Catalog:
                     entry.settled.set()
                     await trio.sleep(RELIST_PAUSE_S)
                     if entry.failure in (Rcode.SERVFAIL, Rcode.REFUSED):
-                        break  # nothing to cache, so drop the entry; the next query retries
+                        # The service could not be read, so there are no records to serve. Drop its cache entry, so that
+                        # the next query for it tries again.
+                        break
                 nursery.cancel_scope.cancel()
         entry.hosts.follow(set())
         if self._entries.get(name) is entry:
@@ -200,7 +207,8 @@ class Catalog:
         state = CacheState()
         prefix = entry.view._prefix
         state.replace(await self._client.range_response(prefix, prefix=True))
-        entry.update(state.kvs)  # serve these now, in case a user limit rejects the watch
+        # Serve the instances that were just read right away, in case one of the user's limits rejects the watch.
+        entry.update(state.kvs)
         async with self._client.watch(prefix, prefix=True, since=state.revision + 1) as watch:
             while True:
                 entry.update(state.kvs)

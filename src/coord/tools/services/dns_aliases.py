@@ -23,7 +23,10 @@ _UNKNOWN: Final = Records(is_unresolved=True)
 
 
 async def with_aliases(own: Records, find: _Find, ttl_s: int) -> Records:
-    """Return the records of a service with the addresses that its aliases lead to."""
+    """Return a service's records `own`, completed with the IP addresses of its aliases.
+
+    An alias is an instance whose address is another name in the `coord.` zone. `find` looks up such a name.
+    """
     found = await _all_behind(own.aliases, find)
     hosts = dict(own.hosts)
     is_unresolved = own.is_unresolved

@@ -22,7 +22,8 @@ from coord.tools.services.dns_zone import Zone
 CONNECTIONS_MAX: Final = 128
 IDLE_S: Final = 10.0
 QUERY_BYTES_MAX: Final = 4096
-# Python 3.11's `socket` module lacks these constants on some or all platforms.
+# The socket options that reveal which local address a UDP packet was sent to. They are spelled out because Python
+# 3.11's `socket` module lacks them on some or all platforms.
 _IP_PKTINFO: Final = 26 if sys.platform == "darwin" else 8
 _IPV6_RECVPKTINFO: Final = 61 if sys.platform == "darwin" else 49
 _ANCILLARY_BYTES: Final = 64

@@ -75,7 +75,9 @@ class Zone:
             case [b"ns"]:
                 return address_records([own_ip.removeprefix(_MAPPED_IPV4)], self._ttl_s)
             case [b"service" | b"addr"] | [b"_tcp" | b"_udp", b"service"]:
-                return Records()  # NXDOMAIN would tell a resolver that no name below exists
+                # Names such as `service.coord` have no records of their own. Give an empty answer, because a resolver
+                # would take NXDOMAIN to mean that their subdomains do not exist either.
+                return Records()
             case [packed, b"addr"] if re.fullmatch(rb"[0-9a-f]{8}|[0-9a-f]{32}", packed):
                 return address_records([bytes.fromhex(packed.decode())], self._ttl_s)
             case [*_, b"service"]:

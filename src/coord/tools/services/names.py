@@ -57,7 +57,8 @@ class Names:
             self._nursery.start_soon(self._list)
 
     async def _list(self) -> None:
-        with suppress(CoordError):  # keep the old list; `Catalog` reports the outage
+        # If the request fails, keep the previous list of services. `Catalog` reports the outage to the operator.
+        with suppress(CoordError):
             response = await self._client.services(self._prefix)
             self.is_complete = not response.more
             self._spellings = {}

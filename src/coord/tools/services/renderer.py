@@ -81,7 +81,10 @@ class Reads:
 
 
 async def render_once(connection: AbstractAsyncContextManager[Client], template: Template, target: Target) -> None:
-    """Bring the file up to date. Raises `CommandError`, and the errors of the cluster."""
+    """Render `template` once, and bring the output file `target` up to date.
+
+    Raises `CommandError`, and any error from a request to the cluster.
+    """
     try:
         async with connection as client:
             await target.update(await Reads(client).render(template))

@@ -43,7 +43,8 @@ class Target:
     _timeout_s: float
     _report: Callable[[str], None]
     changed_at: float = field(default=-math.inf, init=False)
-    """When the file was last replaced, or the command last ended."""
+    """The trio time at which the output file was last replaced, or the reload command last ended. The minimum pause
+    before the next rendering or retry counts from it."""
     _is_due: bool = field(init=False)
     _retries: Status = field(init=False)
 

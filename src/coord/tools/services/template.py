@@ -148,7 +148,10 @@ class Template:
             self.reloaded = trio.Event()
 
     def render(self, read: Read) -> bytes:
-        """Return the content of the file. Raises `CommandError`, and the errors of the cluster."""
+        """Render the template with keys fetched through `read`, and return the content for the output file.
+
+        Raises `CommandError`, and any error from a request to the cluster.
+        """
         output = bytearray()
         left_out = list[str]()
         missing = dict[str, _MissingKey]()
@@ -203,8 +206,9 @@ def _load(path: Path) -> jinja2.Template:
 
 def _expecting(function: Any) -> Any:
     def expect(*arguments: object, **named: object) -> object:
-        # Mark all arguments as handled, because the default value may be a missing key too. That one still fails if it
-        # is actually used.
+        # A key that does not exist fails the rendering, unless the template passes it to `default` or `is defined`.
+        # Exempt all arguments, because the default value may be a missing key too. That one still fails if it is
+        # actually used.
         for value in (*arguments, *named.values()):
             if isinstance(value, _MissingKey):
                 value._is_expected = True

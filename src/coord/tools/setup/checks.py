@@ -87,7 +87,9 @@ def holding_ports(config: ServeConfig, held: Sequence[Url] = ()) -> Iterator[Non
             is_dual = url.host == ALL_INTERFACES and socket.has_dualstack_ipv6()
             family = socket.AF_INET6 if ":" in url.host else socket.AF_INET
             try:
-                if is_dual:  # the host's name may resolve to an IPv6 address
+                # For the wildcard address, listen on IPv6 as well as IPv4, because this host's name may resolve to an
+                # IPv6 address.
+                if is_dual:
                     server = socket.create_server(("::", url.port), family=socket.AF_INET6, dualstack_ipv6=True)
                 else:
                     server = socket.create_server((url.host, url.port), family=family)
@@ -120,7 +122,9 @@ def listen_host(host: str, say: Callable[[str], None]) -> str:
     if _is_local(address):
         return address if Url(host, 0).is_bindable else ALL_INTERFACES
     if _is_neighbor(address):
-        return address  # probably a typo: `check_local` rejects it unless overridden
+        # The address is in one of this host's subnets but is not its own, so it is probably a typo rather than NAT.
+        # Return it, so that `check_local` rejects it later, unless the listen address is overridden.
+        return address
     say(
         f"Warning: {host if host == address else f'{host} is {address}, which'} is no address of this host. That is "
         "right only behind NAT, so the node listens on all interfaces. If it is a typo, 'coord renumber' corrects it."

@@ -31,7 +31,8 @@ def runs_elsewhere(config: ServeConfig) -> bool:
     """
     data = Path(config.data_dir)
     own = data / "certificates/node.crt"
-    # Also take the key from root's certificate, which survives even if the data directory was emptied.
+    # Collect this host's public key from the node's certificate, and also from the root user's certificate, which has
+    # the same key and survives even if the data directory was emptied.
     files = [own, config.host_files.root] if config.host_files else [own]
     keys = {key_of(_certificate_in(file)) for file in files} - {b""}
     if not keys:

@@ -47,7 +47,8 @@ class Contact:
         Only that proves that the server is a member, because anybody can hand out the CA's certificate.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust this CA itself, not its issuer
+        # Trust the cluster's CA directly, even if it is an intermediate CA, without needing or trusting its issuer.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.load_verify_locations(cadata=self.ca)
         return context
 
@@ -121,8 +122,9 @@ def redeem(
 ) -> tuple[str, str]:
     """Use up the join token to register this host's `key` with the cluster. Raises `CommandError`.
 
-    The request can be repeated with the same `claim`. Returns the CA's private key, and the content for the file
-    `HostFiles.member_keys`, which is empty unless the cluster requires registered keys.
+    `claim` is a random secret of this host. A token works only once, but the request can be repeated with the same
+    `claim`. Returns the CA's private key, and the content for the file `HostFiles.member_keys`, which is empty unless
+    the cluster requires registered keys.
     """
     headers = {
         "Authorization": f"Bearer {token.text()}",

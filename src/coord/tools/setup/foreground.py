@@ -39,7 +39,9 @@ def run_beside(node: Callable[[], None], steps: Callable[[], None], *, keeps_run
     try:
         node()
     except SystemExit:
-        pass  # the node was stopped while it waited for its cluster
+        # The node exits this way if it is stopped while still waiting for its cluster. The outcome of the setup steps
+        # is reported below.
+        pass
     finally:
         signal.signal(signal.SIGTERM, before)
     if not outcomes:

@@ -185,7 +185,9 @@ class Host:
         Loopback is preferred, because a NAT may not route a connection to the public address back to this host.
         """
         wildcards = (url for url in self.config.listen_client_urls if url.is_unspecified)
-        is_own = self.config.has_own_client_certificate  # such a certificate covers loopback
+        # Use loopback only if the node generates its own server certificate, because that one is valid for the loopback
+        # address. A certificate provided by the operator may not be.
+        is_own = self.config.has_own_client_certificate
         return next((Url(LOOPBACK, url.port, is_tls=True) for url in wildcards if is_own), self.url)
 
     @property
@@ -210,8 +212,8 @@ def _arriving_files(data: Path) -> dict[Path, tuple[int, int]]:
     This looks at the disk instead of asking the node, because a node that lacks its data cannot authenticate anybody.
     """
     patterns = ["snapshots/received-*", "store/data.new"]
-    # The WAL and the store only count as progress during the initial catch-up. A member that was up to date before
-    # writes them all the time, even if it never becomes ready.
+    # Changes to the WAL and the store only count as progress while the file `replaying` shows that the node is in its
+    # initial catch-up. A member that was up to date before writes them all the time, even if it never becomes ready.
     if (data / "replaying").exists():
         patterns += ["wal/*.wal", "store/data.mdb"]
     found = {}

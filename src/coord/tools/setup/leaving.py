@@ -33,7 +33,8 @@ _OF_NODE: Final = OWN_NAMES | NO_DATA | {"backups"}
 """The names in the data directory that belong to the node. Anything else is left alone, in case the operator has
 configured the wrong directory."""
 _SAVED: Final = "setup"
-"""The subdirectory of the kept data in which the settings are saved, along with the CA if this may be its only copy."""
+"""Unless told to delete the data, `coord leave` moves it to a separate directory. This names the subdirectory there for
+the host's settings, and for the CA if this may be its only copy."""
 
 
 @define(eq=False)
@@ -46,7 +47,9 @@ class Leaving(Host):
         if progress.command != LEAVE:
             if self.systemd:
                 with self.locked():
-                    pass  # fail if a join is still running, as it would regain a vote
+                    # Taking the setup lock fails if `coord join` is still running on this host. That command could make
+                    # the host a voter again after its removal.
+                    pass
             is_removed = self._remove_member(progress, force=force)
             progress = Progress(LEAVE, Stage.DONE, record=time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
             if not deletes_data and (checks.has_data(self.config) or not is_removed):
@@ -78,8 +81,9 @@ class Leaving(Host):
         try:
             outcome = Removal(self, progress).run()
             if outcome is Outcome.COPY:
-                # The node that answered may be this host's own after all, for example if its lock file was deleted.
-                # Stop the local node and check again.
+                # This host seems to be a clone, because its member answers from what looks like another host. But that
+                # may be the local node after all, for example if its lock file was deleted. Stop the local node and
+                # check again.
                 with self.stopped():
                     outcome = Removal(self, progress).run()
         except (CommandError, OSError) as error:

@@ -16,7 +16,7 @@ from coord.tools.errors import CommandError
 
 LEAVE: Final = "leave"
 """The value of `Progress.command` once `coord leave` is done with the cluster and only local cleanup remains.
-`Progress.record` then names the directory for the kept data."""
+`Progress.record` then names the directory into which the member's data is moved."""
 
 
 class Stage(StrEnum):

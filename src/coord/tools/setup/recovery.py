@@ -45,7 +45,9 @@ def serving_members(host: Host) -> list[str]:
         except (Unavailable, DeadlineExceeded):
             return False
         except (ApiError, ConnectionFailed):
-            pass  # the cluster is serving, but no longer accepts this host's key
+            # An error other than a lost quorum or a timeout still counts as serving. For example, the cluster may no
+            # longer accept this host's certificate key.
+            pass
         return True
 
     def serves(member: MemberUrls) -> bool:
@@ -108,7 +110,8 @@ class Recovery(Host):
         urls = self.config.initial_advertise_peer_urls
         if (peer_urls := tuple(map(str, urls))) != member.peer_urls:
             member = evolve(member, peer_urls=peer_urls, given_urls=())
-        # A member without a registered key registers its own, once the cluster version allows that.
+        # Replace the member's public key only if the cluster has one on record. A member without one registers its key
+        # by itself, once the cluster version allows that.
         if member.key and (files := self.config.host_files) is not None:
             member = evolve(member, key=fingerprint_of(files.key))
         return evolve(member, name=self.config.name)
@@ -126,7 +129,9 @@ class Recovery(Host):
             # Save the names of the lost members first. The new cluster does not list them, so a rerun could not find
             # them out.
             lost = {one.name for one in machine.members.values() if one.name and one.id not in machine.removed}
-            # If this host has the name of a lost member, the survivor's former name is the one that is free.
+            # `lost` still has the names of all members, so take out the one that this host will use. That is normally
+            # the surviving member's name. But if its data was moved to the host of a lost member, this host keeps its
+            # own name, and the survivor's former name needs a new host.
             lost.discard(
                 self.config.name if self.config.name in lost else machine.members[survivor.identity.member].name
             )
@@ -146,7 +151,8 @@ class Recovery(Host):
                     "new, or has an empty data directory. Each works once, within an hour:"
                 )
                 show(tokens)
-        # Mark the setup as done. Any unfinished steps of `coord init` or `coord join` applied to the old cluster.
+        # Mark this host's setup as done. If `coord init` or `coord join` left steps unfinished, they concerned the
+        # cluster before the recovery, and must not be resumed.
         self._save(lost=(), stage=Stage.DONE, record="")
 
     def _progress(self) -> Progress:

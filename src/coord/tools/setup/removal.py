@@ -65,7 +65,8 @@ class Removal:
         if copies.runs_elsewhere(host.config):
             return Outcome.COPY
         if self.progress.command == "init" and not is_member:
-            return Outcome.LAST  # an unfinished init has not invited anybody yet
+            # `coord init` was interrupted before it created any join token, so the cluster has no other member.
+            return Outcome.LAST
         listed = self._listed()
         others = [url for url in listed if url not in host.config.advertise_client_urls]
         if not others and not host.is_running():
@@ -205,9 +206,10 @@ class Removal:
         return None
 
     def _has_key(self) -> bool:
-        """Return whether this host has a stored host key.
+        """Return whether this host has a file with the private key that identifies it to the cluster.
 
-        Without one, root's certificate gets a fresh key, whose rejection does not show that the member was removed.
+        If so, the cluster's rejection of that key shows that the member was removed. Without the file, root's
+        certificate is made with a fresh key, whose rejection shows nothing.
         """
         files = self.host.config.host_files
         return files is not None and files.key.exists()

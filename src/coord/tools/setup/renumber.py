@@ -68,15 +68,17 @@ class Renumbering(Host):
     """One run of `coord renumber`. Its `settings` and `config` already have the new address."""
 
     def run(self, old: Host, seeds: Sequence[Url]) -> None:
-        """Restart the node with the new settings in place of those of `old`.
+        """Restart the node at its new address. `old` is this host with its previous settings.
 
-        `seeds` are peer URLs at which other members may now be found.
+        `seeds` are peer URLs at which other members may now be found, in case they have moved too.
         """
         self.say(f"Checking ports and clock for {self.config.name} at {self.peer_url.host}")
         self._check(old)
         with self.stopped():
             if old.peer_url != self.peer_url:
-                copies.refuse_copy(old.config)  # only reliable once the local node has stopped
+                # Refuse if this host is a clone and the real member still runs at the old address. That check is only
+                # reliable once the local node has stopped.
+                copies.refuse_copy(old.config)
             self._write(old, seeds)
             self.start(self._finish)
 
@@ -101,7 +103,7 @@ class Renumbering(Host):
             pass
 
     def _write(self, old: Host, seeds: Sequence[Url]) -> None:
-        """Write the seeds, root's profile and the new settings.
+        """Write the other members' new peer URLs (`seeds`), root's client profile, and the node's new settings.
 
         The settings are written last, because a rerun after an interruption reads the old address from them.
         """

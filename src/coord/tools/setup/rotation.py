@@ -49,7 +49,7 @@ class CaStatus:
 
     @property
     def rank(self) -> tuple[int, bytes]:
-        """The rank of the most advanced rotation state that any member has."""
+        """The highest `MemberCa.rank` of any member: a sort key that starts with the CA rotation's step number."""
         return max(one.rank for one in self.members)
 
     @property

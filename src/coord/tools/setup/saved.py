@@ -44,7 +44,9 @@ def read_saved_ca(directory: Path) -> tuple[str, str]:
     key = read_file(str(pair[1]))
     with suppress(ValueError):
         if parse_ca_state(key).phase is not Phase.DONE:
-            return certificates, key  # mid-rotation: keep both CAs, which coord created
+            # The files were saved in the middle of a CA rotation, so keep the certificates of both the old and the new
+            # CA. coord wrote that file itself, so it has no foreign issuers.
+            return certificates, key
     # Return only the CA's own certificate, without its chain. Its issuers also sign for others, so they must not be
     # trusted to identify members or users.
     return own, key

@@ -73,8 +73,9 @@ class Setup(Host):
                 self._write_files()
                 self._reach(Stage.WRITTEN)
             self.say("Founding the cluster, with TLS and authentication")
-            # `initial-cluster-state = "new"` is only ever set in memory, never in a file, so only this process can
-            # bootstrap a cluster. Until authentication is enabled, the node requires a certificate from every client.
+            # Run the node once with settings that bootstrap the cluster. `initial-cluster-state = "new"` is only ever
+            # set in memory, never in a file, so only this process can bootstrap a cluster. Until authentication is
+            # enabled, the node requires a certificate from every client.
             founder = self._founder
             quiet = evolve(founder, backup_dir="", archive_dir="", audit=False, audit_strict=False, log_level="error")
             run_beside(lambda: self.run_node(quiet), self._secure, keeps_running=False)
@@ -86,7 +87,8 @@ class Setup(Host):
     @property
     def _founder(self) -> ServeConfig:
         """The node's configuration, changed so that it bootstraps a new single-member cluster."""
-        sources = {**self.config.sources, "initial-cluster": "coord init"}  # overrides any members file
+        # Mark `initial-cluster` as set explicitly, so that it takes precedence over any file with earlier members.
+        sources = {**self.config.sources, "initial-cluster": "coord init"}
         return evolve(self.config, initial_cluster_state="new", sources=sources)
 
     def _secure(self) -> None:
@@ -100,8 +102,9 @@ class Setup(Host):
         if ca is None or not self.layout.ca.exists():
             return
         own = self.config.ca_files[0]
-        # Compare with both the current and the original CA file, because the CA may have been rotated since the first
-        # run. Test for containment, because a file written by an earlier release may also have the CA's issuers.
+        # Refuse a `--ca` that differs from the CA that this host already has. Compare with both the current and the
+        # original CA file, because the CA may have been rotated since the first run. Test for containment, because a
+        # file written by an earlier release may also have the CA's issuers.
         if not any("".join(ca[0].split()) in "".join(read_file(str(one)).split()) for one in (own, self.layout.ca)):
             hint = "leave out --ca to keep it; 'coord leave' frees this host for another"
             raise CommandError(f"this host has another CA than that of --ca: {own}", hint=hint)
@@ -157,8 +160,8 @@ class Setup(Host):
             return membership.invite_anew(client, self.root().tls(), [""] * missing)
 
         with self.client([self.local_url]) as client:
-            # A restored backup may have authentication disabled. Until it is enabled here, only this host's key is
-            # accepted.
+            # A restored backup may have authentication disabled. Until it is enabled here, the node only accepts
+            # clients whose certificate has this host's key.
             self.retry(lambda: membership.enable_authentication(client))
             tokens = self.retry(make)
         self.say(f"{self.config.name} serves at {self.url}. {self.how_to_use}")
@@ -246,8 +249,8 @@ class Setup(Host):
                 checks.check_reachable(member.peer_url)
             self._inherit_timers(members[0])
             self.say("Showing the token to the cluster")
-            # Save the claim before using the token. If the response is lost, a rerun needs the same claim to use the
-            # token again.
+            # Save the progress file before using the join token, because it has this host's random secret (`claim`). If
+            # the response is lost, a rerun can only use the token again by presenting the same secret.
             self._reach(Stage.BEGUN)
             # S52: always generate a new host key, so that copies of an earlier key do not become valid again.
             host_key, fingerprint = new_host_key()
@@ -305,9 +308,10 @@ class Setup(Host):
 
     @contextmanager
     def _begin(self, command: str, *, replaces: bool = False) -> Iterator[None]:
-        """Take the setup lock, and load the progress of the previous run.
+        """Take the lock that keeps other setup commands out, and load the progress of the previous run.
 
-        `replaces` is set for a restore, which is allowed even if the host was set up by the other command.
+        `replaces` is set for `coord init --from`, which restores a backup and is allowed even if the host was set up by
+        `coord join`.
         """
         with self.locked():
             self._progress = self._resumed(command, replaces)
@@ -346,10 +350,13 @@ class Setup(Host):
         # The certificate is written last, so it marks a complete CA. A key without a certificate comes from an
         # interrupted run, has signed nothing, and can be overwritten.
         if not self.layout.ca.exists():
-            if (host := self.config.host_files) is not None:  # an old rotated CA would take precedence
+            # Delete the files of any earlier CA rotation, because they would take precedence over the new CA.
+            if (host := self.config.host_files) is not None:
                 host.ca_key.unlink(missing_ok=True)
                 host.ca.unlink(missing_ok=True)
-            with suppress(ValueError):  # after a rotation, the key file lists the valid certificates
+            # If the CA has been rotated, `key` holds the rotation state rather than a plain key, and that state says
+            # which CA certificates to trust.
+            with suppress(ValueError):
                 certificate = parse_ca_state(key).for_clients
             mode = 0o640 if self.systemd else 0o600
             write_atomically(self.layout.ca_key, key, mode, (-1, self.owner()[1]))
@@ -370,7 +377,8 @@ class Setup(Host):
     def _make_places(self) -> None:
         for place in checks.places_of(self.config):
             make_directory(place, 0o700)
-            # Only give an empty directory to the node's user. One that already contains other files keeps its owner.
+            # Make the node's system user the owner of the directory only if it is empty. One that already contains
+            # other files keeps its owner.
             if self.systemd and all(one.name == "lost+found" for one in place.iterdir()):
                 os.chown(place, *self.owner())
 

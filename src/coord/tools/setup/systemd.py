@@ -117,7 +117,8 @@ class Systemd:
         """
         unit, drop_in = self.paths()
         if self._has_unit:
-            with suppress(CommandError):  # fails if the unit had not failed and is unloaded
+            # `reset-failed` reports an error if the unit had not failed and systemd has already unloaded it.
+            with suppress(CommandError):
                 _run("systemctl", "reset-failed", UNIT)
             _run("systemctl", "disable", UNIT)
         unit.unlink(missing_ok=True)

@@ -14,13 +14,14 @@ from coord.transport.http2.hpack import Field, HeaderTable
 RESOURCE_EXHAUSTED: Final = 8
 UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
-"""A gRPC status code, like the two above. This module uses them to refuse calls with bad headers."""
+"""A gRPC status code. This module uses it, `RESOURCE_EXHAUSTED` and `UNIMPLEMENTED` to refuse calls with bad
+headers."""
 
 _CACHED_BLOCK_BYTES_MAX: Final = 1_024
 _TIMEOUT: Final = re.compile(r"([0-9]{1,19})([HMSmun])")
 _GRPC_TIMEOUT_CHARACTERS_MAX: Final = 9
-"""gRPC limits `grpc-timeout` to 8 digits and a unit letter. The pattern above allows more, because etcd's JSON gateway
-does."""
+"""gRPC limits `grpc-timeout` to 8 digits and a unit letter. The regular expression `_TIMEOUT` allows more digits,
+because etcd's JSON gateway does."""
 _NANOSECONDS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m": 10**6, "u": 10**3, "n": 1}
 _CONNECTION_HEADERS: Final = frozenset({"connection", "proxy-connection", "keep-alive", "transfer-encoding", "upgrade"})
 _PSEUDO: Final = frozenset({":method", ":scheme", ":path", ":authority"})

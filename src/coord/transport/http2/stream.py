@@ -27,7 +27,7 @@ class Stream:
 
     is_grpc = True
 
-    # State of the incoming direction, from the client.
+    # The attributes from here to `received_bytes` describe the incoming direction, from the client.
     is_half_closed = False
     takes_gzip = False
     announced_bytes: int | None = None
@@ -41,7 +41,7 @@ class Stream:
     received_bytes = 0
     """The bytes received on this stream since the server last sent a WINDOW_UPDATE for it."""
 
-    # State of the outgoing direction, to the client.
+    # The attributes from here on describe the outgoing direction, to the client.
     headers = HEADERS_OK
     """The header block that the response starts with. It is set to empty bytes once it has been sent."""
     credit = 0

@@ -68,7 +68,9 @@ def _end_of(disk: Disk, path: Path, origin: Origin) -> tuple[int, int] | None:
             for chunk in archive.chunks():
                 end = chunk.entries[-1][:2]
     except (DamageError, DataDirError):
-        pass  # The file has a torn end, or is from a later release. The node will continue in a new file.
+        # The archive file ends in a partly written chunk, or is from a later release. Use the entries read so far: the
+        # node will continue in a new file.
+        pass
     finally:
         file.close()
     return end
