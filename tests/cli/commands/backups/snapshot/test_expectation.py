@@ -4,6 +4,10 @@ import subprocess
 
 import pytest
 
+from bench.launcher import free_port
+from coord.cli.commands.backups.snapshot import expectation
+from coord.cli.flags import parse
+from coord.cli.global_flags import GLOBAL_FLAGS, settings_of
 from tests.backup_unit import UNIT, command_of_unit
 from tests.cli.runners import clean_environ, run_here
 
@@ -45,3 +49,12 @@ def test_the_unit_repeats_a_failed_save_twice(failures, status, lines, tmp_path)
 
 def test_no_start_limit_lets_the_timer_skip_a_save():
     assert "\nStartLimit" not in UNIT.read_text()
+
+
+@pytest.mark.parametrize("interval_s", [60, expectation.NEVER])
+def test_a_report_that_reaches_no_node_only_warns_with_the_reason(interval_s, capsys):
+    line = parse([f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=100ms"], GLOBAL_FLAGS)
+    expectation.report_backup(settings_of(line, {}, has_profile=False), interval_s)
+    warning = capsys.readouterr().err
+    assert warning.startswith("Warning: the backup is saved, but ")
+    assert "Connection refused" in warning
