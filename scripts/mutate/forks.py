@@ -102,7 +102,12 @@ class Forks:
 
     def killer(self, mutant: Mutant, tests: list[str], deadline: float) -> tuple[str, int]:
         """Return the first test that fails or hangs, if any, and how many passed. Raises `UnmutatedError`."""
-        failed, passed = self._run(tests, self._new_code(mutant), deadline)
+        try:
+            new_code = self._new_code(mutant)
+        except SyntaxError:
+            # The mutant may have deleted the variable that a `nonlocal` names. Every test would fail to import that.
+            return tests[0], 0
+        failed, passed = self._run(tests, new_code, deadline)
         # The test may need another one before it, or the machine may be too busy for it.
         if failed and failed not in self._pass_alone:
             if self._run([failed], [], float("inf"))[0]:

@@ -84,6 +84,23 @@ def test_survivors_and_lines_without_a_test_are_reported_until_they_have_a_reaso
     assert "This mutant is gone. Remove it from scripts/mutate/harmless/:\nsrc/shop/box.py Box.gone" in output
 
 
+def test_a_mutant_that_does_not_compile_counts_as_killed(project):
+    counter = """
+        def count():
+            total = 0
+            def add():
+                nonlocal total
+                total = 1
+            add()
+            return total
+    """
+    test = "from shop.count import count\ndef test_count():\n    assert count() == 1\n"
+    write(project, {"src/shop/count.py": counter, "tests/test_count.py": test})
+    output = mutate(project, "--paths", "src/shop/count.py")[1]
+    assert "SyntaxError" not in output
+    assert "0 not tried" in output
+
+
 def test_mutants_reach_functions_that_the_collection_of_tests_has_frozen(project):
     write(project, {"tests/conftest.py": "import gc\ndef pytest_collection_finish():\n    gc.freeze()"})
     output = mutate(project)[1]
