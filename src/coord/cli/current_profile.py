@@ -39,7 +39,8 @@ def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
 
     `known` holds the endpoints of an existing profile. Those that are not members, such as a load balancer, are kept if
     they still lead to this cluster. If they answer and no member is directly reachable, the members' URLs are left out,
-    because unreachable endpoints in the profile would delay every failover.
+    because unreachable endpoints in the profile would delay every failover. With `--follow-members=false`, the `known`
+    endpoints are kept as they are.
     """
     with settings.client() as client:
         listed = client.member_list()
@@ -64,7 +65,8 @@ def current_profile(settings: Settings, known: Sequence[str] = ()) -> Profile:
 def changes(saved: Profile, current: Profile) -> dict[str, str | Sequence[str]]:
     """Return the settings to write into the `saved` profile to bring it up to date with `current`.
 
-    `cacert` is left unchanged if it already yields the right CAs, so a path to a CA file stays a path.
+    `cacert` is left unchanged if it already yields the right CAs, so a path to a CA file stays a path. The exception is
+    the profile on a member's host, where it is rewritten anyway.
     """
     is_same = not current.cacert
     with suppress(OSError):

@@ -31,7 +31,7 @@ def text_value(text: str) -> str:
 
 
 def bool_value(text: str) -> bool:
-    """Read `true`, `false`, `1`, `0`, `t`, `f`; raises `ValueError` for anything else."""
+    """Parse a boolean in one of Go's spellings, such as `true`, `False`, `1` or `f`. Raises `ValueError` otherwise."""
     if text in _TRUE:
         return True
     if text in _FALSE:
@@ -45,7 +45,10 @@ def bool_text(text: str) -> str:
 
 
 def int_value(text: str) -> int:
-    """Read a signed 64-bit integer, decimal or with 0x, 0o, 0b; raises `ValueError` for anything else."""
+    """Parse a signed 64-bit integer as Go does: decimal, with 0x, 0o or 0b, or octal after a leading 0.
+
+    Raises `ValueError` for anything else.
+    """
     match = _INTEGER.match(text)
     if match is None:
         raise ValueError(f"strconv.ParseInt: parsing {quote(text)}: invalid syntax")

@@ -1,4 +1,4 @@
-"""The flags that every command takes, and the client and the printer that they configure."""
+"""The global flags, which most commands take, and the client and the printer that they configure."""
 
 from __future__ import annotations
 
@@ -236,8 +236,8 @@ class Settings:
 
         Unless `exactly_once` is set, the cluster keeps no record to deduplicate this client's writes. Most commands
         make a single write, and a record for each of them would evict the records of long-lived programs. Errors of the
-        cluster and of the connection end the command with status 1, and an unknown output format with status 4.
-        `is_lasting` is for commands that keep running: see `lasting_access`.
+        cluster and of the connection end the command with status 1 (a wrong password with 2), and an unknown output
+        format with status 4. `is_lasting` is for commands that keep running: see `lasting_access`.
         """
         import coord
         from coord.client.sync import for_commands

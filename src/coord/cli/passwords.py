@@ -58,7 +58,7 @@ def without_passwords(message: str, arguments: Sequence[str], environ: Mapping[s
 
 
 def _stray_passwords(arguments: Sequence[str], environ: Mapping[str, str]) -> list[str]:
-    """Return the words of the command line that are probably passwords, judging by their position.
+    """Return `COORD_PASSWORD`, and the words of the command line that are probably passwords or other secrets.
 
     After a typo, a command may parse such a word as an ordinary argument and quote it in an error. An example is the
     word after a password flag, as in `--password= WORD`. If no password is found, the word after `--user NAME` is

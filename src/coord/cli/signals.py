@@ -1,4 +1,4 @@
-"""Signal handling and `--ttl`, for commands that hold something until they are stopped: `lock`, `elect`, `register`."""
+"""Signal handling for commands that must clean up when they are stopped, such as `lock`, and the flag `--ttl`."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ _CHUNK_BYTES: Final = 64 * KIB
 
 
 def read_value() -> bytes:
-    """Return all of standard input. Raises `CommandError` if it is larger than any node would accept."""
+    """Return all of standard input. Raises `CommandError` if it is larger than `VALUE_BYTES_MAX`."""
     value = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1)
     if len(value) > VALUE_BYTES_MAX:
         raise _too_long("standard input", VALUE_BYTES_MAX)

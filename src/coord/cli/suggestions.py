@@ -80,7 +80,10 @@ def _meanings(group: str, names: Sequence[str]) -> dict[str, Sequence[str]]:
 
 
 def _closest(word: str, known: Sequence[str]) -> list[str]:
-    """Return the known words that start with `word`, or else those that are the fewest typos away from it."""
+    """Return the known words that start with `word`, or else those that are the fewest typos away from it.
+
+    `word` counts as a prefix only if it has at least three letters, and at most two typos are tolerated.
+    """
     if len(word) >= _BEGINNING_LETTERS_MIN and (begun := [one for one in known if one.startswith(word)]):
         return begun
     typos = {one: _typos(word, one) for one in known if abs(len(one) - len(word)) <= _TYPOS_MAX}

@@ -1,4 +1,4 @@
-"""Lets `lock`, `elect` and `register` wait while the cluster is down, slow or full, and report the wait (S45)."""
+"""Lets `lock`, `elect`, `once` and `register` wait, and say so, while the cluster is down, slow or full (S45)."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class ServiceUpdate(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The result of a command that etcdctl lacks, in a form that every output format can print.
+    """The result of a command that has no `Printer` method of its own, in a form that every output format can print.
 
     It has optional table rows, a `summary` for the machine-readable formats, and sentences (`words`) for the
     human-readable ones.
@@ -159,7 +159,7 @@ class Printer(Protocol):
         """Show which instances of a service were added, changed or removed."""
 
     def report(self, report: Report) -> bytes:
-        """Format the result of a command that etcdctl lacks: table rows, with a summary or sentences."""
+        """Format the result of a command without a method of its own: table rows, with a summary or sentences."""
 
     def auth_change(self, text: str, response: r.AuthResponse) -> bytes:
         """Show a change of users or roles, which `text` describes."""

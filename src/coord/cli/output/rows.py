@@ -55,7 +55,7 @@ def health_rows(healths: Sequence[r.Health]) -> list[Row]:
 
 
 def status_rows(statuses: Sequence[EndpointStatus]) -> list[Row]:
-    """Return a row for each endpoint that was asked for its status."""
+    """Return a row for each endpoint that reported its status."""
     return [
         (
             each.endpoint,
@@ -86,7 +86,7 @@ def _errors_and_state(endpoint: EndpointStatus) -> list[str]:
 
 
 def hash_rows(hashes: Sequence[EndpointHash]) -> list[Row]:
-    """Return a row for each endpoint that was asked for the hash of its history."""
+    """Return a row for each endpoint that reported the hash of its history."""
     return [(each.endpoint, str(each.answer.hash)) for each in hashes]
 
 
@@ -96,7 +96,7 @@ def go_bool(value: bool) -> str:
 
 
 def took(health: r.Health) -> str:
-    """Return the duration of a health check as text, or an empty string if the connection failed."""
+    """Return the duration of a health check as text, or an empty string if the duration is 0."""
     return go_duration(health.took_s) if health.took_s else ""
 
 

@@ -15,8 +15,8 @@ from coord.helpers.printable import pad, printable, width_of
 
 _WRAP_CHARS: Final = 30
 _PADDED_COLUMNS_MAX: Final = 120
-"""Columns are padded to at most this width. A longer cell pushes the rest of its own row to the right, instead of
-widening the column for all rows."""
+"""In tables without a frame, columns are padded to at most this width. A longer cell pushes the rest of its own row to
+the right, instead of widening the column for all rows."""
 
 
 class TablePrinter:

@@ -86,7 +86,10 @@ def layout(view: View, columns: int, rows: int | None = None) -> list[Line]:
 
 
 def as_object(view: View) -> dict[str, Any]:
-    """Return the view for JSON. A part without an answer is null, and `missing` says why."""
+    """Return the screen's data as an object for JSON output.
+
+    `missing` says why the overview, the clients, the locks or the incidents could not be fetched.
+    """
     overview, clients, locks, incidents = (part.answer for part in _parts(view).values())
     found = {} if overview is None else asdict(overview, filter=lambda one, _: one.name not in ("header", "series"))
     for member in found.get("members", ()):

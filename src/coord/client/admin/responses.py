@@ -25,8 +25,8 @@ class CompactResponse:
 class LeaseTimeToLiveResponse:
     """The state of a lease: `ttl_s` is the remaining time, or -1 if there is no such lease.
 
-    `keys` are the attached keys, if they were asked for. `holder` is None if it is unknown, or if the user may read
-    none of the keys.
+    `keys` are the attached keys, if they were asked for. `holder` is None if it is unknown, or if the lease belongs to
+    another user and the caller may read none of its keys.
     """
 
     header: Header
@@ -146,7 +146,7 @@ class MoveLeaderResponse:
 
 @frozen
 class HashKVResponse:
-    """A hash of the history from `compact_revision` to `hash_revision`. It is the same on all members."""
+    """A hash of the history from `compact_revision` to `hash_revision`. Members with equal data give the same one."""
 
     header: Header
     hash: int
@@ -203,7 +203,8 @@ class ConnectedClient:
     """The user name that the client presented; empty if it presented none."""
     address: str
     program: str
-    """The client's name, as given to `connect` or by default. For etcd's clients, it is `gRPC` or `JSON`."""
+    """The client's name as given to `connect`, or just `program` from the default name `program[pid]@host`. For etcd's
+    clients, it is `gRPC` or `JSON`."""
     connections: int
     left_s: int
     is_known: bool

@@ -65,7 +65,10 @@ def limit_use(name: str) -> Request[LimitUseResponse]:
 
 
 def close_clients(user: str, address: str) -> Request[CloseClientsResponse]:
-    """Build the request that makes all members close the client connections of `user`, or those from `address`."""
+    """Build the request that makes all members close the client connections of `user`, or those from `address`.
+
+    If both are given, a connection must match both.
+    """
 
     def parse(header: Header, wire: Any) -> CloseClientsResponse:
         return CloseClientsResponse(header, wire[0], {row[0]: row[1] for row in wire[1]})

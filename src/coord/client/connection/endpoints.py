@@ -21,9 +21,11 @@ VARIABLE: Final = "COORD_ENDPOINTS"
 BACKOFF_FIRST_S: Final = 0.025
 """The first backoff delay. It is a fraction of the time that even the fastest failover takes."""
 BACKOFF_MAX_S: Final = 2.0
-"""The cap on the reconnect backoff. A client finds a recovered cluster well within a session's default TTL."""
+"""The cap on the reconnect backoff, before ± 50 % jitter. A client finds a recovered cluster well within a session's
+default TTL."""
 REFUSAL_PAUSE_MAX_S: Final = 0.2
-"""The cap on the backoff before a refused call is retried. It is about as long as the fastest failover."""
+"""The cap on the backoff before a refused call is retried, not counting ± 50 % jitter. It is about as long as the
+fastest failover."""
 STAGGER_S: Final = 0.25
 """If an endpoint has not sent its hello within this time, the next one is dialed in parallel. The first to answer
 wins."""
@@ -32,7 +34,8 @@ ANOTHER_TRY_S: Final = 0.5
 
 With less, the answer could come too late, and a definite refusal would turn into a write of unknown outcome."""
 REFUSALS_BEFORE_MOVING: Final = 2
-"""After a node has refused this many calls in a row, for example for lack of a leader, the client switches nodes."""
+"""After a node has refused this many calls in a row, the client switches nodes. If the node says that it has no leader
+or lags behind, one refusal is enough."""
 NO_PROFILE: Final = "this client has no profile: if the cluster has given you one, name that file in COORD_PROFILE"
 ALL_FOREIGN: Final = "every endpoint belongs to another cluster"
 _ALL_FOREIGN_ADVICE: Final = (

@@ -78,7 +78,10 @@ class Profile:
         )
 
     def tls(self, *, verify: bool = True) -> Tls | None:
-        """Return the profile's TLS settings, or None if it has none, in which case each endpoint's scheme decides."""
+        """Return the profile's TLS settings, or None if it has none, in which case each endpoint's scheme decides.
+
+        `verify=False` counts as a TLS setting, so the result is then never None.
+        """
         if verify and not (self.cacert or self.cert or self.key or self.requires_tls):
             return None
         from coord.transport.tls.context import Tls  # imported late, because it loads OpenSSL

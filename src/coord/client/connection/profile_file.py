@@ -36,7 +36,8 @@ class ProfileFile:
 
     profile: Profile
     given: Profile
-    """The settings that were passed to the client as arguments. They override those in the file."""
+    """The settings that came from the client's arguments or from environment variables. They override those in the
+    file."""
     verify: bool
     follows_members: bool
     credentials: Credentials = field(init=False)

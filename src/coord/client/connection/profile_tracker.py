@@ -37,7 +37,8 @@ _PASSWORD_PAUSES_S: Final = (5.0, 20.0, 80.0, 300.0)
 They are long because after five wrong passwords, a node throttles even logins with the right one."""
 _THROTTLED_PAUSE_S: Final = 1.0
 _SPARE_PAUSE_S_MIN: Final = 1.0
-"""The least delay before a newly learned endpoint is test-dialed, so that short-lived programs never dial one."""
+"""The least delay before a newly learned endpoint is test-dialed, so that short-lived programs do not dial one. There
+is no delay while the client has no working connection."""
 _SPARE_PAUSE_S_MAX: Final = 60.0
 _NOTICES_RELEASE: Final = numbers_of("0.5")
 

@@ -201,11 +201,13 @@ class Connection:
     """Internal requests whose replies must be handled: maps each request id to its method and a reply callback."""
     subscriptions: dict[int, Subscription] = field(factory=dict)
     refusals: int = 0
-    """How many calls in a row this node has refused, for example for lack of a leader. A success resets the count."""
+    """How many calls in a row this node has refused. A success resets the count, and `mark_failed` raises it to the
+    limit."""
     raft_term: int = 0
     """The Raft term reported in the latest message from this node."""
     is_standby: bool = False
-    """True for a backup of the active connection. Losing a standby does not lengthen the reconnect backoff."""
+    """True for a backup of the active connection, or an extra connection for reads. Losing such a connection does not
+    lengthen the reconnect backoff."""
     is_leaving: bool = False
     """True if the node is shutting down or the connection was replaced. Answers may still arrive, but it gets no new
     calls."""
@@ -253,8 +255,8 @@ class Connection:
     read_s: float = 0.0
     """The moving average of this connection's read latency, in seconds."""
     rests_until: float = 0.0
-    """Until this time, this follower is given none of the reads that are diverted from a busy leader, because it was
-    slow or returned an error."""
+    """Until this time, no reads are diverted to this member from a busy or distant leader, because it was slow or
+    returned an error."""
 
     @property
     def capacity(self) -> int:
@@ -276,9 +278,9 @@ class Connection:
 
     @property
     def has_failed(self) -> bool:
-        """True if the node is leaving or keeps refusing calls.
+        """True if the node is leaving or keeps refusing calls, or if `mark_failed` was called.
 
-        Silence does not count, because the node may only be slow.
+        Being `is_silent` is not enough, because the node may only be slow.
         """
         return self.is_leaving or self.refusals >= REFUSALS_BEFORE_MOVING
 

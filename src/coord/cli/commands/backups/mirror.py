@@ -33,8 +33,8 @@ from coord.tools.mirror.preflight import starting_checkpoint
 Kind = TypeVar("Kind", bound=Mirror)
 
 _JUST_NOW_S: Final = 5.0
-"""A lag of up to this many seconds is still reported as "up to date". The source is polled only once a second, so the
-measured lag is above zero even when the target has everything."""
+"""If no revision is missing, a lag of up to this many seconds is still reported as "up to date". The source is polled
+only once a second, so the measured lag is above zero even when the target has everything."""
 
 
 def _mirror(line: Parsed, settings: Settings) -> None:

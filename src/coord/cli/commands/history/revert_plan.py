@@ -54,7 +54,8 @@ class Plan:
         """Check whether this revert plan is still valid after the writes up to `revision` (0 for the newest).
 
         Returns the first key whose write invalidates the plan, or None if there is none. `seen`, the revision up to
-        which the plan has been checked, moves forward.
+        which the plan has been checked, moves forward. A plan for a single key only compares that key's current value
+        and lease.
         """
         if self.is_one_key:
             is_same = _content(client.get(self.prefix)) == _content(self.changes[self.prefix].before)
@@ -81,7 +82,7 @@ def is_of_lock(change: KeyChange) -> bool:
 def make_plan(client: BlockingClient, prefix: bytes, target: int, spared: Catalog, *, is_one_key: bool) -> Plan:
     """Plan how to revert the keys below `prefix` to revision `target`. Raises `CommandError`.
 
-    With `is_one_key`, `prefix` is a single key, which is reverted even if it has a lease.
+    With `is_one_key`, `prefix` is a single key, which is reverted even if it has a lease, unless it belongs to a lock.
     """
     plan = Plan(prefix, target, spared, is_one_key)
     with revision_errors(target):

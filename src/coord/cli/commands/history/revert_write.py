@@ -2,7 +2,7 @@
 
 It first tries the `revert` request, which fails if any key below the prefix has changed, so a single busy lock there
 makes it fail every time. After a failure, a read checks that the plan is still valid. The fallback is a transaction
-that compares only the keys that the plan changes.
+that compares only the keys that the plan changes. A revert of a single key uses that transaction from the start.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ _BAD_NUMBER: Final = "bad number of arguments"
 _NO_COMMAND: Final = "bad number of arguments (found separator --, but no commands)"
 _CONFLICT: Final = "bad number of arguments (found conflicting environment key)"
 _POLL_S: Final = 0.1
-"""With `-i`, each watch's thread checks this often whether the user has typed `progress`."""
+"""With `-i`, a watch's thread checks whether the user has typed `progress` whenever no event has come for this long."""
 
 
 @frozen
@@ -131,7 +131,7 @@ class _WatchPrinter:
     def follow(self, poll_s: float | None = None) -> None:
         """Print events until the node cancels the watch, and then raise `CommandError`.
 
-        With `poll_s`, also check at that interval whether the user has asked for a progress notification.
+        Whenever no event has come for `poll_s` seconds, check whether the user has asked for a progress notification.
         """
         while True:
             try:

@@ -1,4 +1,4 @@
-"""`coord snapshot`: save, list, fetch, verify, status and restore."""
+"""`coord snapshot`: save, list, fetch, verify, status, diff and restore."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def to_bucket(url: BucketUrl, settings: Settings, *, serializable: bool) -> tupl
 
 
 def remove_old(saved: BucketUrl, keep: int) -> None:
-    """Delete this cluster's oldest backups in the folder of the new backup `saved`, so that `keep` remain."""
+    """Delete this cluster's old backups in the folder of the new backup `saved`, sparing it and the newest `keep`."""
     storage = storage_of(saved)
     folder = saved.beside("")
     try:

@@ -149,7 +149,8 @@ def lags(client: BlockingClient, view: ClusterView) -> dict[int, int]:
 def hashes(client: BlockingClient, view: ClusterView, lagging: Container[int]) -> dict[int, HashKVResponse | str]:
     """Return each member's hash of its keys at one common revision, or the error text, by member id.
 
-    The members in `lagging` are skipped: they would answer only after catching up, which may never happen.
+    Members that gave no status or know no leader are skipped. So are those in `lagging`: they would answer only after
+    catching up, which may never happen.
     """
     answers: dict[int, HashKVResponse | str] = {}
     for _ in range(_HASH_TRIES):

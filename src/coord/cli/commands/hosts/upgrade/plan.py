@@ -149,7 +149,7 @@ def findings(
     hashes: Mapping[int, HashKVResponse | str],
     alarms: Sequence[Alarm],
 ) -> list[Finding]:
-    """Return every problem that makes it unsafe to upgrade the next node, each with its remedy."""
+    """Return the problems in these results that make it unsafe to upgrade the next node, each with its remedy."""
     found = [
         finding for member in view.members for finding in _member_findings(member, view, lags.get(member.member.id, 0))
     ]
