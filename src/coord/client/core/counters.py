@@ -27,9 +27,9 @@ class Counters:
     watches_resumed: int = 0
     """Watches that had to continue on another connection."""
     sessions_in_danger: int = 0
-    """Renewals of a session's lease that began only after more than half of its TTL had passed."""
+    """Renewals of a session's lease that began when the session would have been lost in less than half of its TTL."""
     sessions_lost: int = 0
-    """Sessions whose lease has ended, or may have."""
+    """Sessions that were lost, because their lease has ended or may have. A session that is closed does not count."""
     locks_acquired: int = 0
     """Successful acquisitions of a lock, a read-write lock or a semaphore's permit."""
     lock_timeouts: int = 0

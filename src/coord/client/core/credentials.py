@@ -10,7 +10,7 @@ class Credentials:
     """A user name with its password and latest login token. An empty name means that the client does not log in.
 
     A client shares this object with the helper clients that it opens to individual nodes. Checking a password costs a
-    node 60 ms of CPU, so only the first login sends the password, and later ones send the token.
+    node 60 ms of CPU, so logins send the token instead, for as long as there is one that nodes accept.
     """
 
     user: str = ""

@@ -76,7 +76,8 @@ class KnownEndpoints:
     def in_use(self) -> list[Endpoint]:
         """The endpoints that the client tries in turn.
 
-        These are the configured ones, except those of former members, plus the learned ones that have answered.
+        These are the configured ones, plus the learned ones that have answered. A configured endpoint of a learner or a
+        former member is left out unless it has answered too.
         """
         former = self._learned.keys() - self._voters - self._reached
         given = [one for one in self.given if str(one) not in former]

@@ -79,7 +79,7 @@ class Namespace:
         return f"{text} (the client's namespace is {self.name!r})" if kind_of(text) is Kind.PERMISSION_DENIED else text
 
 
-# ---- requests. Each function returns a new list, because a caller may use its own again.
+# ---- requests. These functions never modify the lists that they get, because a caller may use its own again.
 
 
 def _added(space: Namespace, code: int, arguments: Sequence[Any]) -> Sequence[Any]:

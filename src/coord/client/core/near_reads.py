@@ -61,7 +61,10 @@ class NearReads:
         return nearest if nearest is not None and (active is None or _is_nearer(nearest, active)) else None
 
     def probe(self, now: float) -> bool:
-        """Queue a latency probe on each connection if the probe interval has passed, and return whether it had."""
+        """Queue a latency probe on each connection if the probe interval has passed, and return whether it did so.
+
+        With fewer than two connections there is nothing to compare, so nothing is probed.
+        """
         if now < self._next_probe_at or len(self.core.connections) < 2:
             return False
         self._next_probe_at = now + _PROBE_INTERVAL_S

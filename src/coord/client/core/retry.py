@@ -39,8 +39,8 @@ TRANSIENT_LIMITS: Final = (Kind.NO_SPACE, Kind.QUOTA_EXCEEDED, Kind.TOO_MANY_REQ
 TIMEOUT_DEFAULT_S: Final = 5.0
 """The default timeout of a call, the same as in etcdctl. It is long enough to ride out an election."""
 ATTEMPT_TIMEOUT_S_MIN: Final = 0.25
-"""The shortest wait before a call is also sent to another node. A slow fsync should not make clients send everything
-twice."""
+"""The lower bound of the usual wait before a call is also sent to another node. A slow fsync should not make clients
+send everything twice."""
 ATTEMPT_TIMEOUT_S_MAX: Final = 1.0
 """The longest initial wait before a call is also sent to another node.
 
@@ -116,7 +116,10 @@ def is_at_limit(error: BaseException) -> bool:
 
 
 def is_refusal(error: Exception | None) -> bool:
-    """Return whether a reachable member rejected the client because of its credentials, permissions or a limit."""
+    """Return whether a reachable member rejected the client's credentials, or a call as forbidden or invalid.
+
+    A call that exceeds a limit counts too.
+    """
     if isinstance(error, ConnectionFailed):
         return not _REFUSING.isdisjoint(error.causes.values())
     return needs_login(error) or isinstance(error, PermissionDenied | ResourceExhausted | InvalidArgument)

@@ -1,8 +1,8 @@
 """Declares and lists the queues and jobs in a cluster. Pure. `ui/page/catalog.js` reads the same keys.
 
-Each queue or job is declared by a key with an empty value, its marker. Nothing is inferred from how other keys look. A
-marker is stored next to the keys that it describes, so the usual permissions decide who sees it, and it stays valid
-when the keys are copied under another prefix.
+Each queue or job is declared by a key with an empty value, its marker. Apart from the job index of release 0.4, nothing
+is inferred from how other keys look. A marker is stored next to the keys that it describes, so the usual permissions
+decide who sees it, and it stays valid when the keys are copied under another prefix.
 """
 
 from __future__ import annotations

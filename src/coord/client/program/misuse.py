@@ -41,7 +41,8 @@ def if_forgotten(one: object, call: Callable[..., object], *arguments: object) -
 class Unpicklable:
     """Base class that refuses to be pickled, with a helpful error.
 
-    Every object made from a client refers to an instance of it, so pickling any of them gives that error.
+    Objects that need their client, such as sessions and watches, refer to an instance of it, so pickling them gives
+    that error.
     """
 
     __slots__ = ()

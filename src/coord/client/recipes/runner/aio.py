@@ -139,8 +139,8 @@ async def _await_change(driver: Driver, step: AwaitChange) -> None:
             await driver.loop.sleep(PAUSE_S)
             return
         try:
-            # Wait for the first event, unless one has already arrived. The wait also ends if the watch is re-created
-            # after a broken connection, so that the recipe reads the current state again.
+            # Wait for the first event, unless one has already arrived. The wait also ends if the watch loses its
+            # connection or fails, so that the recipe reads the current state again.
             if not subscription.batches and subscription.error is None:
                 await driver.wait_update(subscription)
         finally:

@@ -232,8 +232,8 @@ class LeaseHolder(LeaseState):
     async def leave(self, claimant: Claimant, when_sent: Callable[[], object] | None = None) -> bool:
         """Delete the key of a lock or barrier (`claimant`), and return whether the cluster confirmed that in time.
 
-        If it did not, the delete is retried in the background (S26). `when_sent` is called right after the request is
-        sent, if a request is needed.
+        If it did not, the delete is retried in the background (S26). If no delete is needed, as in a lost session, the
+        result is True. Otherwise `when_sent` is called right after the request is sent.
         """
         return await self._leave_all([claimant], when_sent)
 

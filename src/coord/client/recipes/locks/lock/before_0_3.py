@@ -161,11 +161,11 @@ class WaitByWatches:
         return sorted(ahead, key=lambda kv: kv.create_revision, reverse=True)[: self._ahead_needed]
 
     def _change_to_await(self, ahead: list[KeyValue], since: int) -> AwaitChange:
-        """Return the watch step to wait on, chosen so that a contender that leaves wakes at most one waiter.
+        """Return the watch step to wait on, chosen so that a contender that leaves wakes as few waiters as possible.
 
-        For a lock, a waiter waits for the delete of the key just ahead. For a semaphore, the first waiter waits until
-        any owner leaves. Every other waiter waits until its predecessor leaves or becomes an owner, which the
-        predecessor signals by rewriting its key.
+        For a lock, a waiter waits for the delete of the nearest key that blocks it. For a semaphore, the first waiter
+        waits until any contender leaves. Every other waiter waits until its predecessor leaves or becomes an owner,
+        which the predecessor signals by rewriting its key.
         """
         if self._own.permits == 1:
             return AwaitChange(ahead[0].key, since, only_deletes=True)

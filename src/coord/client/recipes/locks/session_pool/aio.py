@@ -198,9 +198,9 @@ class PooledAcquisition(Acquisition[OwnershipT]):
                 raise error
             report_wait(template.name, error, self._last_error)
         elif self._last_error is None:
-            # The pooled session may have been lost long before this lock was requested. So after the first
-            # `SessionLost` or `LockLost`, always retry with a new session, even if the time to wait is up, as with
-            # `wait=0`.
+            # The pooled session may have been lost long before this lock was requested. So if `SessionLost` or
+            # `LockLost` is the first error of this wait, retry with a new session even if the time to wait is up, as
+            # with `wait=0`.
             is_late = False
         self._last_error = error
         if is_late:

@@ -14,9 +14,10 @@ class Run(HeldRun, HeldWork):
 
 
 async def withdraw_if_cancelled(run: Run) -> None:
-    """If the task was cancelled just as its run was recorded as started, undo that record and raise the cancellation.
+    """Raise the cancellation if the task was cancelled just as its run was recorded as started.
 
-    Otherwise an at-most-once job would use up its period or id, although its work never began.
+    For an at-most-once job, that record is then undone. Otherwise the job would use up its period or id, although its
+    work never began.
     """
     try:
         await run._loop.checkpoint_if_cancelled()

@@ -59,7 +59,7 @@ class Every:
 
     @property
     def can_match_cron(self) -> bool:
-        """True if a crontab line can fire exactly once in each of these periods.
+        """True if a crontab line can fire evenly with these periods, so that no period gets two firings.
 
         That fails for lengths such as 7 minutes: `*/7` starts counting again in each hour, day or month, and so fires
         twice in some periods.
@@ -156,7 +156,7 @@ class Cron:
         return min(self.next_start(start), start + _HOUR_S)
 
     def _firings(self, unix_s: int, *, reverse: bool) -> Iterator[float]:
-        # Imported lazily, because every CLI command loads this module and few programs need cronsim.
+        # Imported lazily, because cronsim is only needed for jobs with a cron schedule.
         from cronsim import CronSim, CronSimError
 
         expression = _UNTIL_SUNDAY.sub(r"\1-7", self.expression)

@@ -94,8 +94,9 @@ class Job:
     """True if a supervisor makes the call. A supervisor also calls when it starts up, so unlike with cron, the time of
     its call does not show that the schedule has just fired."""
     again_at_s: float = 0.0
-    """The Unix time at which a supervisor should call again within this period, or 0. It is set if the call skipped the
-    period in favour of a newer schedule. The later call then runs it, unless the newer schedule has done so."""
+    """The Unix time at which a supervisor should call again within this period, or 0. It is set if the call came too
+    soon after a failed run, or skipped the period in favour of a newer schedule. The later call then runs the period,
+    unless its work has been done meanwhile."""
     retries: Retries | None = None
     """The retry backoff, only for calls by a supervisor. A call that comes too soon after a failure runs nothing, and
     sets `again_at_s` to the end of the backoff."""

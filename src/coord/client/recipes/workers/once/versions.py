@@ -32,8 +32,8 @@ ON_TIME_S: Final = 60
 resolution."""
 _KEPT: Final = 8
 _NEAR_PERIODS: Final = 1 / 8
-"""Firings of two cron expressions count as the same work only if they are closer than this fraction of a period. For a
-daily job, that is three hours."""
+"""Firings of two different cron expressions count as the same work only if they are closer than this fraction of a
+period. For a daily job, that is three hours. This limit does not apply to the calls of a supervisor."""
 
 
 @frozen

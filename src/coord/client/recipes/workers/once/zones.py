@@ -82,7 +82,7 @@ def offset_s(info: tzinfo, unix_s: float) -> int:
 
 
 def _by_name(name: str) -> Zone | None:
-    import zoneinfo  # imported lazily: every CLI command loads this module, but few need zoneinfo
+    import zoneinfo  # imported lazily: not every program that loads this module needs zoneinfo
     from importlib.util import find_spec
 
     if name == "UTC":

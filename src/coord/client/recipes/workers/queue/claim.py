@@ -483,6 +483,7 @@ class Consumer(Work):
         """Return padding that reserves room in the item's record for the longest error text.
 
         S53: the write that ends a claim is exempt from quotas, so the growth must be charged when the item is taken.
+        There is no padding if the item has no record yet, or if the quota is exhausted.
         """
         return b" " * (ERROR_BYTES_MAX - len(LOST)) if item.has_record and not self._is_full else b""
 
