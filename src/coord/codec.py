@@ -1,7 +1,7 @@
 """CBOR encoding and decoding (RFC 8949). All coord protocols and files use it.
 
-coord sends deterministic CBOR: definite lengths, shortest heads, and arrays instead of maps. It accepts any encoding
-with definite lengths and without tags. No other module uses the CBOR library.
+coord sends deterministic CBOR: definite lengths, shortest heads, and arrays instead of maps. It accepts other encodings
+too, if they have definite lengths and no tags. No other module uses the CBOR library.
 
 Records and events are encoded only once, and their bytes are copied into each frame that carries them. The `*_head`
 functions produce the CBOR headers that are needed to assemble such a frame from encoded parts.
@@ -21,8 +21,8 @@ encode = cbor2.dumps
 would be encoded as an array of integers, and unlimited nesting would crash the process."""
 
 decode_trusted = cbor2.loads
-"""Decode, without safety checks, bytes that a node encoded itself and whose checksum has been verified. This takes half
-the time of `decode`."""
+"""Decode, without safety checks, bytes that a node encoded itself: in this process, or in stored data whose checksum
+has been verified. This takes half the time of `decode`."""
 NotCbor = cbor2.CBORError
 """The exception that `decode_trusted` raises for bytes that are not valid CBOR."""
 

@@ -59,7 +59,7 @@ class File(Protocol):
     def write_synced(self, offset: int, buffers: Sequence[bytes]) -> None:
         """Write the buffers, and make them and any change of the file size durable before returning.
 
-        Earlier writes that were not synced do not become durable by this call. After a `DiskFullError`, any part of the
+        This call is not guaranteed to make earlier, unsynced writes durable. After a `DiskFullError`, any part of the
         buffers may have been written, so the caller must write all of them again.
         """
 
@@ -95,8 +95,8 @@ class Lock(Protocol):
 class Disk(Protocol):
     """The file system operations that a node needs.
 
-    Files and directories are created so that only their owner can read them, and symbolic links are not followed.
-    Creating, renaming or removing a file is durable only after `sync_directory` was called on its directory.
+    Files and directories are created so that only their owner can read them, and a file that is a symbolic link is not
+    opened. Creating, renaming or removing a file is durable only after `sync_directory` was called on its directory.
     """
 
     def create(self, path: Path) -> File:

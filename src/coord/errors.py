@@ -1,6 +1,6 @@
-"""All errors of coord.
+"""The errors that coord's modules share.
 
-There are three families:
+There are three main families:
 
 - `ApiError` is an answer of a node. It has gRPC's code names and etcd's texts, so an etcd gateway can pass it on.
 - `ClientError` comes from the client library.
@@ -160,7 +160,7 @@ class ConnectionCause(StrEnum):
 
 
 class CoordError(Exception):
-    """Base of all errors that coord raises on purpose.
+    """Base of coord's own errors. Wrong arguments raise Python's `ValueError` or `TypeError` instead.
 
     Process pools and task queues can pickle and copy them. All attributes and the cause are kept, also in a subclass
     whose constructor takes other arguments.
@@ -263,19 +263,19 @@ class ApiError(CoordError):
 
 
 class InvalidArgument(ApiError):
-    """The request is wrong, whatever the state of the cluster."""
+    """The request is invalid. As in etcd, this is also the error for a wrong password or a missing login."""
 
     code = Code.INVALID_ARGUMENT
 
 
 class OutOfRange(ApiError):
-    """The revision is compacted, or still in the future."""
+    """The revision is compacted or still in the future, or another number, such as a TTL, is too large."""
 
     code = Code.OUT_OF_RANGE
 
 
 class NotFound(ApiError):
-    """The lease or the member does not exist."""
+    """The lease, the member or the quota does not exist."""
 
     code = Code.NOT_FOUND
 
@@ -293,7 +293,7 @@ class ResourceExhausted(ApiError):
 
 
 class Aborted(ApiError):
-    """The request was aborted, because it conflicts with another request that came first."""
+    """The request was aborted, and had no effect. coord raises it as the subclass `FenceLost`."""
 
     code = Code.ABORTED
 
@@ -329,7 +329,7 @@ class PermissionDenied(ApiError):
 
 
 class Unauthenticated(ApiError):
-    """The token is no longer valid, for example because the password was changed."""
+    """The login is no longer valid, as after a change of the password, or the certificate is not registered."""
 
     code = Code.UNAUTHENTICATED
 
@@ -496,7 +496,7 @@ def lease_ttl_too_large() -> ApiError:
 
 
 IMPORT_AGAIN = "nothing was written; import again"
-"""The suffix of each error message that refuses an import which may succeed if it is retried."""
+"""The suffix of the error messages that refuse to finish an import which can simply be started again."""
 
 
 def lease_not_found() -> ApiError:
@@ -521,12 +521,12 @@ def answer_too_large() -> ApiError:
 
 
 def too_many_requests() -> ApiError:
-    """The node's queue is full."""
+    """Return the error for a request that is refused because too many others are already waiting."""
     return _etcd(ResourceExhausted, "too many requests")
 
 
 def corrupt(reason: str = "") -> ApiError:
-    """Return the error for a request that is refused because the CORRUPT alarm is on.
+    """Return the error for a write or a health check that fails because the CORRUPT alarm is on.
 
     Errors for writes omit `reason`, because the result of a write is replicated and must be equal on all members.
     """
@@ -544,7 +544,7 @@ def not_joined() -> ApiError:
 
 
 def rolled_back(name: str, missing: Sequence[str]) -> ApiError:
-    """Return the error with which a member whose disk was rolled back refuses requests that need current data (S1).
+    """Return the health check error of a member that does not vote, because its disk was rolled back (S1).
 
     `missing` names the members that it cannot reach.
     """
@@ -655,9 +655,10 @@ class LockUnreachable(LockTimeout):
 
 
 class RunFailed(ClientError):
-    """A job refuses to run for a period or id, because it may have run for it already.
+    """A job refuses to run for a period or id, usually because it may have run for it already.
 
-    Either the record of that period or id may have been dropped, or `at_most_once` forbids another attempt.
+    Either the record of that period or id may have been dropped, or `at_most_once` forbids another attempt. With
+    `at_most_once`, a job also refuses to start a period early if this host's clock is ahead of the cluster's.
     """
 
 
@@ -682,7 +683,7 @@ class ConfigError(NodeError):
 
 
 class DataDirError(NodeError):
-    """The data directory cannot be used: it is locked, belongs to another member, or has a newer version."""
+    """A data directory or snapshot cannot be used, for example because it is locked or has a newer version."""
 
 
 class DataDirBusyError(DataDirError):
@@ -702,4 +703,7 @@ class DiskError(NodeError):
 
 
 class DiskFullError(DiskError):
-    """The disk is full (ENOSPC, EDQUOT). Nothing was acknowledged, and the operation may be repeated (S16)."""
+    """The disk is full (ENOSPC, EDQUOT), or there are too many open files.
+
+    Nothing was acknowledged, and the operation may be repeated (S16).
+    """

@@ -288,8 +288,9 @@ def txn(
 ) -> Request[r.TxnResponse]:
     """Build the request for a transaction.
 
-    A read-only transaction is sent as a read, which is safe to repeat. With a fence it is always sent as a write,
-    because fences are checked in the order of the Raft log. `seen` is the highest revision that this client has seen.
+    A transaction whose operations are all plain reads is sent as a read, which is safe to repeat. One with a nested
+    transaction is sent as a write. So is one with a fence, because fences are checked in the order of the Raft log.
+    `seen` is the highest revision that this client has seen.
     """
     try:
         is_write = fence is not None or any(operation.code is not Op.RANGE for operation in (*then, *orelse))
@@ -560,7 +561,7 @@ def auth_change(op: Op, *arguments: Any) -> Request[r.AuthResponse]:
 
 
 def password_hash(password: str) -> str:
-    """Return the hash of a password, so that no node gets the password itself; empty for no password."""
+    """Return the hash of a password, which is sent instead of the password when it is set; empty for no password."""
     # Imported lazily, because it loads bcrypt, which few programs need.
     from coord.protocol.passwords import SALT_BYTES, hash_password
 

@@ -21,8 +21,8 @@ class Url:
     port: int
     is_tls: bool = False
     given: str = field(default="", eq=False, repr=False)
-    """The URL as the user wrote it, or its normal form if it did not start with `http://` or `https://`. It is kept
-    because tools search the member list for exactly the text that they passed."""
+    """The URL as the user wrote it, or its normal form if it had the scheme `ws`, `wss` or none. It is kept because
+    tools search the member list for exactly the text that they passed."""
     path: str = ""
     """The path of the socket file if this is a Unix socket URL. `host` is then `localhost`, and `port` is 0."""
 

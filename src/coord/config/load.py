@@ -83,9 +83,9 @@ def read_file(path: str) -> str:
 def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Callable[[str], str]) -> ServeConfig:
     """Return the checked configuration.
 
-    `flags` maps option names, without dashes, to what was given; None stands for not given. An empty variable
-    counts as unset, as with etcd. `read_file` returns a file's text. Raises `ConfigError` that lists every
-    mistake, one a line: the option, its value, where that was set, and what is allowed.
+    `flags` maps option names, without the leading `--`, to what was given; None stands for not given. An empty variable
+    counts as unset, as with etcd. `read_file` returns a file's text. Raises `ConfigError` that lists the mistakes, one
+    a line: the option, its value, where that was set, and what is allowed.
     """
     settings, problems = _gather(flags, environ, read_file)
     return config_of(
@@ -100,8 +100,8 @@ def load(flags: Mapping[str, object], environ: Mapping[str, str], read_file: Cal
 def config_of(settings: Mapping[str, Setting], earlier_problems: Iterable[str] = (), **notes: Any) -> ServeConfig:
     """Parse and validate the settings, and return the configuration.
 
-    `notes` are values for the fields of `ServeConfig` that are not options. Raises a `ConfigError` that lists every
-    mistake, including `earlier_problems`.
+    `notes` are values for the fields of `ServeConfig` that are not options. Raises a `ConfigError` that lists
+    `earlier_problems` and every invalid value. Combinations of options are checked only if there are none of those.
     """
     values: dict[str, Any] = {}
     problems = list(earlier_problems)
@@ -206,7 +206,8 @@ def _is_plain(value: object) -> bool:
 def _trimmed(name: str) -> str | None:
     """Return the argument for `str.strip` on an option's value.
 
-    Surrounding whitespace is stripped (None), except from paths, where it may be part of the name ("").
+    Surrounding whitespace is stripped (None), except from `--data-dir`, `--config-file` and `--backup-dir` (""), where
+    stripping it could select another path.
     """
     return "" if name in ("data-dir", "config-file", "backup-dir") else None
 

@@ -399,9 +399,10 @@ class ServeConfig:
 
     @property
     def host_files(self) -> HostFiles | None:
-        """The location of this host's key files if the node signs its own peer certificate, or None otherwise.
+        """The location of this host's key files, or None if the node keeps none.
 
-        A node that was set up by `coord init` signs its own peer certificate.
+        It keeps them next to `members_file` if it signs its own peer certificate with `ca_key_file`, as a node that was
+        set up by `coord init` does.
         """
         has_key = self.ca_key_file and self.members_file and not self.peer_cert_file
         return HostFiles(Path(self.members_file).absolute()) if has_key else None

@@ -52,8 +52,8 @@ NO_LEADER: Final = "etcdserver: no leader"
 _TIMED_OUT: Final = "etcdserver: request timed out"
 _UNAVAILABLE_TEXTS: Final = (NO_LEADER, _TIMED_OUT, "etcdserver: server stopped", "etcdserver: unhealthy cluster")
 _BEHIND: Final = f"{_TIMED_OUT}, waiting for the applied index took too long"
-"""The etcd error text for every UNAVAILABLE error that is not in `_UNAVAILABLE_TEXTS`. It says that the member lacks
-current data."""
+"""The text that replaces an `etcdserver:` message of an UNAVAILABLE error if it is not in `_UNAVAILABLE_TEXTS`, and is
+not about a write with an unknown outcome. It says that the member lacks current data."""
 _ETCD_TEXT: Final = re.compile(r"etcdserver: (?:mvcc: )?[^:]+")
 """Matches etcd's own text at the start of an error message. Any explanation that coord adds follows after another
 colon."""

@@ -1,7 +1,7 @@
 """Keeps passwords, private keys and join tokens out of messages, even if a user put them in the wrong place.
 
 Secrets are recognized by patterns. `refuse_secret` rejects a secret on input, before it could be split up, looked up as
-a host name or used as a file name. `redact` removes secrets from all outgoing messages.
+a host name or used as a file name. `redact` removes secrets from log lines and from the error messages of commands.
 """
 
 from __future__ import annotations

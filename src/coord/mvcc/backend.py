@@ -15,7 +15,10 @@ Position = tuple[int, int]
 
 
 class Table(StrEnum):
-    """The tables for replicated state other than key-value records. Their rows are small, and rewritten in place."""
+    """The tables for replicated state other than key-value records.
+
+    Their rows have no history: a change replaces them.
+    """
 
     META = "meta"
     LEASES = "leases"

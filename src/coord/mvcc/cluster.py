@@ -29,8 +29,8 @@ collide with a member's row, because no member has id 0."""
 class ClusterState:
     """The cluster's id, version, members, alarms and compacted revision.
 
-    Members and alarms are written to the backend when they change. The other fields are saved in the meta row at each
-    flush.
+    The membership and the alarms are written to the backend when they change. The id, the version, the compacted
+    revision and `restored_ms` are saved in the meta row at each flush.
     """
 
     cluster_id: int = 0
@@ -44,9 +44,11 @@ class ClusterState:
     requires_keys: bool = False
     alarms: set[Alarm] = field(factory=set)
     no_space: bool = False
-    """A member has raised the NOSPACE alarm: writes that need more space are refused (S16)."""
+    """True while a member has the NOSPACE alarm. Writes that need more space are then refused, except small ones that
+    keep workers going, such as taking a lock (S16)."""
     corrupt: bool = False
-    """A member has raised the CORRUPT alarm: only changes of alarms are applied."""
+    """True while a member has the CORRUPT alarm. All writes of clients except changes of alarms are then refused, and
+    expired leases are not revoked."""
 
     def compacted(self) -> int:
         """Return the compacted revision."""
@@ -118,7 +120,7 @@ def requires_keys_in(rows: Iterable[tuple[bytes, bytes]]) -> bool:
 
 
 def membership_rows(membership: Membership) -> list[tuple[bytes, bytes]]:
-    """Return the rows of all members, in key order."""
+    """Return the rows of the members table in key order: the row `_IDS_KEY`, and one for each member."""
     _, *ids = membership.to_wire()
     members = [(ID_KEY.pack(member.id), encode(member.to_wire())) for member in membership.members]
     return sorted([(_IDS_KEY, encode(ids)), *members])

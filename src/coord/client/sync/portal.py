@@ -124,7 +124,7 @@ class Portal:
 
     @property
     def is_running(self) -> bool:
-        """True until the client was closed."""
+        """True until the client's event loop has ended, because the client was closed or its thread failed."""
         return not self._has_ended.is_set()
 
     @property

@@ -139,7 +139,7 @@ def _translate_others(settings: Settings) -> None:
 
 
 def _choose_peer_tls(settings: Settings) -> list[str]:
-    """Choose the TLS mode between members from the schemes of the peer URLs, as etcd does.
+    """Choose the TLS mode between members from the schemes of the peer URLs, as etcd does, unless `--peer-tls` is set.
 
     In etcd, giving certificates does not turn TLS on. So if all peer URLs are `http://`, remove the peer TLS flags from
     `settings`, and return their names so that they can be reported as unused.

@@ -18,7 +18,10 @@ class Encoding(Protocol):
     protobuf."""
 
     def read(self, name: str, data: bytes) -> Message:
-        """Decode a message into the values of its fields. Raises `DecodeError`."""
+        """Decode a message into the values of its fields.
+
+        Raises `DecodeError`, or `ApiError` if it nests too deeply.
+        """
 
     def read_in_steps(self, name: str, data: bytes) -> Generator[None, None, Message]:
         """Decode a long message, yielding where it may be paused. Raises `ApiError` if it exceeds a request limit."""
@@ -36,9 +39,9 @@ class Encoding(Protocol):
         """Return a response with nothing but a header."""
 
     def read_plain_get(self, data: bytes) -> bytes:
-        """Return the key if `data` is a `RangeRequest` that sets only a key, or else empty bytes.
+        """Return the key if `data` is a `RangeRequest` that sets only a short key, or else empty bytes.
 
-        This is a fast path for the most common request.
+        This is a fast path for the most common request. An encoding that has no such path always returns empty bytes.
         """
 
     def write_plain_get(self, revision: int, record: Message) -> bytes:

@@ -2,7 +2,7 @@
 
 The store is read through a `View`, which holds the request's ranges and the revision at which each is read. As
 everywhere in the gateway, a message is the sequence of its field values. Here the values are produced lazily as they
-are written, so neither the key-value pairs nor their encoding are ever in memory as a whole.
+are written, so neither the decoded key-value pairs nor the response need to be in memory as a whole.
 """
 
 from __future__ import annotations

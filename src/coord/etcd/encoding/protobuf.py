@@ -53,7 +53,10 @@ def _read_varint(data: bytes, place: int) -> tuple[int, int]:
 
 
 def read(name: str, data: bytes) -> Message:
-    """Decode a message into the values of its fields. Unknown fields are ignored. Raises `DecodeError`."""
+    """Decode a message into the values of its fields. Unknown fields are ignored.
+
+    Raises `DecodeError`, or `ApiError` if messages are nested too deeply.
+    """
     plan = _plan(name)
     values = plan.new()
     todo: Todo = deque()

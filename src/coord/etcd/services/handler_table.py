@@ -1,4 +1,4 @@
-"""The table of etcd's streaming calls, and of the unary ones that need more than one request to the node.
+"""The table of etcd's streaming calls, and of the unary ones that need more than the plain translation of `unary.py`.
 
 To add one, put its messages into `encoding/schema.py`, write a `StreamHandler` in the file of its service, and list it.
 """

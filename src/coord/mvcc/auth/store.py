@@ -61,8 +61,8 @@ _FOR_ANY_NAME: Final = (Method.MEMBER_LIST, Method.ALARM_LIST)
 """As in etcd, these requests are allowed for any certificate, even if its name is not that of a user. Health checks use
 such certificates."""
 _WIDENED_MAX: Final = 1_000
-"""When a role gains a permission, the cached permissions of its users are updated in place if at most this many users
-are affected. Otherwise their cached permissions are dropped."""
+"""When a role gains a permission for a new range, the cached permissions of its users can be updated in place if at
+most this many users are affected. Otherwise their cached permissions are dropped."""
 
 
 @frozen
@@ -143,8 +143,8 @@ class AuthStore:
     limits: dict[str, Limits] = field(factory=dict)
     """The resource limits by user name, for the users that have any."""
     last_valid_login: Login | None = None
-    """A cache of the last login that passed `check_login`. Requests arrive in batches from one client, so most have
-    this same login."""
+    """A cache of the last login that passed `check_login` with the user's current password. Requests arrive in batches
+    from one client, so most have this same login."""
     gets: dict[str, tuple[bytes, bytes]] = field(factory=dict)
     """For each user, one interval `start <= key < end` that the user may read, as a fast path for gets. For other keys,
     `check` decides."""
@@ -666,7 +666,8 @@ _CHANGES: Final[dict[int, Callable[..., bool]]] = {
     Op.ROLE_GRANT: AuthStore._grant_permission,
     Op.ROLE_REVOKE: AuthStore._revoke_permission,
 }
-"""The handler of each op that changes users or roles. A handler returns True if it changed anything."""
+"""The handler of each op that changes users or roles, except `ROLE_DELETE`, which `AuthStore.change` runs in steps. A
+handler returns True if it changed anything."""
 
 
 def _check_limit(rows: Sized, limit: int, what: str) -> None:

@@ -31,7 +31,10 @@ queue's catalog marker, the first use after this time restores it."""
 
 @define(eq=False)
 class Suspect:
-    """A running claim on an item that may have crashed its earlier workers. The client's other claims wait for it."""
+    """A running claim on an item that may have crashed its earlier workers.
+
+    The client's other claims wait for it, but only for a limited time.
+    """
 
     lease_deadline: LeaseDeadline
     taken_at: float

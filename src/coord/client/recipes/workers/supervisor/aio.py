@@ -82,8 +82,8 @@ class Supervisor:
     ) -> None:
         """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
 
-        The current period counts too. Work that raises, or lasts longer than `time_limit` seconds, is tried again while
-        its period lasts. The pause before that grows from 1 s to 10 minutes.
+        The current period counts too. Unless `at_most_once` is set, work that raises, or lasts longer than `time_limit`
+        seconds, is tried again while its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
         self._slots.add_only(
             "job", name, routines.caller(name, self._logged(work), every, cron, timezone, at_most_once, time_limit)

@@ -41,8 +41,8 @@ def require_one_argument(work: Callable[..., object]) -> None:
 def logging_failure(held: Held, passes: Callable[[BaseException], bool] = lambda _: False) -> Iterator[None]:
     """Log an exception from the program's work with its traceback, unless it merely results from losing `held`.
 
-    A `BaseException` is converted to `RuntimeError`, unless `passes` returns True for it. Otherwise it would end the
-    supervisor's task without counting as a failed attempt.
+    An error that is not an `Exception`, such as `SystemExit`, is converted to `RuntimeError`, unless `passes` returns
+    True for it. Otherwise it would end the supervisor's task without counting as a failed attempt.
     """
     try:
         try:

@@ -122,9 +122,9 @@ async def _work_on_item(slot: Slot, work: Handler, durations: Durations, item: I
 async def _perform_through_limits(slot: Slot, work: Handler, durations: Durations, item: Item) -> None:
     """Run the work on an item, without using up an attempt if a rate limit or a quota rejects its writes (S53).
 
-    After a rate limit, the item stays claimed while the work is retried. Claiming it again would rewrite the item,
-    which could use up the rate each time before the work gets to write. After a quota error, the item is handed back at
-    once, because the work on other items may free space.
+    After a rate limit, the item stays claimed while the work is retried a few times, and is then handed back. Claiming
+    it again for each retry would rewrite the item, which could use up the rate before the work gets to write. After a
+    quota error, the item is handed back at once, because the work on other items may free space.
     """
     pauses_s = iter(_REFUSED_PAUSES_S)
     while True:

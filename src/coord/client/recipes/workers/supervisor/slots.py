@@ -111,8 +111,8 @@ class Slots:
         self.is_stopping = False
         self.takes_signals = False
         self.overrun_s = GRACE_S
-        """Work that a stop cuts off counts as having overrun if it has run for at least this many seconds, which is a
-        full grace period."""
+        """Work that a stop cuts off counts as having overrun if it has run for at least this many seconds. This is
+        `GRACE_S`, or the stop's grace period if that is shorter and not 0."""
 
     def add_only(self, kind: str, name: Key, routine: Routine) -> None:
         """Add the routine of a job or a partition group, and raise `ValueError` if its name is already in use.
@@ -175,7 +175,10 @@ class Slots:
         return self._grace_s if grace is None else _checked_grace(grace)
 
     def stop(self, grace_s: float) -> None:
-        """Stop the supervisor: cancel its idle tasks now, and its working ones after at most `grace_s` seconds."""
+        """Stop the supervisor, and give the tasks that work on a queue item or a job at most `grace_s` seconds.
+
+        Idle tasks, and those that work on partitions, are cancelled now.
+        """
         self.is_stopping = True
         self.overrun_s = min(self.overrun_s, grace_s or math.inf)
         if self._slots:
@@ -264,8 +267,8 @@ class Slot:
         self.driver = slots.session.driver
         self.scope = slots.loop.scope()
         self.held: HeldWork | None = None
-        """The queue item or job run that this slot is working on, until its outcome is recorded; None while it is
-        idle."""
+        """The queue item or job run that this slot is working on, until its outcome is recorded. It is None while the
+        slot is idle, and always in a slot that works on partitions."""
         self.has_failed = False
         """True if the program's work function has raised an exception in the current attempt."""
         self.pause_s = PAUSE_S
@@ -329,7 +332,7 @@ class Slot:
 
     @property
     def has_overrun(self) -> bool:
-        """True if the slot's current work has been running for at least a full grace period."""
+        """True if the slot's current work has been running for at least `Slots.overrun_s` seconds."""
         return self.driver.loop.now() - self._began_at >= self._slots.overrun_s
 
     async def is_failure_of_stop(self, error: Exception) -> bool:
@@ -340,7 +343,7 @@ class Slot:
         3. Only then does the supervisor's signal handler run.
 
         So this waits a moment to see whether a stop follows. If the supervisor does not handle signals itself (`run`
-        instead of `main`), it waits only if the error has the return code of a process that was killed by a signal.
+        instead of `main`), it waits only if the error has the return code of a process killed by SIGTERM or SIGINT.
         """
         loop = self.driver.loop
         wait_s = _SIGNAL_LAG_S

@@ -108,8 +108,8 @@ class BlockingSupervisor:
     ) -> None:
         """Run `work(run)` in one process of many, once for each period, as `Session.once` does.
 
-        The current period counts too. Work that raises, or lasts longer than `time_limit` seconds, is tried again while
-        its period lasts. The pause before that grows from 1 s to 10 minutes.
+        The current period counts too. Unless `at_most_once` is set, work that raises, or lasts longer than `time_limit`
+        seconds, is tried again while its period lasts. The pause before that grows from 1 s to 10 minutes.
         """
         handler = self._in_thread(work, partial(BlockingRun, self._driver))
         self._slots.add_only(
