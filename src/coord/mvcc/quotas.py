@@ -133,7 +133,8 @@ class Quotas:
     counting: set[bytes] = field(factory=set)
     """The prefixes of the quotas that are still counting their existing keys."""
     refusals: int = 0
-    """How many writes a quota has refused since the node started. This is for metrics only."""
+    """How many writes a quota has refused since the node started or last installed a snapshot. This is for metrics
+    only."""
     _bounds: list[bytes] = field(factory=list)
     _above: list[tuple[Quota, ...]] = field(factory=lambda: [()])
     """A lookup table: `_above[bisect(_bounds, key)]` gives the quotas that apply to `key`, shortest prefix first."""

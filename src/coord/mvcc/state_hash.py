@@ -105,7 +105,7 @@ def copy_state(
 
 
 def digest_steps(state: StateCopy) -> Steps[list[int]]:
-    """Return the hashes of `state` in the order of `PARTS`. Yields between slices."""
+    """Return the hashes "cluster", "leases" and "clients" of `state`, in that order. Yields between slices."""
     leases = yield from _hash_rows(state.leases, _LEASE)
     for count, (lease, holder) in enumerate(state.holders.items(), 1):
         leases = (leases + _hash(encode([lease, *holder.to_wire()])) + (lease in state.sessions)) % _MODULUS

@@ -1,9 +1,9 @@
 """Routes every request that is not a write to its handler, by its method in coord.cddl.
 
-A read's `serve` function runs once a ReadIndex round confirms that this member's state is current. Lease renewals (S22)
-wait for a round too, and so do watches without a start revision. A watch with a start revision is created at once, as
-long as there is a leader (S30). Requests that depend on the leader's clock, or that change the membership, are
-forwarded to the leader by `LeaderProxy`.
+A linearizable read's `serve` function runs once a ReadIndex round confirms that this member's state is current. Lease
+renewals (S22) wait for a round too, and so do watches without a start revision. A watch with a start revision is
+created at once, as long as there is a leader (S30). Requests that depend on the leader's clock, or that change the
+membership, are forwarded to the leader by `LeaderProxy`.
 """
 
 from __future__ import annotations
@@ -74,10 +74,10 @@ _AUTHORIZED_LATER: Final = frozenset(
     | {*_AUTH_READS, Method.LEASE_LEASES, Method.HASH_KV, Method.CLIENT_LIST}
     | {Method.STATUS, Method.MEMBER_LIST, Method.ALARM_LIST}
 )
-"""The methods for which `dispatch` does not check permissions. It checks all other methods immediately.
+"""The methods for which `dispatch` does not check permissions, because they need at most a valid login, or are checked
+later by the reader, against the state that they read.
 
-These methods either need at most a valid login, or are checked later by the reader, against the state that they
-read."""
+Cluster changes are checked by the leader. `dispatch` checks the remaining methods immediately."""
 
 
 @define(eq=False, repr=False)

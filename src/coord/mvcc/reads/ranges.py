@@ -246,8 +246,8 @@ class RangeReader:
     def _sorted(self, request: RangeRequest, revision: int) -> RangeSlices:
         count = passed = 0
         limit = request.limit if request.limit > 0 else None
-        # As in etcd, a request with a sort target other than the key, but no sort order, sorts only the first `limit +
-        # 1` keys.
+        # As in etcd, a request with a sort target other than the key, but no sort order and no revision filter, sorts
+        # only the first `limit + 1` keys.
         cut_first = request.sort_order == SortOrder.NONE and limit is not None and not request.has_filter
         runs = Runs(request.sort_order == SortOrder.DESCEND, limit, lambda position: self._value(position, revision))
         # The sorter stores only positions, not keys. For a keys-only range, collect the keys in this list, and give the

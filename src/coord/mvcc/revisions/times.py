@@ -1,9 +1,9 @@
 """Maps between times and revisions. The table has one span of revisions for each second in which keys changed.
 
 The times come from the log entries, so all members build the same table (S15). But different members stamp the entries,
-and their clocks can disagree. If an entry's time is earlier than the newest span, it is not adjusted, because that
-would be a guess. Its revisions get no time. Since nobody knows which of the two clocks is right, a query for a time
-between them returns a range of revisions.
+and their clocks can disagree. If an entry's time is a second or more before the newest span, it is not adjusted,
+because that would be a guess. Its revisions get no time. Since nobody knows which of the two clocks is right, a query
+for a time between them returns a range of revisions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Works out from the keys who holds a lock and who waits (S25). Nothing here runs when a lock is taken or released.
+"""Works out from the keys who holds a lock and who waits (S25). Granting a lock is the job of `node/locks/`.
 
 Each holder or waiter has one key, called a contender, whose create revision is its place in the queue. A waiter becomes
 the holder without a write of its own. So the time since which it holds the lock comes from history: it is that of the

@@ -1,8 +1,9 @@
 """Decides which keys a lock's waiter must wait for: those of its own lock, and of other kinds with the same name.
 
 S25: a key alone does not show its kind. `x/write/<lease>` can be a writer of the read-write lock `x`, or the holder of
-the plain lock `x/write`. The key of a semaphore looks like that of a lock. So for such ambiguous plain keys, and for no
-others, a node records the number of permits in a lock note (`protocol.locks.needs_note`).
+the plain lock `x/write`. The key of a semaphore or an election looks like that of a lock. So for such ambiguous keys, a
+node records the number of permits in a lock note (`protocol.locks.needs_note`). It records none for the keys of a
+read-write lock.
 """
 
 from __future__ import annotations

@@ -139,7 +139,8 @@ class WriteApplier:
     quotas: Quotas
     spilled: SpilledKinds
     applied_by_op: list[int] = field(factory=lambda: [0] * (max(Op) + 1))
-    """How many writes of each op were applied since the start. This is for metrics only."""
+    """How many writes of each op were applied since the start or the last installed snapshot. This is for metrics
+    only."""
     writers: dict[str, None] = field(factory=dict)
     """The set of users whose writes were applied recently. It is shared with `StateMachine.writers`."""
     _handlers: dict[int, Callable[[EntryContext, Any], bytes | Steps[bytes | TooLarge]]] = field(init=False)

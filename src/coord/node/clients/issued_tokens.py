@@ -1,6 +1,6 @@
 """Records the hashes of issued auth tokens in the log, so that the tokens survive a change of the signing key (S52).
 
-Only hosts that were set up with `coord init` do this. docs/internals/logins.md has the design.
+Only hosts that were set up with `coord init` or `coord join` do this. docs/internals/logins.md has the design.
 """
 
 from __future__ import annotations
@@ -85,8 +85,8 @@ class IssuedTokens(Part):
             self.propose(encode_issued_tokens(valid))
 
     def _expiry(self, life_s: float) -> int:
-        # The expiry is rounded up to a multiple of `step_s`. As a result, all logins of a user within one step get the
-        # same token, and all uses of that token within a step need only one record in the log.
+        # The expiry is rounded up to a multiple of `step_s`. As a result, all logins of a user at this member within
+        # one step get the same token, and all uses of that token within a step need only one record in the log.
         step_s = max(1, int(life_s / _STEPS_PER_LIFE))
         return (int(self.env.wall_clock() + life_s) // step_s + 1) * step_s
 

@@ -1,8 +1,8 @@
 """Notifies clients of who the leader is, and of whether they should spread their reads to relieve it (S30).
 
 A client that is only waiting would hear nothing from a hung leader, so it learns of the new leader through its standby
-connection to another member. Clients that use a profile are also notified of every membership change, so that they can
-still find the cluster after all the hosts they originally knew are gone.
+connection to another member. Clients are also notified of every membership change, if their protocol version allows it.
+So those that use a profile can still find the cluster after all the hosts they originally knew are gone.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Enforces each user's limits on requests, written bytes and connections at this member.
 
 S53: rates are checked before a write is proposed, so the members need not agree on them. A request that exceeds a limit
-is delayed, and is refused only if it still exceeds the limit when its waiting time is up. Delaying slows down a client
-that sends in a loop, whereas an immediate refusal would speed it up. Requests over the limit of leases or watches are
-only delayed here: the state machine refuses the lease, and the watch broadcaster refuses the watch.
+is delayed. It is refused if it still exceeds the limit when its waiting time is up, or at once if the user's queue is
+full. Delaying slows down a client that sends in a loop, whereas an immediate refusal would speed it up. Requests over
+the limit of leases or watches are passed on after their delay: the state machine refuses the lease, and the watch
+broadcaster refuses the watch.
 
 Requests that wait for a rate are let through in order. The first write in the queue passes, whatever its size, as soon
 as the bytes of all earlier writes are paid for. If it had to wait for tokens for its own bytes, a large write would
@@ -162,8 +163,8 @@ class Account:
     requests: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
     write_bytes: TokenBucket = field(factory=lambda: TokenBucket(USER_WRITE_BYTES_BURST_S))
     spare: TokenBucket = field(factory=lambda: TokenBucket(USER_REQUESTS_BURST_S))
-    """An extra allowance of requests. It is used for watches that resume, and for deletes or revokes that find nothing
-    to free here, possibly because this member lags."""
+    """An extra allowance of requests. It is used for watches that resume, client registrations, queries for the user's
+    limits, and deletes or revokes that find nothing to free here, possibly because this member lags."""
     waiting: list[_Request] = field(factory=list)
     waiting_bytes: int = 0
     awaited: set[str] = field(factory=set)

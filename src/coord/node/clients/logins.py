@@ -136,7 +136,10 @@ class Logins(Part):
         return self.connected.count
 
     def admit(self, login: Login) -> None:
-        """Raise `ApiError` if authentication is enabled and this login is not valid."""
+        """Raise `ApiError` if authentication is enabled and this login is not valid.
+
+        It also raises while this member is replaying the log, because its users may be outdated then.
+        """
         self._check_current()
         if self.machine.auth.is_enabled:
             try:

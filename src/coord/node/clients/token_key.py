@@ -1,8 +1,8 @@
-"""Gives the cluster a new key for signing auth tokens whenever it has none.
+"""Gives the cluster a new key for signing auth tokens whenever authentication is enabled and it has none.
 
-Removing a member discards the old key (S52). Members that each restored the same backup also start without a key: their
-stores must be identical, so none can pick a random key, and a key derived from the backup would let anybody who can
-read the backup sign tokens.
+If the cluster requires registered host keys, removing a member discards the old signing key (S52). Members that each
+restored the same backup also start without a key: their stores must be identical, so none can pick a random key, and a
+key derived from the backup would let anybody who can read the backup sign tokens.
 """
 
 from __future__ import annotations

@@ -37,7 +37,8 @@ class Context:
     schedule: Schedule
     outbox: Outbox
     new_number: Callable[[], int]
-    """Returns a new id for a ReadIndex round or a call to another member. No id is reused, even after a restart."""
+    """Returns a new id for a ReadIndex round, a backup or a call to another member. No id is reused, even after a
+    restart."""
     life_cycle: LifeCycle
     on_disconnect: list[Callable[[Sink], None]] = field(factory=list)
     """Callbacks for when a client disconnects. A part that keeps per-client state adds its `forget` method here."""

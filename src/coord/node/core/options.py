@@ -96,7 +96,7 @@ class Options:
     seed_urls: tuple[str, ...] = ()
     """Extra URLs at which to look for members that have changed address. Set by `coord renumber --member`."""
     token_life_s: float = TOKEN_TTL_S_DEFAULT
-    """How long the token from a login remains valid for new connections."""
+    """How long an auth token remains valid after it was issued or last used."""
     is_audited: bool = False
     """If True, every change that a client makes is written to the audit log."""
     is_audit_strict: bool = False
@@ -105,7 +105,8 @@ class Options:
     founds_newest: bool = False
     """If True, a new cluster starts at the newest cluster version that all its running members support."""
     hash_check_interval_s: float = HASH_CHECK_INTERVAL_S_DEFAULT
-    """The time between corruption checks. With 0, hashes are compared only when a member has come back."""
+    """The time between regular corruption checks. With 0 there are none, but hashes are still compared after certain
+    events, such as a member's restart."""
 
     backup_directory: Path | None = None
     """The directory in which this member writes scheduled backups, or None if it writes none."""

@@ -48,7 +48,7 @@ class Sink(Protocol):
         """Buffer one encoded `notification`."""
 
     def flush(self) -> None:
-        """Send what is buffered: at most one frame of replies and one of notifications."""
+        """Send the buffered replies and notifications."""
 
     def is_slow(self) -> bool:
         """Return True if so much output is unsent that watches should pause, and catch up from history later."""
@@ -92,9 +92,9 @@ class LoginsPort(Protocol):
         """The number of open client connections."""
 
     def admit(self, login: Login) -> None:
-        """Raise `ApiError` if authentication is enabled and this login is invalid.
+        """Raise `ApiError` if authentication is enabled and this login is invalid, or if the member is replaying.
 
-        The server calls this before it decodes the request.
+        The server calls this before it decodes a large request.
         """
 
     def admit_root(self, login: Login, what: str) -> None:

@@ -128,7 +128,7 @@ class ClientSink(ABC):
             self.reply(reply_error(request_id, _NO_REVISION, error))
 
     def end(self) -> None:
-        """Drop everything that is under way for a client that has gone."""
+        """Tell the node that the client has gone, so that it drops its watches and reads. Proposed writes continue."""
         self.is_gone = True
         self.node.forget(self)
 

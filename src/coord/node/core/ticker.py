@@ -39,7 +39,8 @@ class Ticker:
     is_idle: Callable[[], bool]
     """Returns True if no part of the node, apart from Raft, is waiting for a tick or a deadline."""
     work_done: Callable[[], int]
-    """Returns a counter that changes whenever a request is handled, which shows that the node is not idle."""
+    """Returns a counter that changes whenever a log entry is appended or applied, or a range is read. A change shows
+    that the node is not idle."""
     skipped: list[float] = field(factory=list)
     """The due times of the ticks that the node is sleeping through, the latest first."""
     _sleep: trio.CancelScope = field(factory=trio.CancelScope)

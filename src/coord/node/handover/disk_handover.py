@@ -63,7 +63,7 @@ class DiskHandover(Part):
     def turn(self) -> bool:
         """Compare the leader's disk with those of the followers, and hand over if it is stuck.
 
-        The comparison runs about once per heartbeat interval.
+        The comparison runs at most twice per heartbeat interval.
         """
         now = self.clock()
         options = self.options

@@ -50,7 +50,7 @@ class Keyring:
 
     @property
     def is_required(self) -> bool:
-        """True if the cluster requires registered keys on peer links. Otherwise keys are not checked at all."""
+        """True if the cluster requires registered keys on peer links. Otherwise no peer is refused for its key."""
         return self.newest.keys is not None
 
     def allows(self, member: int, key: bytes) -> bool:

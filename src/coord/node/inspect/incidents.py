@@ -42,8 +42,8 @@ from coord.protocol.requests import Access
 FRESH_S: Final = 0.5
 """Fetched events count as fresh for this long, so the members are asked at most once in this interval."""
 _PAUSE_PER_WORK: Final = 300
-"""After a search through the events, the next one waits this many times as long as the last one took. This limits
-searches to 0.3 % of a CPU."""
+"""After a search through the events, the next one waits this many times as long as the last one took, but at most
+`_PAUSE_S_MAX`. Below that cap, this limits searches to 0.3 % of a CPU."""
 _PAUSE_S_MAX: Final = 30.0
 _PAGES_MAX: Final = 16 + SAVED_PROCESSES_MAX
 """The most pages of events to fetch from one member in one go. A page holds lines of only one process, so each saved

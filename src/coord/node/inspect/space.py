@@ -1,7 +1,7 @@
 """Answers requests about what fills the store, and lists keys as a tree. Users see only keys that they may read.
 
-All these requests are reads that run in slices. Like other reads, they wait for a ReadIndex round, and are aborted at
-their deadline or when their connection closes.
+All these requests are reads that run in slices. Like other reads, they wait for a ReadIndex round unless they are
+serializable, and are aborted at their deadline or when their connection closes.
 """
 
 from __future__ import annotations

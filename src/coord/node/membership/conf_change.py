@@ -1,7 +1,7 @@
 """Validates membership changes and computes their results, with etcd's checks and error texts. It does no I/O.
 
-Every function takes the membership that the leader has applied, with no change under way. It returns the next
-membership, or raises an `ApiError`.
+The function for each change takes the membership that the leader has applied, with no other change under way. It
+returns the next membership, or raises an `ApiError`. Those for automatic changes return None if there is nothing to do.
 """
 
 from __future__ import annotations
