@@ -58,8 +58,8 @@ class EventSpec:
 CLOCK_JUMP_S: Final = 1.0
 """A change of the wall clock is reported as a jump only if it is at least this large."""
 LONG_STALL_S: Final = 0.8
-"""A stall of at least this duration counts as long. Shorter stalls do not cause a leader change, and are common on a
-busy machine."""
+"""A stall of at least this duration counts as long. Shorter stalls do not normally cause a leader change, and are
+common on a busy machine."""
 LONG_STALL_QUIET_S: Final = 5.0
 """Two long stalls that end at least this far apart are reported as separate faults, and not as repeats of one."""
 
@@ -87,10 +87,10 @@ class Condition:
 
 
 def clip(text: str | BaseException) -> str:
-    """Return `text` fit for a log line: without secrets or control characters, at most `TEXT_CHARACTERS_MAX` long.
+    """Return `text` fit for a log line: without secrets or control characters, and cut at `TEXT_CHARACTERS_MAX`.
 
-    An exception becomes its type and message. Untrusted input may hold line ends or escape sequences,
-    which would forge lines on a console.
+    A text that was cut ends with its original length. An exception becomes its type and message. Untrusted input may
+    hold line ends or escape sequences, which would forge lines on a console.
     """
     if isinstance(text, BaseException):
         text = f"{type(text).__name__}: {text}"

@@ -27,8 +27,8 @@ class KnownMembers(Part):
     """The members that were found at a new address, and are dialed there instead of at the URLs in the log: see
     `Moves`."""
     _discovered: dict[int, Member] = field(factory=dict)
-    """The members that are known only from peers' hellos, and are not yet in the applied membership. The oldest comes
-    first."""
+    """The members that are known only from peers' hellos and welcomes, and are not yet in the applied membership. The
+    oldest comes first."""
     _dialed: dict[int, Member] = field(factory=dict)
     _disconnect_at: float = 0.0
 
@@ -46,7 +46,7 @@ class KnownMembers(Part):
         return {**{member.id: member for member in self.options.members}, **self._discovered}
 
     def discover(self, member: Member) -> None:
-        """Start dialing a member that is known only from a hello.
+        """Start dialing a member that is known only from a hello or a welcome.
 
         This is the only way for a joining node, or one whose data predates that member, to learn of it.
         """

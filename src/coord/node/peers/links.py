@@ -403,7 +403,7 @@ class Peers:
         return answer
 
     def _check_answerer(self, link: Link, url: str, known: Member | None, answer: Welcome | Refusal) -> None:
-        """Raise `LinkFailed` unless the answer to a hello comes from a registered member key (S52).
+        """Raise `LinkFailed` if keys are required and the answer to a hello comes from an unregistered key (S52).
 
         Refusals are checked too, because a refusal can make this node stop.
         """
@@ -463,7 +463,7 @@ class Peers:
     # The methods below accept and serve the links that other members dial.
 
     async def accept(self, link: Link) -> None:
-        """Serve one link that another member dialed. An error ends this link alone (law 7)."""
+        """Serve one link that another member dialed. Any error other than `NodeError` ends only this link (law 7)."""
         async with link:
             try:
                 hello = await self._handshake(link)
@@ -499,7 +499,7 @@ class Peers:
         return await self._answer(link, hello)
 
     async def _answer_stranger(self, link: Link, hello: Hello) -> None:
-        """Answer a hello that names no member, or that does not come with its member's registered key.
+        """Answer a hello that lacks its member's registered key, or names no member, in a cluster that requires keys.
 
         S52: nothing that such a hello claims is recorded.
         """

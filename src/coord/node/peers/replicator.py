@@ -141,8 +141,8 @@ class Replicator:
     def redial(self, *, has_broken: bool = False) -> None:
         """Cut the backoff short and dial now, if there is no link.
 
-        `has_broken` is True if the member's own link to this node just broke, which suggests that it may have died
-        (S10).
+        This does nothing just after a link broke, when dials already follow each other quickly. `has_broken` is True if
+        the member's own link to this node just broke, which suggests that it may have died (S10).
         """
         if not self._is_checking(self._owner.clock()):
             if has_broken:

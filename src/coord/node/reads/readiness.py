@@ -49,9 +49,8 @@ class Readiness(Part):
     is_outdated: Callable[[], bool]
     """Returns whether this member's log lacks an entry that others know to be committed."""
     why_unheard: Callable[[], str]
-    """Returns an explanation if no other member connects to this one, even though they may accept its connections.
-
-    The result is empty if some member does connect."""
+    """Returns an explanation if this member reaches other members but none of them connects to it, or else an empty
+    string."""
     start_read_index: Callable[[], None]
     """Starts a ReadIndex round unless one is under way. `confirmed` reports its success."""
     has_caught_up: bool = False
@@ -98,7 +97,7 @@ class Readiness(Part):
 
     @property
     def is_cut_off(self) -> bool:
-        """True if this member knows a leader, but has not been ready for an election timeout (S41)."""
+        """True if no ReadIndex round was confirmed for too long, counting only the time with a known leader (S41)."""
         return self._unconfirmed_s >= 2 * self._round_interval_s + self.election_s
 
     @property

@@ -76,7 +76,7 @@ class SlicedSink(ABC):
         """Return True if the reply to this request may be streamed from the store by `reply_from`."""
 
     def streams(self, request_id: int) -> bool:
-        """Return True if this range is sent in chunks. It is always answered by a view."""
+        """Return True if this range request is answered in chunks, in which case it is always read from a view."""
         return False
 
     @abstractmethod

@@ -82,7 +82,8 @@ class BackupSchedule(Part):
     send: Callable[[Sequence[BackupClaim]], None]
     flush: Callable[[Callable[[], None]], None]
     is_current: Callable[[], bool]
-    """Returns whether this member has caught up with a leader since its start."""
+    """Returns whether this member has caught up with a leader since its start, and is not lagging in applying
+    entries."""
     last_bytes: int = 0
     last_took_s: float = 0.0
     failures: int = 0

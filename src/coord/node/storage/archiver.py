@@ -73,7 +73,7 @@ class Archiver(Part):
     """The node's warnings for operators, which `endpoint status` shows. The archiver adds and removes its own."""
     release_wal: Callable[[int], None]
     is_log_full: Callable[[], bool]
-    """Returns whether a write to the WAL is waiting for disk space."""
+    """Returns whether a write to the WAL, or the preparation of its next segment, is waiting for disk space."""
     missing: int = 0
     """How many entries this member could not archive since its start."""
     _next_index: int = 1
@@ -272,7 +272,7 @@ class Archiver(Part):
         self.warnings[FAILING] = f"the archive of the log is behind: {why}"
 
     def _drop_waiting(self) -> None:
-        """Discard the queued chunks and report a gap, because the archive's disk has been failing for too long."""
+        """Discard the queued chunks and report a gap, because too many have piled up behind a slow or failing disk."""
         if not self._waiting:
             return
         first = self._waiting[0].chunk.first_index

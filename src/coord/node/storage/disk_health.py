@@ -100,13 +100,13 @@ class DiskHealth(Part):
 
     @property
     def sync_s(self) -> float:
-        """The duration of the slowest log sync of the last few seconds, including one that is still running."""
+        """The longest duration among the recent slow log syncs and the one that is still running, or 0 if none."""
         writer = self.log_writer()
         return max(writer.writing_for_s, writer.slow_syncs.at(self.clock()))
 
     @property
     def flush_s(self) -> float:
-        """The duration of the slowest recent flush of the store, including one that is still running."""
+        """The longest duration among the store's recent slow flushes and the running one, or 0 if none."""
         return max(self.flush_worker.busy_for_s, self.flusher().slow_flushes.at(self.clock()))
 
     def problem(self) -> str:

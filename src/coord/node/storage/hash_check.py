@@ -50,8 +50,8 @@ class Comparison:
     """The result of a hash check.
 
     `differ` are the members whose state differs from that of the majority. If there is no majority, it holds all
-    members that were compared. Nothing is known about the `silent` members: they were down, or their release is too old
-    to report.
+    members that were compared. Nothing is known about the `silent` members: they were down, too slow, interrupted while
+    hashing, or run a release that is too old to report.
     """
 
     index: int

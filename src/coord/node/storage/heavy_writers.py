@@ -61,7 +61,7 @@ def newest_keys(backend: Backend, first: int, last: int, size_bytes: int) -> Ste
 
 
 def team_of(auth: AuthStore, keys: list[bytes]) -> Steps[Team | None]:
-    """Return the team that may write most of the sorted sample `keys`, or None if even its share is small.
+    """Return the team that may write the largest share of the sorted sample `keys`, or None if that is small.
 
     Each key is attributed to the narrowest permission that covers it. Otherwise a user who may write everywhere would
     be blamed for everything.

@@ -25,7 +25,7 @@ _SLOW_S = 0.1
 """A sync that takes longer than this counts as slow: it is logged, and can extend timeouts. The value is ten times what
 a spinning disk needs."""
 _SLOW_FOR_S = 5.0
-"""After a slow sync, the disk counts as slow for this long."""
+"""After a slow sync, the disk counts as slow for at least this long, and at most twice as long."""
 _RETRY_FULL_S = 0.5
 """How long to wait before retrying a write that hit a full disk. Nothing announces freed space, so we have to poll, and
 polling more often would keep the disk busy."""

@@ -60,8 +60,8 @@ class QuotaMonitor(Part):
     """The `(action, member)` alarm changes that this member has proposed. The set is cleared when an alarm entry is
     applied."""
     _reports: dict[int, tuple[float, SpaceReport]] = field(factory=dict)
-    """By member: the arrival time and content of its latest space report. Followers receive reports only about full
-    disks."""
+    """By member: the arrival time and content of its latest space report. Followers receive reports only about disks
+    that are full or have just regained space."""
     _led_since: float = 0.0
     _last_report: tuple[int, bool, bool, int] = (0, False, False, 0)
     """A summary of the last report sent, used to detect changes: the leader it went to, whether this member was over a
@@ -85,7 +85,7 @@ class QuotaMonitor(Part):
         self.schedule.second.add(self.check)
 
     def has_space(self, growth_bytes: int) -> bool:
-        """Return whether a write may grow the store by `growth_bytes`: disk and quota allow it, and no alarm is on."""
+        """Return whether the store may grow by `growth_bytes`: disks and quota allow it, and no NOSPACE alarm is on."""
         # S16: refuse as soon as disks are full, without waiting for the alarm, so that the writes applied before the
         # alarm takes effect still fit into the reserved disk space.
         if self._lacks_disks():

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 def ignore(_: BaseException | None) -> None:
-    """Ignore the outcome of a job. This callback is for cleanup jobs, whose leftovers the next start removes."""
+    """Ignore the outcome of a job. This callback is for jobs whose failure is harmless, such as cleanups."""
 
 
 async def run_on_worker(worker: Worker, job: Callable[[], T]) -> T:

@@ -41,8 +41,9 @@ async def living_quorum(
 ) -> LivingQuorum | None:
     """Probe the other members, and return those that are running if they argue against recovering `survivor`.
 
-    That is the case if they form a quorum, know a leader, or serve a related cluster. With `counts_own`, it is enough
-    that they form a quorum together with the survivor, or have newer logs. Otherwise return None.
+    That is the case if they form a quorum, know a leader other than the survivor, or serve a related cluster. With
+    `counts_own`, it is enough that they form a quorum together with the survivor, or have newer logs. Otherwise return
+    None.
     """
     own = survivor.member
     machine = survivor.machine

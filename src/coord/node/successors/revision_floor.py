@@ -39,7 +39,7 @@ class RevisionFloor(Part):
         """Have the leader raise the store's revision, if it is below the minimum (the floor) set for this cluster.
 
         A floor is set when this cluster takes over from another one, so that fencing tokens keep rising. Call this
-        every second, after a decision on which of two clusters stops, and when the leader changes.
+        every second, after a decision on which of two clusters stops, and when this member becomes the leader.
         """
         self.is_due = self.machine.revision < self.floor()
         self.warnings.pop(_WARNING, None)

@@ -50,7 +50,8 @@ class CaRotation:
     _to_replace: CaState | None = None
     _problem: str = "it has just started"
     _agreeing: set[int] = field(factory=set)
-    """The members that are known to have the same CA state as this member. All others are polled every second."""
+    """The members that are known to have the same CA state as this member. The other connected members are polled every
+    second, if the cluster requires registered keys."""
     _is_asking: bool = False
     _has_work: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
 

@@ -55,7 +55,7 @@ _NONE_LEFT: tuple[Sequence[Watch], Sequence[Watch]] = (), ()
 
 @define
 class Delivery:
-    """Encodes each event once and sends it to the connections."""
+    """Encodes events into notifications, and sends them to the connections."""
 
     machine: StateMachine
     outbox: Outbox

@@ -1,8 +1,8 @@
 """Owns all watches: sends events as they are applied, and feeds unsynced watchers from history.
 
-A *synced* watcher gets its events from the applier. Each event is encoded once, and each connection gets one
-notification for all of its watches. An *unsynced* watcher starts in the past, or its connection is slow. It gets its
-events from the store. Either way, each watch gets the same events in the same order (P6–P8).
+A *synced* watcher gets its events from the applier. The watches of one connection that want the same events of a
+revision share one notification. An *unsynced* watcher starts in the past, or its connection is slow. It gets its events
+from the store. Either way, each watch gets the same events in the same order (P6–P8).
 
 A turn is bounded, so synced watchers can be behind the applier for some turns. A revision that is too large for a turn
 makes its watchers unsynced, and `large_revisions` sends it in fragments.

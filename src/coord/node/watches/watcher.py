@@ -28,15 +28,15 @@ class WatchFilter(NamedTuple):
 
 @define(eq=False)
 class WatchSet:
-    """All watches of one connection. It lives from the first watch until they are all cancelled or disconnected."""
+    """All watches of one connection. The set lives until the client disconnects or the node ends all its watches."""
 
     sink: Sink
     watches: dict[int, Watch] = field(factory=dict)
     user: str = ""
     """The user whose limit on watches these count against. It is the user who created the first of them."""
     is_closed: bool = False
-    """True once all watches of this connection have been ended. Some may still be in the index of synced watchers, from
-    which they are removed gradually."""
+    """True once the connection has closed, or the node has ended all watches at once. Some watches may still be in the
+    index of synced watchers, from which they are removed gradually."""
 
 
 @define(eq=False)

@@ -69,7 +69,7 @@ class Applier(Part):
     slices: int = 0
     """How many times the applier has paused in the middle of a large entry. This shows progress within an entry."""
     is_held: bool = False
-    """True while a snapshot replaces the state. Nothing is applied then."""
+    """True while a snapshot replaces the state, and after `halt`. Nothing is applied then."""
     queue: deque[Entry] = field(factory=deque)
     _steps: Steps[None] | None = None
     """The generator that finishes applying the first queued entry, or None unless that entry is partly applied."""

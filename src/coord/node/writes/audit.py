@@ -162,7 +162,8 @@ class Audit(Part):
     ) -> Iterator[None]:
         """Log that a lock was forcibly broken, which shows as a lease revoke with a fence.
 
-        Only `coord locks break` sends such a revoke. A holder never releases its own lock that way.
+        `coord locks break` and the client's `break_lock` send such a revoke. A holder never releases its own lock that
+        way.
         """
         assert deletion.revoked is not None
         lines = DeletionLines(self.machine, deletion)

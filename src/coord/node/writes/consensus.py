@@ -211,7 +211,8 @@ class Consensus(Part):
             return False
         self._dispatch(ready)
         if ready.snapshots_wanted:
-            # If a snapshot cannot be sent, Raft is told so synchronously, and may have produced another `Ready`.
+            # Dispatch again, in case the handler that starts the snapshots has called Raft and produced another
+            # `Ready`.
             self.dispatch_ready()
         leader = self.raft.leader_id
         if leader not in (0, self._known_leader):

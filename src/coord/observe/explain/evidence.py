@@ -174,8 +174,8 @@ def _step(event: Event) -> tuple[int, int]:
 def evidence(logs: Logs, events: list[Event]) -> tuple[dict[str, Any], ...]:
     """Return the events as the evidence lines of an incident, each with the added fields `at` and `says`.
 
-    Each node's events keep their own order. Events of different nodes that are almost simultaneous are ordered by their
-    step in the election.
+    If there are more than `EVIDENCE_MAX`, those in the middle are left out. Each node's events keep their own order.
+    Events of different nodes that are almost simultaneous are ordered by their step in the election.
     """
     ordered = sorted(dict.fromkeys(events), key=lambda event: (event.at_s, event.seq))
     if len(ordered) > EVIDENCE_MAX:

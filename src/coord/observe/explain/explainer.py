@@ -321,7 +321,8 @@ class Explainer:
     def _answer(self, question: Question, logs: Logs, findings: list[Finding], label: str) -> list[Finding]:
         """Select the findings that answer a question about a lock, service or key, along with their causes.
 
-        If no finding explains a loss, return the cluster's recent faults instead, since they may have caused one.
+        If neither a finding nor the store's history answers it, return the cluster's recent faults instead, since they
+        may have caused a loss.
         """
         faults = [one for one in findings if (one.away or one.alarm) and not (one.is_change or one.is_minor)]
         answers = list(filter(question.is_answered_by, findings))
