@@ -116,7 +116,11 @@ class Log:
         self._level = level
 
     def __call__(self, event: str, /, **fields: object) -> None:
-        """Write `event` with its fields, if its level is wanted. Never waits and never raises."""
+        """Write `event` with its fields, if its level is wanted.
+
+        This never raises. It waits only briefly for a write to a file or a terminal, and never for the reader of a
+        pipe.
+        """
         spec = CATALOGUE.get(event)
         if spec is None or spec.level > Level.DEBUG or self._level is Level.DEBUG:
             self._check_clock()
@@ -217,7 +221,10 @@ class Log:
         return record
 
     def _fold_condition(self, _: object, __: str, record: EventDict) -> EventDict:
-        """Drop an event that repeats an ongoing condition, and mark a condition's first line with `began`."""
+        """Drop an event that repeats an ongoing condition, and mark a condition's first line with `began`.
+
+        The first line is not marked if the condition has `is_decision` set.
+        """
         if condition := CONDITIONS.get(record["event"]):
             if not self._conditions.begins(record["event"], record["fields"], self._clock()):
                 raise structlog.DropEvent

@@ -24,7 +24,7 @@ before the client gets the response that the line records."""
 
 
 class Output(Protocol):
-    """A destination for log lines. It takes whole lines without a trailing newline, and never blocks."""
+    """A destination for log lines. It takes whole lines without a trailing newline, and never blocks for long."""
 
     dropped: int
     """How many lines were dropped since the caller last reset this counter to 0."""

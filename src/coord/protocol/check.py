@@ -1,7 +1,8 @@
 """Validates a write without looking at the store: its types, its limits, and fixed rules.
 
-The validation runs before the write is proposed, and again when it is applied (S15). Both runs see the same bytes, and
-the second uses the proposer's limits from the entry's header, so all members reach the same result.
+The validation runs before the write is proposed, and again when it is applied, unless the applying member has just
+validated it itself (S15). Both runs see the same bytes, and the second uses the proposer's limits from the entry's
+header, so all members reach the same result.
 """
 
 from __future__ import annotations

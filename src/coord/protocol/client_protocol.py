@@ -89,7 +89,10 @@ _FRAME_ITEMS: Final = len(Frame._fields)
 
 @frozen
 class ShutdownNotice:
-    """A message in which the node announces that it is shutting down. The client should use another endpoint."""
+    """A message in which the node announces that it will close the connection, usually because it is shutting down.
+
+    The client should use another endpoint.
+    """
 
     reason: str
 

@@ -30,7 +30,7 @@ class LockKind(IntEnum):
     ETCD = 3
     """The key waits for all older keys that begin with `name/`, as in etcd's Lock and Election services."""
     ELECTION = 4
-    """This behaves like `PLAIN`. The only difference is that `coord locks` lists it as an election."""
+    """This waits like `PLAIN`. The difference is that `coord locks` and the node's log call it an election."""
 
 
 class LockState(IntEnum):

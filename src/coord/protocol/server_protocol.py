@@ -315,7 +315,10 @@ def receiving_notice(open_ids: set[int]) -> bytes:
 
 
 def shutdown_notice(reason: str) -> bytes:
-    """Return the last message of a node that shuts down."""
+    """Encode the notice that tells a client that its connection is about to be closed, as at a shutdown.
+
+    Replies can still follow it.
+    """
     return encode([int(ServerMessage.SHUTDOWN), reason])
 
 

@@ -62,6 +62,6 @@ class LimitUse(NamedTuple):
 def limit_text(user: str, name: str, limit: int) -> str:
     """Return the error message for a request that exceeds a user's limit.
 
-    Clients of all releases match the beginning of the message to know that they may retry, so it must not change.
+    Released clients match the beginning of the message to know that they may retry, so it must not change.
     """
     return f"{REFUSAL_START}{user!r} is at its limit of {limit} {UNITS[name]}: see 'coord user limit'"

@@ -38,7 +38,8 @@ class FastElection:
     """True if the planned campaign was lost because too many voters refused. This is treated like a split vote."""
     _starts: int = 0
     _spent_term: int = -1
-    """The last term in which the leader's port refused a connection. That triggers at most one campaign per term."""
+    """The last term in which the leader's port refused a connection. Only the first refusal in a term plans a
+    campaign."""
     _rivals: set[int] = field(factory=set)
     """The competing candidates that this member has already yielded to, or repeated its campaign for, in
     `_rivals_term`. It does so only once per rival and term."""

@@ -78,7 +78,8 @@ class Follower:
     def install(self, message: SnapshotReceived) -> bool:
         """Restart the log after a snapshot. Return False if the log already holds what the snapshot covers.
 
-        A snapshot has only committed entries, so one from an earlier leader is valid too.
+        The result is also False while another snapshot is being installed. A snapshot has only committed entries, so
+        one from an earlier leader is valid too.
         """
         state = self._state
         log = self._state.log

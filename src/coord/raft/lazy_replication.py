@@ -32,7 +32,8 @@ class LazyReplication:
     _state: State
     _progress: Mapping[int, Progress]
     members: frozenset[int] = frozenset()
-    """The lazy followers. They get new entries only once per tick, unless one of their clients is waiting."""
+    """The lazy followers. They get new entries only once per tick, unless they have watches or a waiting client, or the
+    unsent entries no longer fit into one append."""
     _suspended_until: int = 0
     """Until this tick, all followers get entries immediately, and the leader measures which of them reply fast."""
     _in_time: Counter[int] = field(factory=Counter)

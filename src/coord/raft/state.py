@@ -64,7 +64,7 @@ class State:
 
     @property
     def is_voter(self) -> bool:
-        """True if this member's vote can count: it is in a configuration and not blank (S1)."""
+        """True if this member's vote can count: it is a current or outgoing voter, and is not blank (S1)."""
         configuration = self.configuration
         return self.member_id in configuration.all_voters and self.member_id not in configuration.blank
 

@@ -55,7 +55,10 @@ class Configuration:
         return self.voters | self.outgoing
 
     def has_quorum(self, members: frozenset[int] | set[int]) -> bool:
-        """Return True if `members` are a majority of the voters, and of the old voters while joint."""
+        """Return True if `members` are a majority of the voters, and of the old voters while joint.
+
+        Blank members, whose data directory is not yet registered in the log, are not counted among `members` (S1).
+        """
         # This quorum check runs several times for each linearizable read. So for speed it tests the new and the old
         # voters directly, instead of looping over `sides()`.
         counted = members - self.blank if self.blank else members

@@ -321,7 +321,7 @@ class Logs:
     def add(self, finding: Finding) -> None:
         """Record a finding, so that later rules do not report its symptoms again.
 
-        A finding without an end is ended by a later removal of its member from the cluster.
+        A finding without an end, other than `disk_lost`, is ended by a later removal of its member from the cluster.
         """
         if finding.node and finding.members and finding.kind != "disk_lost":
             removals = self._removals[finding.node].values()

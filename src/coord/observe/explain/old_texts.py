@@ -1,6 +1,7 @@
 """Derives a `reason_code` from the text of a log line that has none, so that no rule has to parse text.
 
-Releases up to 0.4 logged no codes at all. In all releases, the reasons why a link ended or was refused are only text.
+Releases up to 0.4 logged no codes at all. Even in later releases, some reasons why a link ended or was refused are only
+text.
 """
 
 from __future__ import annotations

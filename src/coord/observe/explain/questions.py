@@ -18,7 +18,8 @@ from coord.observe.lock_names import is_named
 
 ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
 """The events that name locks, services or keys. If the user asks about one name with `--lock`, `--service` or `--key`,
-such events are kept only if they match it."""
+such events are kept only if they match it. The exception is a client's report of a lost session, which is not
+filtered."""
 ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
 """The events that tell why a lease has ended."""
 LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."

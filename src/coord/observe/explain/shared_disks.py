@@ -1,4 +1,4 @@
-"""Merges the `slow_disk` findings into one if the disks of all members were slow at the same time.
+"""Merges the `slow_disk` findings into one if the disks of all voters with a log were slow at the same time.
 
 In that case no single member is to blame, and moving the leadership would not help.
 """
@@ -20,7 +20,7 @@ _ADVICE: Final = "Check what these disks share: a host, a storage system, a limi
 def with_disks_joined(logs: Logs, findings: Sequence[Finding]) -> list[Finding]:
     """Return the findings, with the `slow_disk` findings merged where all voters' disks were slow together.
 
-    `findings` must be sorted by time.
+    Only the voters for which a log was provided are considered. `findings` must be sorted by time.
     """
     latest: dict[str, Finding] = {}
     instead: dict[Finding, Finding] = {}

@@ -180,9 +180,9 @@ def _encode_proposed(message: Proposed, parts: list[bytes]) -> None:
 
 
 def check_call(arguments: list[Any]) -> None:
-    """Raise `InvalidArgument` if the leader could not decode a forwarded request with these arguments.
+    """Raise `InvalidArgument` if another member could not decode a forwarded request with these arguments.
 
-    Sending such a request would make the leader close the link.
+    Sending such a request would make that member close the link.
     """
     try:
         if count_items(encode(arguments)) > CBOR_ITEMS_MAX - _ITEMS_AROUND_CALL:

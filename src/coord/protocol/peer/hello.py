@@ -58,7 +58,10 @@ class RefusalCode(StrEnum):
 
     @property
     def is_final(self) -> bool:
-        """True if retrying will not help, and an operator must follow the advice in the refusal's text."""
+        """True if a node that starts without data should give up on this refusal, instead of retrying.
+
+        An operator must then follow the advice in the refusal's text.
+        """
         return self not in _TEMPORARY
 
 

@@ -51,7 +51,8 @@ def _times(logs: Logs, alarm: str, *names: str) -> Iterator[tuple[list[Event], f
 def full_quotas(logs: Logs) -> Iterator[Finding]:
     """Yield a `quota_full` finding for each NOSPACE alarm, or a plain `alarm` if its reason is not logged.
 
-    The finding blames no particular member, because all members hold the same data.
+    An alarm that a `disk_full` finding explains is skipped. The finding blames no particular member, because all
+    members hold the same data.
     """
     for run, ended_s, members in _times(logs, "NOSPACE", "alarm.space.applied"):
         began_s = run[0].at_s

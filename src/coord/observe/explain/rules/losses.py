@@ -112,7 +112,8 @@ def _heavy_writer(filled: Event) -> str:
 def large_deletes(logs: Logs) -> Iterator[Finding]:
     """Yield a `large_delete` finding for each write that deleted very many keys.
 
-    Deletes that one user repeats under the same prefix are merged into one finding.
+    Deletes that one user repeats under the same prefix are merged into one finding. A lease expiry that may have been
+    intended is left out.
     """
     # Keep one event per revision, because a member that restarts may log the same delete again.
     large = [event for event in logs.named(KEYS_DELETED) if event.number("keys") >= LARGE_DELETE_KEYS]

@@ -47,8 +47,8 @@ of later votes, the fault may have changed."""
 _SKEW_S: Final = 0.06
 """Even after their offsets are corrected, two nodes' clocks may differ by this much."""
 _FOLLOWS_S: Final = 2.2
-"""This is longer than any election timeout, so a follower that keeps its leader for this long must be receiving its
-messages."""
+"""This is longer than any election timeout with the default settings, so a follower that keeps its leader for this long
+must be receiving its messages."""
 _AT_ONCE_S: Final = PROMPT_S / 4
 _WAKE_S_MAX: Final = 60.0
 """How long after an outage to keep searching a member's log for the line that reports a stall."""

@@ -24,8 +24,8 @@ PROMPT_S: Final = 0.25
 _SUSPECTED: Final = ReasonCode.LEADER_SUSPECTED
 LEADER_UNHEARD: Final = (ReasonCode.ELECTION_TIMEOUT, _SUSPECTED)
 _START_S: Final = 60.0
-"""The members of a new cluster may be started this far apart. So a link that was never up counts as an outage only if
-connecting took at least this long."""
+"""The members of a new cluster may be started this far apart. So when a link comes up for the first time, the failed
+dials before that count as an outage only if they went on for at least this long."""
 ALMOST_TIMEOUT_S: Final = 0.9 * TIMEOUT_S
 """An election timeout can appear this short in the logs, because it is counted in ticks."""
 _UNHEARD_S_MIN: Final = 0.85

@@ -49,7 +49,8 @@ _REMOVAL_LAG_S: Final = 10.0
 def ended_processes(logs: Logs) -> Iterator[Finding]:
     """Yield a finding for each time that a member's process ended, or lost data on its disk.
 
-    The kinds are `member_died`, `member_restarted`, `member_upgraded`, `disk_rollback` and `disk_lost`.
+    The kinds are `member_died`, `member_restarted`, `member_upgraded`, `disk_rollback`, `disk_lost` and `unknown`. A
+    process that ended because its member was removed, or because another cluster replaced its own, is left out.
     """
     ends = (down for down in without_stops(logs, downtimes(logs)) if not any(map(_tells_removal, down.signs)))
     downs = [one for one in (_ended(logs, down) for down in ends) if not _was_removed(logs, one)]

@@ -22,14 +22,14 @@ _LOAD_PERIOD_S: Final = 2.0
 """A `node.load.high` line describes the load during this much time before it."""
 _SLOW_SYNC_S: Final = 1.0
 _SLOW_SYNCS_S: Final = 2.0
-"""Even a healthy disk is slow now and then. It is reported only if one sync took `_SLOW_SYNC_S`, or a series of slow
-syncs took at least this long in total."""
+"""Even a healthy disk is slow now and then. It is reported only if one sync took `_SLOW_SYNC_S`, a series of slow syncs
+took at least this long in total, or a leader logged `raft.leader.stuck`."""
 _PAUSED_SHARE: Final = 1 / 3
 """If the process was paused for more than this fraction of a slow sync's duration, the pause is blamed instead of the
 disk."""
 _OFTEN_SHARE: Final = 0.1
-"""A series of slow syncs is reported only if they also took up at least this fraction of the period that the series
-spans."""
+"""A series of slow syncs, none of which is slow enough to be reported by itself, must also take up at least this
+fraction of the period that the series spans."""
 _SAME_DISK_S: Final = 10.0
 _SAME_OVERLOAD_S: Final = 15.0
 """Overload events that are at most this far apart are merged into one incident."""
@@ -61,7 +61,10 @@ def _excludes_pause(logs: Logs, event: Event) -> bool:
 
 
 def slow_disks(logs: Logs) -> Iterator[Finding]:
-    """Yield `slow_disk` findings. Syncs that were slow because the process was paused are ignored."""
+    """Yield `slow_disk` findings. Syncs that were slow because the process was paused are ignored.
+
+    If a gap in the log could hide such a pause, the finding's kind is `unknown` instead.
+    """
     slow = [
         event
         for event in logs.named("wal.sync.slow", "store.flush.slow", "raft.leader.stuck", _STUCK, *STALLS)

@@ -11,7 +11,7 @@ from coord.observe.explain.rules.holders import clients_of
 from coord.reasons import ReasonCode
 
 _SAME_READER_S: Final = 30.0
-"""Events about slow readers that are at most this far apart are merged into one incident."""
+"""One node's events about slow readers are merged into one incident if they are at most this far apart."""
 
 
 def slow_readers(logs: Logs) -> Iterator[Finding]:

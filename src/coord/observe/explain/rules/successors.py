@@ -29,7 +29,7 @@ within this time. Such events that are further apart belong to separate incident
 def stopped_members(logs: Logs) -> Iterator[Finding]:
     """Yield a `cluster_stopped` finding when members stop serving because another cluster has replaced theirs.
 
-    All members that stop for the same cluster share one finding.
+    Members that stop for the same cluster at about the same time share one finding.
     """
     stops = logs.named(_STOPPED)
     for chosen in sorted({one.text("chosen") for one in stops}):
