@@ -50,7 +50,8 @@ class ListenSockets:
     ) -> None:
         """Start tasks in `nursery` that pass each accepted socket to `on_accept`, with the URL it arrived at.
 
-        `on_pause(url, why, seconds)` is called when accepting has to pause because no file descriptors are left.
+        `on_pause(url, why, seconds)` is called when accepting has to pause because file descriptors or memory have run
+        out.
         """
         for url, sock in self._sockets:
             nursery.start_soon(accept_all, sock, partial(on_accept, url), partial(on_pause, url), name="accept")

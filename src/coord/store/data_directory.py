@@ -330,13 +330,14 @@ def open_data_directory(
 ) -> DataDirectory:
     """Lock a data directory, create it if needed, and record a new start in its identity. All is durable on return.
 
-    `member` is the id derived from the flags, or 0 if the cluster will assign one (see `adopt`). `random64` returns
-    random numbers from 1 to 2⁶⁴−1. `log` is the folder of the member's log. While that log is unused, the member may
-    still start with different flags. `knows` is the newest cluster version that this release can read. With
-    `ignores_others`, a directory that holds only files that are not coord's counts as empty.
+    `member` is the id derived from the flags, or 0 if the cluster will assign one (see `adopt`). A directory that
+    already has an id keeps it. `random64` returns random numbers from 1 to 2⁶⁴−1. `log` is the folder of the member's
+    log. While that log is unused, the member may still start with different flags. `knows` is the newest cluster
+    version that this release can read. With `ignores_others`, a directory that holds only files that are not coord's
+    counts as empty.
 
-    Raises `DataDirError` if another process uses the directory, if it belongs to another member or cluster, or if it
-    needs another release. Raises `DamageError` if it holds data but no identity.
+    Raises `DataDirError` if another process uses the directory, if it was made with another `token` (unless
+    `may_change_token`), or if it needs another release. Raises `DamageError` if it holds data but no identity.
     """
     if not disk.exists(path):
         disk.make_directory(path)
@@ -376,9 +377,10 @@ def open_data_directory(
 
 
 def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
-    """Read a data directory's identity and peer history without changing anything.
+    """Read a data directory's identity and peer history without locking or changing anything.
 
-    Raises the same errors as `open_data_directory`.
+    Raises `DataDirError` if the directory has no identity file or needs another release, and `DamageError` if a file is
+    damaged.
     """
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
@@ -392,7 +394,8 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
 def read_lineage(disk: Disk, file: Path) -> Lineage:
     """Read the lineage file, which records which clusters replaced which after restores and recoveries.
 
-    Return an empty `Lineage` if the file is missing. Raises the same errors as `open_data_directory`.
+    Return an empty `Lineage` if the file is missing. Raises `DamageError` if it is damaged, and `DataDirError` if its
+    format is too new.
     """
     return Lineage.from_items(items) if (items := read_items(disk, file, LINEAGE_FORMAT)) else Lineage()
 

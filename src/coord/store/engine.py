@@ -54,8 +54,8 @@ class Stage(Protocol):
 class Engine(Protocol):
     """Stores the committed records (versions of keys) and rows (other replicated state).
 
-    Worker threads call `commit`, `sync`, `view` and `stage`, and run the steps of `repack`. The event loop calls the
-    other methods.
+    Worker threads call `commit`, `sync`, `view`, `stage`, `use_reserve` and `restore_reserve`, and run the steps of
+    `repack` and `switch_steps`. The event loop calls the methods that read records and rows. Both call `size`.
     """
 
     def applied(self) -> tuple[int, int]:

@@ -1,8 +1,9 @@
 """The interface between the node and its store, real or simulated.
 
-The event loop calls all methods, and they do not block, except `switch` and `close`. Blocking work is a *job*: the
-event loop creates it, a worker thread calls `run()`, and the event loop then hands the finished job back to the store.
-Flushes and syncs run one at a time on one worker. Another worker may write a snapshot meanwhile.
+The event loop calls the methods, and they do not block, except `close` and `measure_disk`, which a worker thread calls
+while the node serves. Other blocking work is a *job*: the event loop creates it, a worker thread calls `run()`, and the
+event loop then hands the finished job back to the store. Flushes and syncs run one at a time on one worker. Another
+worker may write a snapshot meanwhile.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ class JobPort(Protocol):
     def run(self) -> None:
         """Do the blocking work, on a worker thread.
 
-        After a `DiskFullError`, the job can be run again. A `DiskError` or a `DamageError` is fatal to the process.
+        After a `DiskFullError`, the job can be run again. In a flush or a sync, any other `DiskError` or a
+        `DamageError` is fatal to the process. A snapshot file that turns out to be damaged is only discarded.
         """
 
 

@@ -93,7 +93,8 @@ class Member:
     may_fail: bool = False
     """True while a disk failure is injected, so that the node is expected to exit with a `DiskError` (law 7)."""
     is_wiped: bool = False
-    """True if the member's disk was wiped. The other members then refuse it, so its node is expected to exit (S1)."""
+    """True if the member's disk was wiped. Without `auto_rejoin`, the other members then refuse it, so its node may
+    exit with a `DataDirError` without failing the test (S1)."""
     disks_before_rollback: list[SimDisk] = field(factory=list)
     """The disks that this member had just before each simulated rollback to an older copy."""
     is_silenced: bool = False

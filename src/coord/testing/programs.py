@@ -92,7 +92,11 @@ class Programs:
             self.freezer.thaw(program.process)
 
     def kill(self, name: str) -> None:
-        """End a program like SIGKILL. Its links break, and none of its code runs again, not even a `finally`."""
+        """End a program like SIGKILL.
+
+        Its links break, and none of its code runs, not even a `finally`, until its tasks are cancelled when the cluster
+        closes.
+        """
         program = self.by_name[name]
         if not program.ended.is_set():
             program.is_killed = True

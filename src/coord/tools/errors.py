@@ -21,7 +21,8 @@ from coord.errors import (
 EXIT_ERROR: Final = 1
 """The request failed, or a flag is wrong."""
 EXIT_CONNECTION: Final = 2
-"""The exit status when a request of a `lease` command fails, or when a login is rejected for a wrong password."""
+"""The exit status when a request of `lease timetolive`, `lease list` or `lease keep-alive` fails, or when a login is
+rejected for a wrong password."""
 EXIT_INPUT: Final = 3
 """The exit status for invalid input, such as data from standard input."""
 EXIT_FEATURE: Final = 4

@@ -1,7 +1,7 @@
 """The HTTP endpoint for `coord join`.
 
-Anybody can fetch the CA's certificate from it. The first host that presents a valid join token is added as a learner,
-and gets the CA's key.
+Anybody can fetch the CA's certificate from it. The first host that presents a valid join token gets the CA's key. If
+the cluster version supports registered keys, this endpoint also adds that host as a learner.
 """
 
 from __future__ import annotations

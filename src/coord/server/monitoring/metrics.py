@@ -22,8 +22,8 @@ from coord.types import Role
 
 _COUNT_PAUSE_S: Final = 5.0
 _COUNT_PAUSE_FACTOR: Final = 50
-"""After counting the queues and jobs, pause for this many times as long as the count took. That limits counting to 2 %
-of the node's time."""
+"""After counting the queues and jobs, pause for this many times as long as the count took, so that counting takes about
+2 % of the node's time. `_COUNT_PAUSE_S_FRESH` caps this pause, so slow counts take a larger share."""
 _COUNT_PAUSE_S_FRESH: Final = 30.0
 _COUNT_PAUSE_FACTOR_MIN: Final = 9
 """The pause between two counts of the queues and jobs is at least this many times as long as a count took, so counting

@@ -26,7 +26,7 @@ _DISK_STALL_S = 5.0
 
 @define
 class Watchdog:
-    """Feeds systemd's watchdog for as long as the main loop is ticking and the disk is responding."""
+    """Feeds systemd's watchdog while the main loop ticks, unless the disk hangs and the cluster goes on without it."""
 
     node: Node
     notifier: Notifier

@@ -135,7 +135,7 @@ class PeerListener:
     _listeners: ListenSockets = field(factory=ListenSockets)
     _links: int = 0
     plain_count: int = field(default=0, init=False)
-    """How many members are connected to this one without TLS."""
+    """How many of the open links that this listener has accepted are without TLS. One member can have several links."""
 
     def listen(self, urls: Sequence[Url]) -> list[Url]:
         """Bind every URL. Return them with the ports that were chosen. Raises `ConfigError`."""

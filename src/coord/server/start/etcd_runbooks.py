@@ -148,7 +148,8 @@ def _convert(disk: Disk, path: Path, config: ServeConfig, log: Log, on_progress:
 def _cluster_of(config: ServeConfig, restored: RestoredLog, digest: bytes) -> NewCluster:
     """Return the members of the cluster that is founded on the converted data.
 
-    As in etcd, they are the members that were named at the restore, whatever `--initial-cluster` says now.
+    As in etcd, they are the members that were named at the restore, whatever `--initial-cluster` says now. With
+    `--force-new-cluster`, this node is the only member.
     """
     from coord.store.offline.restore import NewCluster
 

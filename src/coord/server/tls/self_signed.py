@@ -36,7 +36,8 @@ MakeSuccessor = Callable[[CaState], tuple[str, str, str]]
 def make_none(*_: object) -> NoReturn:
     """Raise `ConfigError` instead of creating a certificate or a CA.
 
-    This is the default for the callbacks that create them. Only `coord serve` passes real ones.
+    This is the default for the callbacks that create them. The commands that run a node, such as `coord serve` and
+    `coord etcd`, pass real ones.
     """
     raise ConfigError("only `coord serve` makes certificates: give --cert-file and --key-file")
 

@@ -22,7 +22,10 @@ WARN_INTERVAL_S: Final = 3_600.0
 
 
 async def warn_of_weak_settings(config: ServeConfig, members: Callable[[], Collection[Member]], log: Log) -> None:
-    """Log warnings about weak TLS settings, and check again every hour, as certificates and members change."""
+    """Log warnings about weak TLS settings, and check again every hour, as certificates and members change.
+
+    A slow private key and advertised URLs that are not served are reported only once, at the start.
+    """
     found = None
     # Skip the checks of the certificate if its files are unreadable. The code that loads them logs that error.
     with suppress(OSError):

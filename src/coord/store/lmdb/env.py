@@ -66,9 +66,9 @@ def translated(operation: str) -> Iterator[None]:
 
 
 def map_bytes_allowed(wanted: int = MAP_BYTES) -> int:
-    """Return the size of the map: `wanted`, or a quarter of the address space if that is limited.
+    """Return the size of the map: `wanted`, but at most a quarter of the process's limit on address space.
 
-    Raises `ConfigError` if the result is too small for a store.
+    Raises `ConfigError` if that limit leaves too little for a store.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_AS)
     if limit == resource.RLIM_INFINITY or limit // 4 >= wanted:

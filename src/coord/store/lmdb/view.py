@@ -29,7 +29,7 @@ from coord.store.lmdb.env import open_databases, translated
 
 HELD_BYTES: Final = 128 * MIB
 """How much an open view may make the store's file grow before the view is moved to a copy. An eighth of the store's
-data is allowed instead if that is more."""
+data is allowed instead if that is more. The allowance is smaller if LMDB's map is nearly full."""
 _BATCH_BYTES: Final = 64 * KIB
 
 

@@ -73,7 +73,7 @@ class NewCluster:
     policy: Policy = BY_HAND
     is_restored_by_each: bool = False
     """True if every member restores the backup separately. They must all end up with identical stores, so the random
-    cluster id and token key are left for the first leader to choose."""
+    cluster id is left for the first leader to choose. With several members, so is the key that signs auth tokens."""
 
     def membership(self, incarnation: int) -> Membership:
         """Return the members of the restored cluster.

@@ -246,7 +246,7 @@ def _scan_chunks(
 ) -> tuple[int, int, bytes]:
     """Verify the chunks after the head, which ends at offset `size`, and pass their pairs to `consumer`.
 
-    Return the number of pairs, the size of the file, and its SHA-256.
+    Return the number of pairs, the size of the file, and the SHA-256 of everything before its tail chunk.
     """
     count = 0
     for sha256, payload, end in chunks:

@@ -117,7 +117,8 @@ class DurabilityChecker:
     """Checks that members' votes, acknowledgements and commits are on disk, and raises at the first one that is not."""
 
     checked: int = 0
-    """The number of acknowledgements, votes and commits that were checked."""
+    """How often a disk's durable log was inspected: once for each acknowledgement or vote, and once per disk for each
+    commit."""
     _logs: dict[SimDisk, DurableLog] = field(factory=dict)
 
     def sent(self, machine: Machine, link: Link, frame: bytes) -> None:

@@ -173,7 +173,10 @@ class SimNetwork:
         self._update()
 
     def reset(self, one: str, other: str) -> int:
-        """Break all links between two processes; return how many."""
+        """Break all links between two processes.
+
+        Return how many link ends were open, which is normally two per link.
+        """
         broken = [link for link in self._links if {link.name, link.peer} == {one, other} and link.closed is None]
         for link in broken:
             link.abort()

@@ -45,8 +45,9 @@ class Logged:
 class Answer:
     """The result of `coord explain` for a key, lock or service.
 
-    `incidents` lists the losses and the cluster faults shortly before them. `changes` lists harmless writes, such as a
-    holder's own release. `unseen` has notes on the limits of the search.
+    `incidents` lists the losses, the deletes of keys without a lease that are still missing, and the cluster faults
+    shortly before a leased key ended. `changes` lists harmless writes, such as a holder's own release. `unseen` has
+    notes on the limits of the search.
     """
 
     incidents: list[Incident] = field(factory=list)
@@ -207,7 +208,10 @@ def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool,
 def _coincidences(
     found: Found, end: End, reason: Incident | None, faults: Sequence[Incident]
 ) -> Iterator[tuple[Incident, str]]:
-    """Yield the cluster faults within one lease TTL before the write `end`, each with a sentence that says so."""
+    """Yield the cluster faults within one lease TTL before the write `end`, each with a sentence that says so.
+
+    Short stalls are left out.
+    """
     logged = [line["ttl_s"] for line in (reason.evidence if reason else ()) if type(line.get("ttl_s")) is int]
     ttl_s = max(logged or [one.ttl_s for one in found.holders if one.ttl_s] or [_TTL_S_ASSUMED])
     ended_s = (end.time_ms or 0) / 1000

@@ -35,7 +35,8 @@ class Verdict(Enum):
 
     OWN = auto()
     ALIKE = auto()
-    """An etcd client with the same user agent, user and host as the holder. It may or may not be the holder itself."""
+    """A client with the same user and host as the holder, where both have no name or only the same user agent, as etcd
+    clients do. It may or may not be the holder itself."""
     SAME_PROGRAM = auto()
     """Another process of the same program on the holder's host, such as the next command in a shell script."""
     UNKNOWN = auto()

@@ -77,7 +77,10 @@ class Revert:
 
 @define
 class Found:
-    """What the search found about a key, lock or service. All writes after revision `searched_after` were read."""
+    """What the search found about a key, lock or service.
+
+    Within the time range that was asked for, all writes after revision `searched_after` were read.
+    """
 
     holders: list[Held] = field(factory=list)
     holder_count: int = 0
@@ -194,8 +197,8 @@ class Search:
             if not (yield from self._read(_Range(name, True))) and not self._ranges and not name.endswith(b"/"):
                 yield from self._read(_Range(name + b"/", True))
         else:
-            # The name is an exact key, so do not search it as a prefix: the history of `db` must not be buried under
-            # that of `db_pool`.
+            # The name is an exact key, so do not search other keys that merely begin with it: the history of `db` must
+            # not be buried under that of `db_pool`. Keys below `db/` are still searched.
             self._has_exact_key = True
             self._found.is_one_key = True
             if any(map(recipe_of, self._ranges[0].versions)):

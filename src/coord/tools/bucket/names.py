@@ -18,7 +18,8 @@ _NAME: Final = re.compile(r"coord-([0-9a-f]{16})-([^/]+-)?(\d{8}T\d{6}Z)-(\d{1,1
 """Matches the file name of a backup. The optional second group is the node's name, which a node's own backups have.
 Those are recognized too, because people copy them into the same folder."""
 _REVISION_MAX: Final = 2**53
-"""A restore never raises the revision above this, so names with a revision this high are ignored."""
+"""A restore never raises the revision above this, so `highest` ignores backups whose names have a revision this
+high."""
 _CLUSTERS_SHOWN: Final = 5
 _SAME_ROUND: Final = timedelta(hours=1)
 """Backups whose timestamps are at most this far apart may have been saved at the same moment by hosts with skewed

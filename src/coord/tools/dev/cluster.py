@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 TOKEN: Final = "coord-dev"
 PORT_STEP: Final = 10_000
 STOP_TIMEOUT_S: Final = 12.0
-"""How long to wait for the nodes to stop. A graceful shutdown takes at most 10 s."""
+"""How long to wait for the nodes to stop. It is above a node's own limit of 8 s for a graceful shutdown."""
 _STATUS_INTERVAL_S: Final = 0.25
 """How often each node's status is polled. This is short enough to show a new leader about as soon as it is elected."""
 _STATUS_TIMEOUT_S: Final = 1.0
@@ -129,7 +129,7 @@ class DevCluster:
     is_colored: bool
     extra_flags: Sequence[str] = ()
     is_ready: trio.Event = field(factory=trio.Event)
-    """Set once all nodes follow one leader and may vote."""
+    """Set once all nodes answer, follow the same leader, have a revision and report no errors (`Board.is_stable`)."""
     relays: Mapping[str, Relay] = field(init=False)
     _explanations: Explanations = field(factory=Explanations)
 

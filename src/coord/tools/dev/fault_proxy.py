@@ -45,7 +45,7 @@ class LinkFault:
     - `is_cut`: open connections are reset, and so is each new one.
     - `is_silent`: connections stay open but deliver nothing, as with packet loss. The data arrives when the fault ends.
     - `delay_s`: the one-way delay.
-    - `bytes_left`: the connection is reset after this many more bytes, even in the middle of a frame.
+    - `bytes_left`: the connection is reset after the dialer has sent this many more bytes, even in mid-frame.
     - `bytes_per_s`: the bandwidth in each direction, or 0 for no limit.
     """
 

@@ -68,7 +68,10 @@ def colorize(text: str, color: str, is_colored: bool) -> str:
 
 
 def is_shown(record: Mapping[str, Any], shows_all: bool) -> bool:
-    """Return whether to print a log event: one in `TEMPLATES`, a warning or an error, or any event if `shows_all`."""
+    """Return whether to print a log event: one in `TEMPLATES`, a warning or an error, or any event if `shows_all`.
+
+    Events about delays (`DELAYS`) are otherwise shown only if the delay is at least `_DELAY_SHOWN_MS`.
+    """
     if shows_all or record["event"] in TEMPLATES:
         return True
     if record.get("condition", record["event"]) in DELAYS:

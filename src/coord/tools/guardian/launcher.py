@@ -40,7 +40,11 @@ _FORWARDED: Final = (*_ENDING, signal.SIGUSR1, signal.SIGUSR2)
 
 @frozen
 class CommandExit:
-    """How a command ended. `exit_code` is negative for a signal. `was_terminated` is True if the guardian ended it."""
+    """How a command ended. `exit_code` is negative for a signal.
+
+    `was_terminated` is True if the guardian gave the lock up for lost, and so terminated the command or the processes
+    that it had left behind.
+    """
 
     exit_code: int
     was_terminated: bool

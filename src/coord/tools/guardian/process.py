@@ -330,7 +330,7 @@ class Job:
 class Guardian:
     """Supervises one job.
 
-    The job gets SIGTERM at `deadline` or when the control pipe closes, and SIGKILL after `grace_s`.
+    The job gets SIGTERM at `deadline`, or when the control pipe closes or says `lost`, and SIGKILL after `grace_s`.
     """
 
     def __init__(self, job: Job, control: int, report: int, woken: int, deadline: float, grace_s: float) -> None:
@@ -350,7 +350,10 @@ class Guardian:
         self.is_lost = False
 
     def run(self) -> None:
-        """Supervise the job until all its processes have ended, because only then may the lock be released."""
+        """Supervise the job until its processes have ended, because only then may the lock be released.
+
+        This does not wait for daemons that are spared, nor indefinitely for a process that survives SIGKILL.
+        """
         while self._job.poll():
             now = time.clock_gettime(_CLOCK)
             if now >= self._deadline:
