@@ -206,8 +206,8 @@ class Router:
     waives_certificate: Callable[[], bool] = lambda: False
     """Returns True while `requires_certificate` is suspended, so that clients without a certificate are accepted."""
     handlers: Mapping[str, Handler] = field(factory=dict)
-    """Async handlers by URL path, for requests that take time to answer. They are used only over TLS, and only for the
-    first request of a connection."""
+    """Async handlers by URL path, for requests that take time to answer. They are used only for HTTP/1 over TLS, and
+    only for the first request of a connection."""
     allowed: AllowedNames = field(factory=AllowedNames)
     check_key: CheckKey | None = None
     """Checks each client certificate, given its common name, the hash of its public key, and the peer's address. A

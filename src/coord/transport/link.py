@@ -225,8 +225,8 @@ class Link(ABC):
     async def deliver(self, handle: MessageHandler, pause_bytes: int = SEND_BUFFER_HARD_BYTES) -> LinkClosed:
         """Call `handle` with the messages of each read until the link ends, and return why it ended.
 
-        Exceptions from `handle` propagate. If more than `pause_bytes` are waiting to be sent, reading pauses until the
-        buffer has drained to half of that. A peer that does not read its responses therefore cannot send more requests.
+        Exceptions from `handle` propagate. If more than `pause_bytes` are waiting to be sent, reading pauses until
+        enough of them have drained. A peer that does not read its responses therefore cannot send more requests.
         """
         try:
             while True:
@@ -239,7 +239,7 @@ class Link(ABC):
 
     @abstractmethod
     async def recv(self) -> bytes:
-        """Return the next message. This is slower than `recv_many`, and is for handshakes and tests."""
+        """Return the next message. This is slower than `recv_many`, and is for rare messages such as handshakes."""
 
     async def recv_short(self, bytes_max: int) -> bytes:
         """Return the first message of a peer that is not identified yet.

@@ -26,7 +26,8 @@ class SegmentFiles:
     """The segment in use, and the spare files that will become segments.
 
     The writing thread calls `write` and `roll`. The preparing thread calls `prepare` and `retire`. They share the queue
-    of spares, whose operations are atomic, and `number`, which only the writing thread sets.
+    of spares and the counter for their names, whose operations are atomic. The event loop also reads `number`, which
+    only the writing thread sets after recovery.
     """
 
     disk: Disk

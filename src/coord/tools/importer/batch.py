@@ -59,8 +59,8 @@ class ImportUnfinished(CommandError):
 class Batch:
     """Collects the changes of an import, and applies them all or nothing.
 
-    A small number of puts is sent as one transaction. Anything larger is first uploaded to the cluster in parts, and
-    then committed (see `mvcc.writes.imports`).
+    A small number of puts without leases is normally sent as one transaction. Anything else is first uploaded to the
+    cluster in parts, and then committed (see `mvcc.writes.imports`).
     """
 
     _client: BlockingClient

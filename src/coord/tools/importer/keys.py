@@ -24,8 +24,8 @@ _READ_AT_ONCE: Final = 32
 response. If the response is too large or times out, the keys are read one at a time."""
 _COMPARED_AT_ONCE: Final = 100
 _KEYS_KNOWN_MAX: Final = 100_000
-"""If the cluster has at most this many keys, a large import lists them first, and then only reads the values of keys
-that exist."""
+"""If the cluster has at most this many keys, the import of an etcd snapshot lists them first, and then only reads the
+values of keys that exist."""
 _ROWS_MAX: Final = 10_000
 """A dry run lists at most this many changes, and only counts the rest."""
 
@@ -42,7 +42,8 @@ class ImportResult:
     changes: int = 0
     same: int = 0
     left_out: int = 0
-    """How many keys were skipped because of a lease in the target cluster, such as a key that another lease owns."""
+    """How many keys were skipped because of a lease: for example, the key has another lease in the target cluster, or
+    its record in a JSON file has a lease."""
     left_alone: set[Entry] = field(factory=set)
     keys: int = 0
     """How many keys of the source were compared with the cluster."""
@@ -93,8 +94,11 @@ def import_keys(
 ) -> ImportResult:
     """Add a put to `changes` for each item that differs from what the cluster has.
 
-    `spared` lists the cluster's work queues and scheduled jobs, whose keys are skipped. `existing` is the set of all
-    keys in the cluster, if known, and saves reading keys that do not exist.
+    A dry run only counts and lists them.
+
+    Keys that are attached to another lease in the cluster are skipped. So are the keys of the cluster's work queues and
+    scheduled jobs, which `spared` lists. `existing` is the set of all keys in the cluster, if known, and saves reading
+    keys that do not exist.
     """
     result = ImportResult(is_dry_run)
     for item, found in _compared(client, items, existing):

@@ -71,9 +71,9 @@ class Rollout:
                         return
                     has_answered = True
                 except NotYetError as error:
-                    # If the very first check is denied, assume that an uninstallation has deleted the service account,
-                    # and stop waiting. Later denials and other temporary errors, such as a busy or unreachable API
-                    # server, are retried.
+                    # If access is denied before any check has succeeded, assume that an uninstallation has deleted the
+                    # service account, and stop waiting. Later denials and other temporary errors, such as a busy or
+                    # unreachable API server, are retried.
                     if isinstance(error, DeniedError) and not has_answered:
                         raise
                 wait.pause()

@@ -88,7 +88,8 @@ class TxnLimits:
     def fill(self, changes: Iterable[Change]) -> Iterator[list[Change]]:
         """Split the changes into groups that each fit into a transaction. An oversized change gets its own group.
 
-        A transaction cannot delete a key and put it again, so a new group starts between two changes of the same key.
+        A transaction cannot delete a key and put it again, so a new group starts between two consecutive changes of the
+        same key.
         """
         group: list[Change] = []
         size = 0

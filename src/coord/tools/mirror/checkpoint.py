@@ -30,8 +30,8 @@ class Checkpoint:
     synced_at_s: int = 0
     """The last Unix time at which the target is known to have been fully up to date with the source."""
     batch: int = 0
-    """The lease id of a batch that `coord import` is uploading to the target, or 0. That batch's last write is a new
-    checkpoint."""
+    """The lease id of a batch that `coord import` is uploading to the target, or 0. That batch's last write replaces
+    the checkpoint, or deletes it at the end of the import."""
     began_at: int = 0
     """The target's revision when `coord import` began, or 0 if the target had no work queues or scheduled jobs then.
     The import must not change the ones that existed at this revision. Those created later are its own copies."""

@@ -98,7 +98,7 @@ class Mirror:
         self.persist(self._sync, math.inf)
 
     def persist(self, work: Callable[[], Result], failures_max: float = FAILURES_MAX) -> Result:
-        """Call `work` and return its result. After a failure, reload the checkpoint from the target and retry."""
+        """Call `work` and return its result. After a temporary failure, reload the target's checkpoint and retry."""
         is_checkpoint_known = True
 
         def attempt() -> Result:

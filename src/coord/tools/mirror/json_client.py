@@ -369,7 +369,7 @@ class Cluster:
             if not is_reused or not isinstance(error, OSError | HTTPException):
                 raise
         # The reused connection may have been closed by the node long ago, so retry on a new one. Resending is safe,
-        # because the mirror's writes are guarded by a compare.
+        # because the mirror's writes of mirrored keys are guarded by a compare.
         return self._exchange(path, body, bytes_max)
 
     def _connect(self) -> tuple[socket.socket, Connection]:
@@ -391,7 +391,7 @@ class Cluster:
             sock.close()
             raise
         if is_grpc:
-            # Imported only when needed, because this module also loads parts of the server's code.
+            # Imported only when needed, because `grpc_client` loads parts of the server's code.
             from coord.tools.mirror.grpc_client import GrpcConnection
 
             host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host

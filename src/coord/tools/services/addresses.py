@@ -15,7 +15,11 @@ def ip_of(host: str | bytes) -> IPv4Address | IPv6Address | None:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return the host and the port of `host`, `host:port` or a URL. What is missing is empty, or 0."""
+    """Return the host and the port of `host`, `host:port` or a URL.
+
+    An http or https URL without a port gets its default port. Otherwise a missing host is empty, and a missing port is
+    0.
+    """
     if ip_of(address) is not None:
         return address, 0
     try:

@@ -45,8 +45,8 @@ class Records:
     by_type: Mapping[int, Sequence[bytes]] = field(factory=dict)
     additional: Mapping[bytes, Sequence[bytes]] = field(factory=dict)
     is_unresolved: bool = False
-    """True if there is no address yet, but a host name that is still unresolved may provide one. Aliases do not
-    count."""
+    """True if there is no address yet, but a host name that is still unresolved may provide one. Aliases (host names
+    that `coord dns` resolves itself) count only in the result of `with_aliases`."""
     ips: Collection[bytes] = ()
     aliases: Set[str] = frozenset()
     places: Collection[Place] = ()

@@ -1,4 +1,7 @@
-"""Resolves the host names of a service's instances in the background, so that no query waits for a name server."""
+"""Resolves the host names of a service's instances in the background.
+
+Only the first queries for a service wait for a name server, and only briefly.
+"""
 
 from __future__ import annotations
 

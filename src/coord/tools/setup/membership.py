@@ -89,9 +89,9 @@ def invite(client: BlockingClient, tls: Tls | None, ttl_s: float, replace: str =
     now = time.time() - member.ahead_s
     taken = {one.name for one in members}
     users = set(client.user_list().names)
-    # Each join token is recorded in the cluster as a role and a user, and expired ones are deleted below. While there
-    # is a learner, keep those that still have their user. The leader needs that user to recognize the learner of an
-    # abandoned join, and remove it.
+    # Each join token is recorded in the cluster as a role and, once it is used, also as a user. Expired ones are
+    # deleted below. While there is a learner, keep those that have a user. The leader needs that user to recognize the
+    # learner of an abandoned join, and remove it.
     kept = users if any(one.is_learner for one in members) else ()
     for record in {*roles, *users}:
         if (found := parse_record(record)) is not None:

@@ -42,7 +42,8 @@ class Progress:
     command: str
     stage: Stage = field(default=Stage.BEGUN, converter=Stage)
     token_sha256: str = ""
-    """The SHA-256 of the join token for `coord join`, or of the backup for `coord init --from`."""
+    """The SHA-256 of the join token for `coord join`, or the `Backup.sha256` that identifies the backup for `coord init
+    --from`."""
     claim: str = field(factory=secrets.token_hex, repr=False)
     record: str = ""
     """The name of the role that records the join token in the cluster, kept so that the role can be deleted after the

@@ -68,7 +68,7 @@ class Recovery(Host):
     def check_quorum_is_lost(self) -> None:
         """Raise `CommandError` if the cluster still has a quorum.
 
-        Call this before stopping the node, which it may need.
+        Call this before stopping the local node, because the quorum may depend on that node.
         """
         self.say("Checking that the quorum is lost")
         serving = serving_members(self)

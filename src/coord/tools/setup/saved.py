@@ -22,7 +22,8 @@ from coord.transport.tls.context import certificates_in
 class Backup:
     """A backup to restore.
 
-    Its `sha256` lets a rerun of the command recognize that it has already restored this backup.
+    `sha256` lets a rerun of the command recognize that it has already restored this backup. It is the hash of a local
+    file's content, or of a stored object's name and ETag. For a pipe, it is a fixed placeholder.
     """
 
     sha256: str

@@ -364,7 +364,7 @@ class Setup(Host):
             self.say(f"Wrote {self.layout.ca} and {self.layout.ca_key}")
 
     def _write_host_key(self, key: str) -> None:
-        """Write a new host key, and update root's certificate and profile, which use the same key."""
+        """Write `key` as the host key, and update root's certificate and profile, which use the same key."""
         if (host := self.config.host_files) is None:
             return
         self._make_places()

@@ -31,7 +31,10 @@ class StoredUser:
 
 @frozen
 class State:
-    """The users, roles and quotas that a cluster currently has. `roles` does not include the built-in roles."""
+    """The users, roles and quotas that a cluster currently has.
+
+    `roles` includes a built-in role only if a role of that name was added explicitly.
+    """
 
     users: Mapping[str, StoredUser]
     roles: Mapping[str, Permissions]

@@ -41,7 +41,8 @@ class Compressed(NamedTuple):
 class Requested(NamedTuple):
     """The client has started a plain HTTP request, as opposed to a gRPC call.
 
-    One or more `Body` events follow. In `headers`, the pseudo-header `:authority` is renamed to `host`.
+    One or more `Body` events follow, unless the stream ends first. In `headers`, the pseudo-header `:authority` is
+    renamed to `host`.
     """
 
     stream: int
@@ -59,7 +60,7 @@ class Body(NamedTuple):
 
 
 class HalfClosed(NamedTuple):
-    """The client has sent everything on this stream, and waits for the rest of the answer."""
+    """The client has sent everything on this gRPC stream, and waits for the rest of the answer."""
 
     stream: int
 

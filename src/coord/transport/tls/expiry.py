@@ -12,8 +12,8 @@ from coord.transport.tls.der import SEQUENCE, items
 DAY_S: Final = 86_400.0
 WARN_S: Final = 90 * DAY_S
 _LIFETIME_DIVISOR: Final = 4
-"""Warn only in the last quarter of a certificate's lifetime. Tools that issue short-lived certificates usually renew
-them when a third is left, so they never trigger the warning."""
+"""Warn at most during the last quarter of a certificate's lifetime, unless coord's own CA issued it. Tools that issue
+short-lived certificates usually renew them when a third is left, so they never trigger the warning."""
 _OWN_CA: Final = b"coord CA "
 """Identifies coord's own CA in a certificate's issuer. Certificates from `coord cert client` are renewed only by hand,
 so they always get the full warning period."""

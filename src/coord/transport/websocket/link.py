@@ -53,7 +53,8 @@ if TYPE_CHECKING:
 _MESSAGE_COMPLETE_TICKS: Final = ticks(MESSAGE_COMPLETE_TIMEOUT_S)
 _CONTROL_FRAMES_PER_TICK: Final = int(CONTROL_FRAMES_PER_SECOND * TICK_S)
 _ROUND_TRIP_TICKS: Final = ticks(ROUND_TRIP_INTERVAL_S)
-"""The number of timer ticks between the pings that measure the round-trip time. The samples only feed a metric."""
+"""The number of timer ticks between the pings that measure the round-trip time. The samples feed a metric, and the
+distances between members by which the leader is placed."""
 _LIBRARY_TICKS: Final = ticks(2.0)
 """A process whose links have run for this many ticks imports `websockets` even if it is not needed yet. If the import
 waited for the first ping, perhaps days later, the package's files might be gone by then."""

@@ -58,7 +58,11 @@ class WebSocketResponse:
         self._is_whole = size_bytes is not None
 
     def write(self, data: bytes) -> None:
-        """Send part of the response. If `data` ends with a newline, that completes the current WebSocket message."""
+        """Send part of the response.
+
+        The current WebSocket message is completed if `data` ends with a newline, or if `begin` was given the response's
+        size.
+        """
         self._write(data.removesuffix(b"\n"), is_last=self._is_whole or data.endswith(b"\n"))
 
     def end(self) -> None:
