@@ -443,8 +443,8 @@ class BlockingMethods:
     ) -> r.LeaseKeepAliveResponse:
         """Renew a lease for its whole TTL. Raises `NotFound`.
 
-        If you give the TTL as `ttl_s`, the client asks another node after a sixth of it without an answer.
-        A lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
+        If you give the TTL as `ttl_s`, the client asks another node after at most a sixth of it without an answer. A
+        lease of 5 s or more that is renewed so, three times per TTL, survives the loss of any one node.
         """
         return self._driver.send(requests.lease_keep_alive(lease, ttl_s), timeout)
 
@@ -769,7 +769,10 @@ class BlockingMethods:
 
     @checked
     def user_leases(self, name: str, *, timeout: float | None = None) -> user_limits.UserLeasesResponse:
-        """Return the leases that a user was granted, even if it was deleted since. Each user may ask for its own."""
+        """Return up to 1000 leases that a user was granted, even if it was deleted since.
+
+        Each user may ask for its own.
+        """
         return self._driver.send(user_limits.user_leases(name), timeout)
 
     @checked
