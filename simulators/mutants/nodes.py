@@ -107,7 +107,7 @@ MUTANTS: Final = (
         ),
         (
             "coord.store.store",
-            "        # S7: the overlay drops the data only here, after the commits have returned.\n"
+            "        # them either in memory or on disk.\n"
             "        self._overlay.trim(segments)\n",
             "",
         ),

@@ -18,7 +18,7 @@ TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
 EXAMPLE: Final = '{"key":"cfg/color","value":"blue"}'
 _CHUNK_BYTES: Final = MIB
 _VALUE_CHARACTERS_MAX: Final = 48 * MIB
-"""The longest JSON value to accept: the largest possible request, with each byte escaped as six characters."""
+"""The longest JSON value to accept: 8 MiB of data, even if each byte is escaped as six characters."""
 _AHEAD_CHARACTERS: Final = 256
 """How many characters to buffer ahead. With this many, a chunk boundary cannot split a number or the name of an
 object's first field."""
