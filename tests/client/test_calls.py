@@ -108,7 +108,10 @@ def test_leases_and_maintenance() -> None:
             network.nodes[ONE].alarms = [[7, 1]]
             assert (await client.alarms()).alarms[0].alarm is AlarmType.NOSPACE
             assert (await client.health(ONE)).error == "alarm NOSPACE of member 7"
+            numbered = list(network.nodes[ONE].applied)
             assert len((await client.alarm_disarm()).alarms) == 1
+            # Under the CORRUPT alarm no client can register, so a disarm must not depend on the client's record.
+            assert network.nodes[ONE].applied == numbered
             await client.compact(2, physical=True)
             assert network.nodes[ONE].compact_revision == 2
 

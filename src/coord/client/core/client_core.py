@@ -213,7 +213,7 @@ class ClientCore:
         """
         if (connection is not self.active and not call.is_spread) or connection.is_leaving:
             return None
-        if call.is_write and self.exactly_once and not self.sequencer.try_number(call):
+        if call.is_write and self.exactly_once and call.code not in UNNUMBERED and not self.sequencer.try_number(call):
             return None
         try:
             if self.namespace is not None:
