@@ -37,6 +37,7 @@ def test_an_idle_link_is_pinged_and_a_dead_one_times_out() -> None:
                 with pytest.raises(LinkClosed) as ended:
                     await link.recv_many()
                 assert ended.value.end is LinkEnd.SILENT
+                assert ended.value.silent_ms == link.closed.silent_ms > 0
 
             nursery.start_soon(read)
             await pass_time(clock, PING_IDLE_S)
