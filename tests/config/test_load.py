@@ -127,6 +127,8 @@ def test_unknown_environment_variables_are_reported() -> None:
         "COORD_DATADIR": "x",
         "COORD_ENDPOINTS": "e",
         "COORD_WATCH_KEY": "k",
+        "COORD_CLIENT_NAME": "c",
+        "COORD_LOCK_KEY": "l",
         "COORD_NAME": "n",
         "COORD_USER": "alice",
         "COORD_PASSWORD": "secret",

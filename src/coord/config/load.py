@@ -51,9 +51,15 @@ _CLIENT_VARIABLES: Final = frozenset(
         "USER",
         "PASSWORD",
         "INSECURE_SKIP_TLS_VERIFY",
+        "CLIENT_NAME",
+        "LOCK_KEY",
+        "LOCK_REV",
+        "ONCE_ID",
+        "QUEUE_ATTEMPT",
+        "RENDER_FILE",
     )
 )
-"""Variables that client commands read; they mean nothing to a node and are not typos."""
+"""Variables that client commands read, or set for the program that they run. They are not typos."""
 _WATCH_COMMAND_PREFIX: Final = ENVIRONMENT_PREFIX + "WATCH_"
 """The prefix of the variables that `coord watch -- COMMAND` sets for its command. That command may start a node, which
 must not report them as typos."""
