@@ -107,8 +107,7 @@ MUTANTS: Final = (
         ),
         (
             "coord.store.store",
-            "        # them either in memory or on disk.\n"
-            "        self._overlay.trim(segments)\n",
+            "        # them either in memory or on disk.\n        self._overlay.trim(segments)\n",
             "",
         ),
     ),

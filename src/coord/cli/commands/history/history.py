@@ -17,14 +17,13 @@ from coord.cli.global_flags import Settings
 from coord.cli.stdio import show_message
 from coord.client.admin.history import KeyVersion
 from coord.client.admin.writes import Query, Write, WrittenKey, newest_writes
-from coord.client.connection.endpoints import parse_endpoints
 from coord.client.sync.client import BlockingClient
-from coord.client.sync.for_commands import active_endpoint, run_steps
+from coord.client.sync.for_commands import run_steps
 from coord.client.txn import interval
 from coord.errors import Unimplemented
 from coord.helpers.moments import TIME_EXAMPLES, local_time, rfc3339, understood
 from coord.limits import PAST_PAGE_ITEMS
-from coord.tools.errors import bad_arguments
+from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.quoting import quote
 
 _USAGE: Final = "coord history <key>"
@@ -44,27 +43,32 @@ def _history(line: Parsed, settings: Settings) -> None:
     # Scripts parse the columns of a single key's history, so when that is piped as text, the author is shown only with
     # `--authors`. In every other case it is shown by default.
     by_default = is_prefix or output.is_on_screen or not output.is_text
-    while True:
-        with settings.client() as client:
-            authors = Authors(client, is_wanted=line.on("authors") if "authors" in line.given else by_default)
+    wants_authors = line.on("authors") if "authors" in line.given else by_default
+
+    def ask(endpoints: tuple[str, ...]) -> None:
+        with evolve(settings, endpoints=endpoints).client() as client:
             after = _revision_before(client, line)
+            (_of_prefix if is_prefix else _of_key)(
+                client, line, after, Authors(client, is_wanted=wants_authors), output
+            )
+
+    try:
+        ask(settings.endpoints)
+    except CommandError as error:
+        if not isinstance(error.__cause__, Unimplemented) or output.has_rows or len(settings.endpoints) < 2:
+            raise
+        # That node is too old for the request, such as a history by prefix. During a rolling upgrade, another may
+        # support it. Ask each endpoint alone, because the client moves to the leader in the background, and so its
+        # current endpoint need not be the one that has refused.
+        for endpoint in settings.endpoints:
             try:
-                (_of_prefix if is_prefix else _of_key)(client, line, after, authors, output)
-                return
-            except Unimplemented:
-                # This node is too old for the request, such as a history by prefix. During a rolling upgrade another
-                # endpoint may already support it, so try the others, unless rows were already printed.
-                others = _other_endpoints(client, settings)
-                if not others or output.has_rows:
+                ask((endpoint,))
+            except CommandError:
+                if output.has_rows:
                     raise
-        settings = evolve(settings, endpoints=others)
-
-
-def _other_endpoints(client: BlockingClient, settings: Settings) -> tuple[str, ...]:
-    """Return the configured endpoints except the one that `client` is using, or none if that cannot be identified."""
-    active = active_endpoint(client)
-    others = tuple(one for one in settings.endpoints if active and active.given not in parse_endpoints(one))
-    return others if len(others) < len(settings.endpoints) else ()
+            else:
+                return
+        raise
 
 
 def _revision_before(client: BlockingClient, line: Parsed) -> int:
