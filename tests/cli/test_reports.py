@@ -24,7 +24,8 @@ REPORTS = (
     "alarm list", "auth check", "auth status", "cert show", "check perf --duration=100ms", "clients", "diff --from=1",
     "discover api", "du", "endpoint hashkv", "endpoint health", "endpoint status", "explain", "get k", "history k",
     "lease list", "lease timetolive 1", "locks", "member list", "recover --show restored", "role get r", "role list",
-    "snapshot diff backup backup", "snapshot status backup", "snapshot verify backup", "top", "upgrade check",
+    "snapshot diff backup backup", "snapshot list .",
+    "snapshot status backup", "snapshot verify backup", "top", "upgrade check",
     "upgrade status", "user get u", "user limit", "user list", "services",
 )  # fmt: skip
 OTHERS = {
