@@ -265,8 +265,8 @@ TOO_RARE: Final = (
         "I4",
         (
             _REPLICATION,
-            "        # The log may have changed when this member leads again.\n        self._slice = (0, 0, ())\n",
-            "",
+            " by the time this member leads again.\n        self._slice = (0, 0, ())\n",
+            "\n",
         ),
     ),
     # etcd's raft, testdata async_storage_writes_append_aba_race.

@@ -152,7 +152,7 @@ class Isolation:
         """Make each call that would reach a forbidden endpoint raise `ConnectionFailed`."""
 
         def check_opening(opening: connect) -> None:
-            # A client with a custom dialler talks to a simulated node. Exempt it from the check, because that node may
+            # A client with a custom dialer talks to a simulated node. Exempt it from the check, because that node may
             # have the same name as a forbidden real one.
             if getattr(opening._dial, "func", opening._dial) is not dial_websocket and opening._profile is None:
                 self._simulated.add(opening._core.rotation)

@@ -81,7 +81,10 @@ def share_of(lock: LockStatus, lease: int, but: bytes) -> str:
 
 
 def why_no_holder(lock: LockStatus) -> str:
-    """Return a message that explains why a lock has waiters but no holder."""
+    """Return a message that explains why a lock is listed with waiters but no holder.
+
+    Either nobody holds the lock, or it is unknown whether the first waiter does.
+    """
     first = lock.waiters[0]
     name = as_text(lock.name)
     older = f"the older key {as_text(first.behind)}" if first.behind else f"an older key below {name}/"

@@ -55,7 +55,7 @@ NEAR_RETRY_S: Final = 20.0
 
 It is long, because a client that is far from all members repeats the search in vain."""
 REDIAL_PAUSE_S: Final = 0.5
-"""The pause after replacing a connection that was open but not working, before doing so again.
+"""The average pause after replacing a connection that was open but not working, before doing so again.
 
 While the cluster has no leader, each new connection would otherwise be replaced immediately."""
 DIALS_MAX: Final = 8
@@ -101,7 +101,7 @@ def dial_with(profile: ProfileFile | None, dial: Dial) -> Dial:
 
 
 async def _after_other_scheme(error: LinkFailed, endpoint: Endpoint, *, had_tls: bool) -> LinkFailed:
-    """Find out why a server hung up by redialling with TLS toggled, and return the error to report.
+    """Find out why a server hung up by redialing with TLS toggled, and return the error to report.
 
     A proxy without a backend hangs up, but so does etcd when it is dialed with the wrong scheme. Only trying the other
     scheme tells the two apart. That attempt sends neither the client's certificate nor its credentials.

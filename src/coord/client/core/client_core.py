@@ -461,7 +461,7 @@ class ClientCore:
             return
         has_other = any(other is not silent and other.is_responsive for other in self.connections)
         # Marking the connection as silent makes the client switch to another one, or dial a new one. With a single
-        # endpoint, redialling is only worthwhile if a lease renewal, and so a session, is at stake.
+        # endpoint, redialing is only worthwhile if a lease renewal, and so a session, is at stake.
         silent.is_silent |= has_other or is_renewal or len(self.rotation.targets) > 1
         if not has_other:
             return

@@ -159,7 +159,7 @@ def _choose_peer_tls(settings: Settings) -> list[str]:
 def _advertise(settings: Settings) -> None:
     """Fill in missing advertised URLs, and replace wildcard hosts such as `0.0.0.0` in them by `localhost`.
 
-    etcd accepts a wildcard in an advertised URL, and dialling it reaches the dialler's own machine.
+    etcd accepts a wildcard in an advertised URL, and dialing it reaches the dialer's own machine.
     """
     if cluster := settings.get("initial-cluster"):
         items = [item.partition("=")[::2] for item in cluster.text.split(",")]

@@ -250,7 +250,11 @@ class Rejoin(Part):
             self.on_blank_changed()
 
     def _history(self) -> PeerHistory:
-        """Return the stored peer history, plus the acknowledgements received since then as the leader."""
+        """Return the stored evidence for detecting disk rollbacks, brought up to date.
+
+        For each other member, this adds the highest committed log entry that it has acknowledged to this member as
+        leader.
+        """
         history = self.env.directory.history
         for member, entry in self.raft.acknowledged().items():
             if incarnation := self._incarnation_of(member):

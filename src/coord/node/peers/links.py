@@ -183,7 +183,7 @@ class Peers:
             self._replicators[member].drop()
 
     def reconnect_all(self) -> None:
-        """End all links and dial again, because this member has a new incarnation."""
+        """End the regular links to all members and dial again, because this member has a new incarnation."""
         for member in tuple(self._inbound):
             self._close_inbound(member, "this member has taken a new incarnation")
         for replicator in self._replicators.values():

@@ -272,8 +272,9 @@ class _ProbeHandler:
 def try_decide_alone(directory: DataDirectory, flags: Flags, why_not_found: Callable[[], str] = str) -> bool:
     """Decide to create a single-member cluster right away, if the flags name no other member.
 
-    Return True if it is now decided how this member enters its cluster, and False if it must first ask its peers or
-    wait.
+    This is not done if a decision was made already, if the flags say that the cluster exists or enable auto-rejoin, or
+    if `why_not_found` returns a reason not to found one. Return True if it is now decided how this member enters its
+    cluster, and False if it must first ask its peers or wait.
     """
     is_alone = not (flags.is_existing or flags.auto_rejoin or flags.other_urls)
     if directory.identity.join_mode is JoinMode.UNDECIDED and is_alone and not why_not_found():

@@ -1,7 +1,7 @@
 """The applier passes committed entries to the state machine, and replies to the clients that wait for them.
 
-Each turn has a time budget. The applier also pauses when too many applied changes are not yet flushed to the store (law
-4).
+Each turn has a time budget. The applier also pauses when too many applied changes are not yet flushed to the store
+(law 4).
 
 S39: a large entry is applied over many turns, one slice in each, and its changes become visible only after the last
 slice. If its records do not fit into memory, the applier waits between two slices until the flusher has spilled them to

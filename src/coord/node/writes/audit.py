@@ -396,8 +396,8 @@ def _keys_of(events: Iterable[RawEvent]) -> Iterator[str]:
 def _subjects(op: int, arguments: list[Any]) -> list[str]:
     """Return the keys that a write touches, or the users and roles that it changes."""
     if op == Op.IMPORT_PART:
-        # For a part of a bulk import, list only its changes of leases, users and roles. The imported keys are logged
-        # later, when they are actually written.
+        # For a part of a bulk import, list only the users and roles that it changes. Its puts and deletes are logged
+        # later, when they are applied.
         return [name for other in arguments[3] if other[0] != Op.DELETE_RANGE for name in _subjects(*other)]
     if op in (Op.ROLE_GRANT, Op.ROLE_REVOKE):
         role, *keys = arguments

@@ -1,4 +1,8 @@
-"""Proposes an entry for each part of a committed import, while this member leads. See `mvcc.writes.imports`."""
+"""Applies bulk imports while this member leads, by proposing one log entry for each uploaded part.
+
+It starts once the client has uploaded all parts and confirmed the import with `IMPORT_COMMIT`. See
+`mvcc.writes.imports`.
+"""
 
 from __future__ import annotations
 

@@ -56,7 +56,10 @@ class Jump(NamedTuple):
 
 
 class Line(NamedTuple):
-    """A log line of which only the name, time, cluster and number are parsed. `fields` is still raw."""
+    """A log line of which only the event name, timestamp, cluster id and sequence number are parsed.
+
+    `fields` is still raw.
+    """
 
     name: str
     at_s: float

@@ -42,9 +42,10 @@ SUBJECTS: Final = tuple(_UNKNOWN)
 
 @frozen
 class InHistory:
-    """What the store's history has found for the name in a question: the writes' revisions, and their leases.
+    """The deletes and overwrites that were selected from the store's history to answer a question.
 
-    The result is complete for revisions above `searched_after`.
+    `revisions` are their revisions. `leases` are the hex ids of the leases whose expiry or revocation may have caused
+    those deletes. The history was searched only above the revision `searched_after`.
     """
 
     revisions: frozenset[int]

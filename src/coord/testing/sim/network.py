@@ -110,7 +110,7 @@ class SimNetwork:
     """If set, a dial to a paused process waits this long for it to resume and then fails, like the handshake of a real
     link. If None, the dial succeeds at once."""
     _links: dict[MemoryLink, str] = field(factory=dict)
-    """Maps both ends of every link that may still carry data to the URL that was dialled."""
+    """Maps both ends of every link that may still carry data to the URL that was dialed."""
     _cuts: set[tuple[str, str]] = field(factory=set)
     _stopped: set[str] = field(factory=set)
     _silenced: set[str] = field(factory=set)
@@ -163,7 +163,7 @@ class SimNetwork:
         self._update()
 
     def silence(self, url: str) -> None:
-        """Hold back all traffic, in both directions, on the links that were dialled to the port at `url`."""
+        """Hold back all traffic, in both directions, on the links that were dialed to the port at `url`."""
         self._silenced.add(url)
         self._update()
 

@@ -479,9 +479,12 @@ def _catch_signals() -> int:
 
 
 def main(arguments: list[str]) -> None:
-    """Run with `<control> <report> <tail> <deadline> <grace> <command> …`.
+    """Run the guardian. `arguments` are `<control> <report> <tail> <deadline> <grace> <command> …`.
 
-    The first three are file descriptors. If `tail` is -1, the command writes its errors directly.
+    The first three are file descriptors: the pipe for instructions from the parent, the pipe for reports to it, and a
+    file that receives the last bytes of the command's stderr. If `tail` is -1, nothing is saved, and the command
+    inherits this process's stderr. The command gets SIGTERM at `deadline` unless the parent extends it, and SIGKILL
+    `grace` seconds later.
     """
     control, report, tail = map(int, arguments[:3])
     relay = None if tail < 0 else ErrorRelay(tail)

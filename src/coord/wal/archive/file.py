@@ -67,7 +67,7 @@ class EntryChunk:
 
     @property
     def first_index(self) -> int:
-        """The index of the first entry."""
+        """The Raft log index of this chunk's first entry."""
         return self.entries[0][0]
 
     @property

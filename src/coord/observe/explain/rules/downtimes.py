@@ -46,7 +46,10 @@ class Downtime:
     back: Event | None = None
     skips_boots: bool = False
     served_s: float = -inf
-    """When the process that ended was last seen to work."""
+    """When the process that ended last became ready, or last had a link to another member come up.
+
+    It is set only if the next process's start is the first sign of the downtime. Otherwise, or if there was no such
+    event, it is minus infinity."""
 
 
 def is_failed_start(logs: Logs, event: Event) -> bool:

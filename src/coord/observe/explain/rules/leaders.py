@@ -31,7 +31,7 @@ _NO_QUORUM: Final = ("raft.quorum.lost", "cluster.leader.missing")
 _ENDED: Final = itemgetter(1)
 _TOGETHER_S: Final = 60.0
 _LEADER_SEARCH_S: Final = 600.0
-"""How far back in time the logs are searched for the most recent leader."""
+"""How far back the logs are searched for the most recent leader."""
 _REELECTION_S: Final = 10.0
 """Once enough voters are back, they are expected to elect a leader within this time."""
 _ELECTION_S_MAX: Final = 30.0
@@ -53,8 +53,9 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
         told_s = -inf
         for began_s, ended_s in during:
             known_s = _first_leader_s(logs, max(began_s, since_s), ended_s)
-            # Report a lost quorum only if the set of voters is known for certain. Otherwise members that never had a
-            # vote might be counted.
+            # Report a lost quorum only if the logs show for certain who the voters were: either at the start of the
+            # period, or at its end if the set is the same at both times. Otherwise members that never had a vote might
+            # be counted.
             is_same = logs.voters(began_s) == logs.voters(known_s)
             is_sure = logs.knows_voters(began_s) or (is_same and logs.knows_voters(known_s))
             is_told = any(one.began_s < known_s and began_s < one.ended_s for one in told)

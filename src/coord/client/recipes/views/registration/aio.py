@@ -125,9 +125,10 @@ class Registration(RegistrationState, AbstractAsyncContextManager["Registration"
 
     @checked
     async def update(self, metadata: Mapping[str, Any] | None) -> None:
-        """Replace the metadata. Returns once the registry has it, or the instance is deregistered.
+        """Replace the metadata. Returns once the registry has it, or the instance is out of it for being unhealthy.
 
-        If the call is cancelled, the change is still made as soon as the cluster can be reached.
+        Raises `ClientClosed` if the registration ends first. If the call is cancelled, the change is still made as soon
+        as the cluster can be reached.
         """
         self._session.driver.require_own_run()
         self._registrar.set_metadata(metadata)

@@ -20,7 +20,11 @@ _SCHEDULE: Final = "schedule"
 
 
 def encode(runs: Sequence[RunRecord], schedule: Schedule | None = None) -> bytes:
-    """Encode run records as JSON. With `schedule`, as for a period's mark, add the period's end and the schedule."""
+    """Encode run records as JSON.
+
+    Pass `schedule` for the key that stores a period's last run. The period's end and the schedule are then added to the
+    record.
+    """
     more = {_PERIOD_END: end_of(runs[0].id, schedule), _SCHEDULE: schedule.title} if schedule else {}
     return json.dumps([asdict(run) | more for run in runs], separators=(",", ":")).encode()
 
