@@ -18,22 +18,29 @@ from typing import Any, Final
 import coord
 import sides
 from interpreter import describe
+from rows import ROWS
 
 RESULTS: Final = sides.BENCH / "results.json"
+_ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]
+_OTHERS: Final = [row.name for row in ROWS if row.name not in _ALONE]
 COMMANDS: Final = {
-    "side_by_side": "side_by_side.py --seconds 0.7 --pairs 5 --earlier 8195ae91 --no-context",
+    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier 8195ae91 "
+    "--no-context",
+    "one_caller": f"side_by_side.py --rows {','.join(_ALONE)} --seconds 5 --pairs 6 --no-context",
     "neighbour": "neighbour.py",
     "commands": "commands.py ae44e430",
     "spread_reads": "spread_reads.py --cpus 0.2 --pairs 3 --seconds 2 --keys 2000",
     "dns_queries": "dns_queries.py",
     "sizing": "sizing.py",
     "rolling": "failover.py --rolling 2 --clients 10",
-    "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7 "
-    "--rows put-1,get-1,lock,put-1000,get-1000",
-    "counters": "clients.py --sides threads,kazoo,redis-threads --rows count-1,count-100,count-8x1 "
-    "--rounds 3 --seconds 4",
-    "blocking_locks": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows lock --rounds 15 --seconds 0.7",
+    "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7 --rows put-1000,get-1000",
+    "counters": "clients.py --sides threads,kazoo,redis-threads --rows count-100,count-8x1 --rounds 3 --seconds 4",
+    "one_thread": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows put-1,get-1,lock,count-1 "
+    "--rounds 6 --seconds 5",
 }
+REPEATED: Final = "one_caller", "one_thread"
+"""A lone caller waits for each response, so its rate follows every change of the host's latency. These benchmarks
+therefore take a minute for each comparison, and run twice. The manual shows a range where the two runs disagree."""
 
 
 def run(command: str) -> dict[str, Any]:
@@ -67,6 +74,8 @@ def main() -> None:
     results = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
     for name in options.names or COMMANDS:
         results[name] = run(COMMANDS[name])
+        if name in REPEATED:
+            results[name]["second_run"] = run(COMMANDS[name])
         RESULTS.write_text(json.dumps(results, indent=1, ensure_ascii=False) + "\n")
 
 

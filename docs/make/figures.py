@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import json
 import re
+from functools import partial
 from pathlib import Path
+from statistics import fmean
 from typing import Any, Final
 
 from coord import __version__
 
 from .markdown import table
 from .outputs import as_table
+from .repeats import merged_tables, ratio_of_runs
 
+_Row = list[dict[str, Any]]
+"""One row of the comparison with etcd, as each run has measured it."""
 _RESULTS: Final = Path(__file__).parents[2] / "bench" / "results.json"
 _BLOCK: Final = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 _SPACE_IN_FIGURE: Final = re.compile(r"(?<=\d) (?=\d{3}\b|(?:[mµ]?s|[KMG]iB|kB|bytes|%)(?!\w))")
@@ -74,39 +79,53 @@ def page(path: Path) -> str:
 
     def block(name: str) -> str:
         if name in _TABLES:
-            text = _TABLES[name](results["side_by_side"])
+            text = _TABLES[name](results)
         else:
-            text = f"{as_table(name, results[name]['output'])}\n\n{_source(name, results[name])}"
+            tables = [as_table(name, run["output"]) for run in _runs(results[name])]
+            text = f"{merged_tables(tables)}\n\n{_source(name, results[name])}"
         # A browser would break 16 284/s in a narrow column, and it would read as 284/s.
         return _SPACE_IN_FIGURE.sub("\N{NO-BREAK SPACE}", text)
 
     return _BLOCK.sub(lambda found: f"{found[1]}\n{block(found[2])}\n\n{found[3]}", path.read_text(encoding="utf-8"))
 
 
-def _comparison(result: dict[str, Any]) -> str:
-    rows = {row["row"]: row for row in result["rows"]}
+def _runs(result: dict[str, Any]) -> list[dict[str, Any]]:
+    return [result, result["second_run"]] if "second_run" in result else [result]
+
+
+def _rows(result: dict[str, Any]) -> dict[str, _Row]:
+    rows: dict[str, _Row] = {}
+    for run in _runs(result):
+        for row in run["rows"]:
+            rows.setdefault(row["row"], []).append(row)
+    return rows
+
+
+def _comparison(benchmark: str, results: dict[str, Any]) -> str:
+    result = results[benchmark]
+    rows = _rows(result)
     of_both = (f"{figure}: etcd, coord" for figure in ("p99 ms", "CPU ms", "sync ms"))
     head = "row", "what is done", "etcd", "coord", "ratio (least–most)", *of_both
     lines = [
         (
             f"`{name}`",
-            _ROWS[name].format(clients=f"{rows[name]['clients']:,}".replace(",", " ")),
+            _ROWS[name].format(clients=f"{rows[name][0]['clients']:,}".replace(",", " ")),
             *(_value(rows[name], side) for side in ("etcd", "coord")),
             _ratio(rows[name], with_spread=True),
-            _of_both(rows[name], "p99_ms", 1) if rows[name]["unit"] == "/s" else "",
+            _of_both(rows[name], "p99_ms", 1) if rows[name][0]["unit"] == "/s" else "",
             _of_both(rows[name], "server_cpu_s", 3),
             _of_both(rows[name], "sync_ms", 1),
         )
         for name in sorted(rows, key=[*_ROWS].index)
     ]
-    return f"{table(head, lines)}\n\n{_source('side_by_side', result)} etcd was {_etcd_release(result)}."
+    return f"{table(head, lines)}\n\n{_source(benchmark, result)} etcd was {_etcd_release(result)}."
 
 
-def _headlines(result: dict[str, Any]) -> str:
-    rows = {row["row"]: row for row in result["rows"]}
+def _headlines(results: dict[str, Any]) -> str:
+    rows = _rows(results["side_by_side"]) | _rows(results["one_caller"])
     lines = [(text, *(name and _ratio(rows[name]) for name in names)) for text, names in _HEADLINES.items()]
     ours, theirs = ({name: _value(row, side) for name, row in rows.items()} for side in ("coord", "etcd"))
-    head = f"times the speed of etcd {_etcd_release(result)}", "by coord's client", "by etcd's client"
+    head = f"times the speed of etcd {_etcd_release(results['one_caller'])}", "by coord's client", "by etcd's client"
     return (
         f"{table(head, lines)}\n\n"
         f"Writes pause for {ours['failover']} when the leader is killed, and for {ours['hung-leader']} when it "
@@ -116,7 +135,11 @@ def _headlines(result: dict[str, Any]) -> str:
     )
 
 
-_TABLES: Final = {"comparison": _comparison, "headlines": _headlines}
+_TABLES: Final = {
+    "comparison": partial(_comparison, "side_by_side"),
+    "one_caller": partial(_comparison, "one_caller"),
+    "headlines": _headlines,
+}
 
 
 def _source(name: str, result: dict[str, Any]) -> str:
@@ -130,21 +153,26 @@ def _etcd_release(result: dict[str, Any]) -> str:
     return str(result["machine"]["etcd"].partition(",")[0])
 
 
-def _value(row: dict[str, Any], side: str) -> str:
-    value = row[side]["value"]["median"]
+def _figure(row: _Row, side: str, name: str) -> float:
+    return fmean(run[side][name]["median"] for run in row)
+
+
+def _value(row: _Row, side: str) -> str:
+    value = _figure(row, side, "value")
     number = f"{value:.1f}" if value < 20 else f"{value:,.0f}".replace(",", " ")
-    return f"{number} {row['unit']}".replace(" /", "/")
+    return f"{number} {row[0]['unit']}".replace(" /", "/")
 
 
-def _ratio(row: dict[str, Any], *, with_spread: bool = False) -> str:
-    if row["ratio"] is None:
+def _ratio(row: _Row, *, with_spread: bool = False) -> str:
+    if row[0]["ratio"] is None:
         return ""
-    median, least, most = (f"{row['ratio'][name]:.2f}" for name in ("median", "least", "most"))
-    text = f"{median} ({least}–{most})" if with_spread and least != most else median
-    return f"**{text}**" if float(median) < 1 else text
+    ratios = [(run["ratio"]["median"], run["ratio"]["least"], run["ratio"]["most"]) for run in row]
+    text = ratio_of_runs(ratios, with_spread=with_spread)
+    is_behind = float(re.split("[ (]", text)[0]) < 1
+    return f"**{text}**" if is_behind else text
 
 
-def _of_both(row: dict[str, Any], name: str, digits: int) -> str:
-    if any(name not in row[side] for side in ("etcd", "coord")):
+def _of_both(row: _Row, name: str, digits: int) -> str:
+    if any(name not in run[side] for run in row for side in ("etcd", "coord")):
         return ""
-    return ", ".join(f"{row[side][name]['median']:.{digits}f}" for side in ("etcd", "coord"))
+    return ", ".join(f"{_figure(row, side, name):.{digits}f}" for side in ("etcd", "coord"))

@@ -73,19 +73,18 @@ def _dns_queries(text: str) -> str:
 
 
 def _neighbour(text: str) -> str:
-    head = "the second team", "server", "locks alone", "beside it", "kept (least–most)", "p99 beside it", "errors"
-    line = r"(grpc-)?(\w+) +(\w+) +(\d+) +(\d+) +(\d+)% +(\d+)% to (\d+)% +([\d.]+) +(\d+)"
+    # The rates themselves are left out, because they would be a second and shorter measurement of the row `lock`.
+    head = "the second team", "server", "kept (least–most)", "p99 beside it", "errors"
+    line = r"(grpc-)?(\w+) +(\w+) +\d+ +\d+ +(\d+)% +(\d+)% to (\d+)% +([\d.]+) +(\d+)"
     rows = [
         (
             f"{load}, by etcd's client" if by_grpc else load,
             server,
-            f"{_whole(alone)}/s",
-            f"{_whole(beside)}/s",
             f"{kept} % ({least}–{most})",
             f"{p99_ms} ms",
             errors,
         )
-        for by_grpc, load, server, alone, beside, kept, least, most, p99_ms, errors in _found(line, text)
+        for by_grpc, load, server, kept, least, most, p99_ms, errors in _found(line, text)
     ]
     return table(head, rows)
 

@@ -50,7 +50,7 @@ def comparison(side_by_side: ModuleType, tmp_path: Path) -> dict[str, Any]:
         results.append(side_by_side.Result(row, ours, theirs))
     options = argparse.Namespace(json=tmp_path / "samples.json", pairs=1, seconds=1, keys=1, value_bytes=1)
     side_by_side.keep(results, MACHINE, options)
-    return {"side_by_side": SOURCE | json.loads(options.json.read_text())}
+    return {name: SOURCE | json.loads(options.json.read_text()) for name in ("side_by_side", "one_caller")}
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +100,33 @@ def test_the_headlines_have_ratios_pauses_and_memory(comparison: dict[str, Any])
     assert memory.endswith("coord take 330 MiB of memory, and three of etcd 300 MiB.")
 
 
+@pytest.mark.parametrize(("second", "shown"), [(3.3, "3.15"), (3.4, "3.00 to 3.40"), (0.9, "**0.90 to 3.00**")])
+def test_two_runs_that_differ_by_over_a_tenth_give_a_range(comparison, second, shown) -> None:
+    (row,) = (row for row in comparison["one_caller"]["rows"] if row["row"] == "lock")
+    repeated = row | {"ratio": {"median": second, "least": 0.5, "most": 3.5}}
+    comparison["one_caller"]["second_run"] = {"rows": [repeated]}
+    assert f"| lock and unlock | {shown} | 3.00 |" in block("headlines", comparison)
+    assert any(f"{shown.strip('*')} (0.50–3.50)" in line for line in block("one_caller", comparison))
+
+
+def test_the_tables_of_two_runs_become_one() -> None:
+    head = "| a | b | c | d |\n| - | - | - | - |\n"
+    second = {"output": f"{head}| kazoo | 1.04 (0.80–1.10) | 3.00 (2.00–4.00) | |".splitlines()}
+    lines = printed("x", f"{head}| kazoo | 1.00 (0.90–1.20) | 2.00 (2.00–2.00) | |", second_run=second)
+    assert lines[2] == "| kazoo | 1.02 (0.80–1.20) | 2.00 to 3.00 (2.00–4.00) |  |"
+
+
+def test_each_comparison_stands_in_one_table() -> None:
+    results = json.loads((BENCH / "results.json").read_text())
+    rows = [row["row"] for name in ("side_by_side", "one_caller") for row in results[name]["rows"]]
+    assert sorted(rows) == sorted(figures._ROWS)
+    of_clients = [
+        re.search(r"--rows (\S+)", one["command"])[1] for one in results.values() if "clients.py" in one["command"]
+    ]
+    rows = ",".join(of_clients).split(",")
+    assert len(rows) == len(set(rows))
+
+
 def printed(name: str, output: str, **changes: str) -> list[str]:
     return block(name, {name: SOURCE | {"machine": MACHINE, "output": output.splitlines()} | changes})
 
@@ -131,8 +158,8 @@ def printed(name: str, output: str, **changes: str) -> list[str]:
             "neighbour",
             "etcd 3.7\nall  etcd  204  13  7%  5% to 9%  213.9  0\ngrpc-all  coord  151  123  84%  72% to 96%  21.6  1",
             [
-                "| all | etcd | 204/s | 13/s | 7 % (5–9) | 213.9 ms | 0 |",
-                "| all, by etcd's client | coord | 151/s | 123/s | 84 % (72–96) | 21.6 ms | 1 |",
+                "| all | etcd | 7 % (5–9) | 213.9 ms | 0 |",
+                "| all, by etcd's client | coord | 84 % (72–96) | 21.6 ms | 1 |",
             ],
         ),
     ],
