@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from statistics import fmean
@@ -135,7 +136,7 @@ def _headlines(results: dict[str, Any]) -> str:
     )
 
 
-_TABLES: Final = {
+_TABLES: Final[dict[str, Callable[[dict[str, Any]], str]]] = {
     "comparison": partial(_comparison, "side_by_side"),
     "one_caller": partial(_comparison, "one_caller"),
     "headlines": _headlines,
