@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests import watchdog
+
 pytestmark = pytest.mark.slow
 
 HANGING = """
@@ -96,3 +98,27 @@ def test_that_dies():
 """)
     assert pytester.runpytest_subprocess("-n0").ret == -signal.SIGKILL
     assert len(wait_for_their_end(pytester)) == 1
+
+
+def test_an_orphan_is_found_although_its_program_is_still_being_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def show(process: int, *, memory_bytes: int, start_of_code: int, environment: str = "") -> None:
+        directory = tmp_path / str(process)
+        directory.mkdir(exist_ok=True)
+        (directory / "stat").write_text(f"{process} (a) b) R 1{' 0' * 18} {memory_bytes} 0 0 {start_of_code} 0")
+        (directory / "environ").write_text(environment)
+
+    def finish_loading(seconds: float) -> None:
+        waits.append(seconds)
+        show(30, memory_bytes=4096, start_of_code=8192, environment=f"A=b\0{watchdog.ANCESTOR_VARIABLE}=7\0")
+
+    waits = []
+    show(10, memory_bytes=0, start_of_code=0)  # a thread of the kernel
+    show(20, memory_bytes=4096, start_of_code=8192)  # a program without an environment
+    show(30, memory_bytes=4096, start_of_code=0)
+    monkeypatch.setattr(watchdog, "PROC", tmp_path)
+    monkeypatch.setattr(watchdog.time, "sleep", finish_loading)
+
+    assert list(watchdog.orphans_of(7)) == [30]
+    assert len(waits) == 1

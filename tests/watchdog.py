@@ -20,17 +20,53 @@ ANCESTOR_VARIABLE = "STARTED_BY_TESTS_OF"
 """The environment variable that names the pytest process from which a process descends."""
 DYING_S = 10.0
 """How long a process may take to print its stacks on a busy machine."""
+LOADING_S = 10.0
+"""How long the kernel may take to load a program on a busy machine."""
+PROC = Path("/proc")
+# Positions in the result of `status_of`. See proc_pid_stat(5).
+_PARENT = 1
+_MEMORY_BYTES = 20
+_START_OF_CODE = 23
 
 
 def parents() -> Iterator[tuple[int, int]]:
     """Yield the ID of every process, and the ID of its parent."""
-    if not Path("/proc/self/stat").exists():
+    if not (PROC / "self" / "stat").exists():
         listed = subprocess.run(["ps", "-A", "-o", "pid=,ppid="], capture_output=True, text=True, check=True)
         yield from ((int(process), int(parent)) for process, parent in map(str.split, listed.stdout.splitlines()))
         return
-    for stat in Path("/proc").glob("[0-9]*/stat"):
+    for process in processes_in_proc():
         with suppress(OSError):
-            yield int(stat.parent.name), int(stat.read_text(errors="replace").rpartition(")")[2].split()[1])
+            yield process, int(status_of(process)[_PARENT])
+
+
+def processes_in_proc() -> list[int]:
+    """Return the ID of every process, or none without `/proc`. `glob` could fail on a process that is just ending."""
+    return [int(path.name) for path in PROC.iterdir() if path.name.isdigit()] if PROC.is_dir() else []
+
+
+def status_of(process: int) -> list[str]:
+    """Return the fields of the file `stat` that follow the program's name."""
+    return (PROC / str(process) / "stat").read_text(errors="replace").rpartition(")")[2].split()
+
+
+def is_loading(process: int) -> bool:
+    """Return True while the kernel is in the middle of loading a program into `process`."""
+    status = status_of(process)
+    return status[_MEMORY_BYTES] != "0" and status[_START_OF_CODE] == "0"
+
+
+def environment_of(process: int) -> list[bytes]:
+    """Return the environment of `process`.
+
+    `Popen` returns before the kernel has finished loading the program, and until then the environment reads as empty.
+    On a busy machine, that can last longer than the death of the parent, so wait for the loading to end.
+    """
+    file = PROC / str(process) / "environ"
+    give_up = time.monotonic() + LOADING_S
+    while not file.read_bytes() and is_loading(process) and time.monotonic() < give_up:
+        time.sleep(0.01)
+    return file.read_bytes().split(b"\0")
 
 
 def started_by(ancestor: int) -> list[int]:
@@ -49,10 +85,10 @@ def started_by(ancestor: int) -> list[int]:
 
 def orphans_of(ancestor: int) -> Iterator[int]:
     mark = f"{ANCESTOR_VARIABLE}={ancestor}".encode()
-    for environ in Path("/proc").glob("[0-9]*/environ"):
+    for process in processes_in_proc():
         with suppress(OSError):
-            if mark in environ.read_bytes().split(b"\0"):
-                yield int(environ.parent.name)
+            if mark in environment_of(process):
+                yield process
 
 
 def end(process: int, name: str, limit_s: float) -> None:
