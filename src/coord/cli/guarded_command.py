@@ -51,9 +51,11 @@ def run_guarded(
 ) -> CommandExit:
     """Run a command until it ends or `lock` is lost. Raises `CommandError` with its status, unless it exits with 0.
 
-    Signals are forwarded to the command. If `signals` is given, the forwarding handlers stay installed until the caller
-    closes that stack, so a signal after the command's exit cannot interrupt the caller's cleanup. `on_exit` is passed
-    to `GuardedCommand.wait`.
+    Signals are forwarded to the command. The handlers that do so are normally removed when it ends. If the caller
+    passes an `ExitStack` as `signals`, they stay until that is closed, so a late signal cannot interrupt its cleanup.
+
+    `on_exit` is called with the exit code as soon as the command itself exits, unless the lock was lost first.
+    Processes that the command started may still be running then.
     """
     environ = dict(os.environ) if lock is None else environ_under(lock)
     guarded = GuardedCommand(command, environ, lock, session.lease_deadline, None if has_stdin else DEVNULL)

@@ -36,7 +36,10 @@ class Caller:
 
 
 def recent_logins(settings: Settings, user: str = "") -> tuple[bool, list[Caller]]:
-    """Return whether an old password of `user` is still valid, and the current and recent clients of all members."""
+    """Return whether an old password of `user` is still valid, and the current and recent clients of all members.
+
+    If `user` is given, only that user's clients are listed.
+    """
     began = time.monotonic()
     answers = list(_list_at_all_members(settings, user))
     has_old = any(answer.has_old_password for _, answer in answers)

@@ -31,7 +31,7 @@ class Output(Protocol):
 
     @property
     def is_nearly_full(self) -> bool:
-        """True if the backlog of unwritten lines is so large that new lines will soon be dropped."""
+        """True if the backlog of unwritten lines is so large that new lines may soon be dropped."""
 
     def write(self, line: bytes | str) -> None:
         """Write a line, now or later, or count it as dropped."""

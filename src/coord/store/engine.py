@@ -143,8 +143,9 @@ class Engine(Protocol):
     def switch_steps(self) -> Iterator[Switch]:
         """Replace this store with the newly built (staged) one in two steps, so that a worker can do the disk I/O.
 
-        The iterator's first step yields a callback that makes the switch in memory, without touching the disk (S54).
-        Until the callback is called, reads see the old store, and nothing may be committed.
+        The first step switches the files on disk and opens the new store. It yields a callback for the event loop,
+        which makes the switch in memory without touching the disk (S54). Until the callback is called, reads see the
+        old store, and nothing may be committed. The second step, run after the callback, closes the old store.
         """
 
     def end_views(self) -> None:

@@ -251,7 +251,8 @@ class ProfileTracker:
     def why_not_log_in(self) -> ApiError | None:
         """Return the last login error if it is too early to retry the rejected password, or None to allow a login.
 
-        The profile file is reread first, because it may have a new password.
+        The profile file is reread first, because it may have a new password. After a rejection, that happens at most
+        once per `_RELOAD_PAUSE_S`.
         """
         now = self.driver.now()
         if self._refusal is None or now >= self._read_at + _RELOAD_PAUSE_S:

@@ -40,7 +40,7 @@ class User:
     password stays valid beside the new one."""
     old_password: str = ""
     keys: frozenset[bytes] = frozenset()
-    """The public keys of the certificates registered for this user, in the same form as `Member.key` (S52)."""
+    """The SHA-256 of the public key of each certificate that is registered for this user (S52)."""
     limits: Limits = NO_LIMITS
 
     @property

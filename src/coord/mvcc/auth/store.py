@@ -76,8 +76,8 @@ class Login:
     generation: int = 0
     address: str = ""
     key: bytes = field(default=b"", eq=False)
-    """The public key of the certificate that authenticated the user. The login ends when that key is no longer
-    registered (S52)."""
+    """The SHA-256 of the public key of the certificate that authenticated the user. The login ends when that key is no
+    longer registered (S52)."""
 
 
 ANONYMOUS: Final = Login()

@@ -42,8 +42,8 @@ class LockNote(NamedTuple):
 
 
 LiveNotes = dict[int, tuple[dict[bytes, LockNote], int]]
-"""A cache that `LeaseTable.note` uses when it stores a `LockNote` (the details of one key in a lock's queue). It maps a
-lease id to the notes of that lease's remaining keys, and the total size of those notes in bytes."""
+"""A cache that saves `LeaseTable.note` from scanning a lease's notes for deleted keys on every call. It maps a lease id
+to a pair: the `LockNote` of each of the lease's lock keys that still exists, and those notes' total size in bytes."""
 
 
 class LeaseTable:

@@ -85,8 +85,9 @@ class IssuedTokens(Part):
             self.propose(encode_issued_tokens(valid))
 
     def _expiry(self, life_s: float) -> int:
-        # The expiry is rounded up to a multiple of `step_s`. As a result, all logins of a user at this member within
-        # one step get the same token, and all uses of that token within a step need only one record in the log.
+        # Each login, and each use that extends a token, records an expiry in the Raft log. To save entries, the expiry
+        # is rounded up to a multiple of `step_s`. All logins of a user at this member within one step then get the same
+        # token, and only the first use of a token within a step extends it.
         step_s = max(1, int(life_s / _STEPS_PER_LIFE))
         return (int(self.env.wall_clock() + life_s) // step_s + 1) * step_s
 

@@ -90,7 +90,7 @@ class Options:
     has_peer_tls: bool = False
     """True if links between members require a certificate from the cluster's CA."""
     key: bytes = b""
-    """Identifies this host's TLS key, in the form of `Member.key`. Empty unless the node uses `HostFiles`."""
+    """The SHA-256 of this host's public TLS key. Empty unless the node uses `HostFiles`."""
     member_keys: MemberKeys | None = None
     """The members' registered keys, as `HostFiles.member_keys` had them when the node started."""
     seed_urls: tuple[str, ...] = ()

@@ -360,7 +360,10 @@ class Lessor(Part):
         return int(self._deadline(lease) - self.clock()) if lease in self._deadlines else self.machine.lease_ttl(lease)
 
     def order(self) -> Callable[[int], tuple[float, int]]:
-        """Return a sort key for leases. On the leader it sorts by current deadline, and on other members by id."""
+        """Return a sort key for leases. On the leader it sorts by deadline, and on other members by id.
+
+        The deadlines do not include the extra time that leases are credited for process stalls.
+        """
         deadlines = self._deadlines.copy()
         return lambda lease: (deadlines.get(lease, 0.0), lease)
 

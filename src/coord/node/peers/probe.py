@@ -38,7 +38,7 @@ Answer = Welcome | Refusal | str
 class Reply:
     """The outcome of one probe.
 
-    `key` is the public key of the peer that answered. `cause` is the reason why the dial failed, if it did.
+    `key` is the SHA-256 of the public key of the peer that answered. `cause` is why the dial failed, if it did.
     """
 
     answer: Answer

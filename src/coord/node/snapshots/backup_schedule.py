@@ -30,8 +30,8 @@ members no longer wait for it. Copying a large store takes several minutes."""
 
 
 CLAIM_TTL_S: Final = 5.0
-"""How long another member's claim to make a backup stays valid. A member also waits this long after its own first claim
-before it starts, so that it hears competing claims."""
+"""How long another member's claim to make a backup stays valid. Unless it is alone, a member also waits this long after
+its own first claim before it starts, so that it hears competing claims."""
 
 
 @define

@@ -109,7 +109,7 @@ class SnapshotReceiver(Part):
     worker: Worker
     store_worker: Worker
     is_installing: bool = False
-    """True from the moment the file is fully received until it is installed or turns out to be unnecessary."""
+    """True from the moment the file is fully received until its installation succeeds, fails or proves needless."""
     _fetching: trio.CancelScope | None = None
     _count: int = 0
     _refused: tuple[int, str] = (0, "")

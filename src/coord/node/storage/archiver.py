@@ -85,7 +85,8 @@ class Archiver(Part):
     _first_index: int = 1
     """The index of the oldest entry that was available to this process for archiving."""
     _log_end: int = 0
-    """The index of the last entry that the log had when this process started."""
+    """The index of the last entry that the log had when this process started. If the archive of a single-member
+    cluster goes beyond it, the data directory was rolled back."""
     _open: list[Entry] = field(factory=list)
     _open_bytes: int = 0
     _waiting: deque[_Collected] = field(factory=deque)

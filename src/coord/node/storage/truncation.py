@@ -23,7 +23,7 @@ class LogTruncation:
     raft_log: RaftLog
     log_writer: LogWriter
     sync: Callable[[Callable[[], None]], None]
-    """Syncs the store, releases the segments that it covers, and calls back."""
+    """Syncs the store, releases the WAL segments whose entries are now durable in the store, and calls back."""
     _is_syncing: bool = False
 
     def truncate(self, index: int) -> bool:

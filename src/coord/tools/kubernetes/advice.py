@@ -17,9 +17,11 @@ from coord.reasons import Reason, code_of
 from coord.tools.kubernetes.release import Release
 
 # The following texts tell a Kubernetes operator how to give a member an empty data directory. Data cannot be moved
-# aside in a pod that is not running, so each text says when it is safe to delete the PersistentVolumeClaim instead. A
-# ready pod has a quorum, and so has every acknowledged write. `--wait=false` is needed because kubectl can mistake the
-# new pod or claim for the old one, and then waits forever.
+# aside in a pod that is not running, so each text says when it is safe to delete the PersistentVolumeClaim instead.
+# It is safe if another pod is ready: that pod is part of a working quorum, which holds every acknowledged write.
+#
+# Kubernetes recreates the deleted pod and claim under the same names. Without `--wait=false`, kubectl can mistake the
+# new ones for the old, and wait forever for them to disappear.
 _EMPTY_OWN: Final = (
     "if another pod is ready, run '{kubectl} delete pvc/data-{pod} pod/{pod} --wait=false', and the pod gets the data "
     "from the others. If none is, or this is the only member, keep the volume, which may have the last copy, and see "

@@ -170,7 +170,8 @@ class Journal:
         """Handle the plain-text "Error: ..." line that a node prints when its settings are invalid.
 
         Under systemd, the error is attached to the exit line that follows. Without systemd there is no such line, so
-        the event is generated here.
+        the event is generated here, but only if the file has just one node and its previous process has ended.
+        Otherwise the error cannot be attributed to a node, and None is returned.
         """
         self._error = entry.message.removeprefix("Error: ")
         sources = list(self._sources.values())

@@ -73,8 +73,8 @@ def downtimes(logs: Logs) -> Iterator[Downtime]:
 def is_read_late(logs: Logs, event: Event) -> bool:
     """Return whether `event` was logged just as its node resumed from a long stall.
 
-    Such an event may be about a link that ended much earlier, so its time is unreliable. For `peer.process.gone`, the
-    result is always False.
+    Such an event may be about a link that ended much earlier, so its time is unreliable. `peer.process.gone` never
+    counts as late: it reports that a new connection was refused, not that an old link ended.
     """
     stalls = logs.named(*STALLS, since_s=event.at_s - _LATE_S, until_s=event.at_s + _LATE_S)
     return event.name != GONE and any(one.node == event.node and one.seconds() >= LONG_STALL_S for one in stalls)

@@ -172,7 +172,10 @@ def _pause(seconds: float, *, is_exact: bool) -> str:
 
 
 def _follows_promptly(lost: Event, elected: Event) -> bool:
-    """Return whether a member gave up its leader for the candidate that then won."""
+    """Return whether a member dropped its leader because another member campaigned, and `elected` followed promptly.
+
+    Promptly means within `PROMPT_S`. The member is then taken to have been part of that election.
+    """
     return lost.reason_code == ReasonCode.OTHER_CANDIDATE and elected.at_s < lost.at_s + PROMPT_S
 
 

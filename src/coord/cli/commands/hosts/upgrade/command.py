@@ -183,9 +183,10 @@ def _refuse_during_rotation(client: BlockingClient) -> None:
 
 
 def _large_values(settings: Settings, view: ClusterView, release: str) -> Finding | None:
-    """Search the cluster's data for values that are too large for `release`, and describe the problem if there are any.
+    """Before a downgrade to `release`, search the cluster's data for values that are too large for that release.
 
-    Returns None if there are none. The search is skipped if all members already run a release before 0.3.
+    Return the problem, or None if there are no such values. Also return None, without searching, if every member that
+    answered already runs a release before 0.3, because the check then comes too late.
     """
     newer = [found.member for found, status in view.answers if LARGE_WRITES.is_on(status.known_version)]
     # The search for oversized values streams a backup, which a node of release 0.1 cannot send. The configured

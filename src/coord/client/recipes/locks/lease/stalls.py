@@ -39,7 +39,7 @@ class Sleep:
     """For how long the watchdog thread kept running while the renewal task was overdue. If this is a large part of the
     stall, the event loop was blocked, and the process as a whole was not paused."""
     place: str = ""
-    """The source line that the watchdog found the blocked event loop executing."""
+    """The source line that the watchdog blames for blocking the event loop, as chosen by `place_of`."""
 
     def late_s(self, now: float) -> float:
         """Return how many seconds late the renewal task woke up, or how late it is at `now` if it is still asleep."""

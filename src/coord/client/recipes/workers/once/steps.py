@@ -601,7 +601,10 @@ def class_name(error: BaseException) -> str:
 
 
 def caller_of(lease_deadline: LeaseDeadline, job: Job, describe_error: Callable[[BaseException], str]) -> Caller:
-    """Return the `Caller` that competes for the lock of `job`, under the given lease."""
+    """Create the `Caller` for one call of `job`. It takes the job's lock, checks if a run is due, and records the run.
+
+    Its lock key is attached to the lease that `lease_deadline` tracks.
+    """
     title = f"job {job.name!r}"
     prefix = job.prefix + records.LOCK
     kind = int(LockKind.PLAIN)

@@ -82,8 +82,10 @@ class Version:
     def runs_beside(self, firing_s: float, other: Version, theirs_s: float) -> bool:
         """Return whether a job runs on both this schedule and `other`, instead of one having replaced the other.
 
-        It does if one schedule's period is at least twice as long as the other's, or if an older release of coord has
-        already run the job on both.
+        Nothing records which is meant, so this is a heuristic. Schedules with very different rates, such as daily and
+        hourly, are taken to be separate: one period must be at least twice the other. So are two schedules that were
+        both first used by an older release of coord. The periods are measured at `firing_s` for this schedule, and at
+        `theirs_s` for `other`.
         """
         shorter_s, longer_s = sorted((self.schedule.length_s(firing_s), other.schedule.length_s(theirs_s)))
         return longer_s >= 2 * shorter_s or self.since_s == other.since_s == 0

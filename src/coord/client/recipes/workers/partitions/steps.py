@@ -51,7 +51,8 @@ class Worker(Contender):
     """One worker in a group that shares partitions. The value of its key is a checksum of its list of names."""
 
     names: Mapping[bytes, str] = field(kw_only=True)
-    """Maps the owner key of each partition that this worker lists to the partition's name, in sorted order."""
+    """The partition names that the program gave this worker, in sorted order. Each is indexed by its owner key, the
+    key that records which worker owns the partition."""
     _running: dict[tuple[bytes, int], Contender] = field(factory=dict, init=False)
     """The partitions that this worker is currently working on, by owner key and fencing token."""
     _known: set[tuple[bytes, int]] = field(factory=set, init=False)
@@ -148,7 +149,7 @@ class Worker(Contender):
     def _read(self) -> Steps[tuple[int, list[KeyValue]]]:
         """Read the group, and recompute the shares if its workers have changed.
 
-        Return the revision of the read, and the existing owner keys of the partitions that this worker lists.
+        Return the revision of the read, and the existing owner keys of the partitions in `names`.
         """
         gets = [op.get(self.prefix + one, prefix=True) for one in (_WORKER, _OWNER)]
         gets.append(op.get(self.prefix + _LIST, prefix=True, min_mod_revision=self._lists_revision + 1))
