@@ -2,7 +2,7 @@
 
 Nearly every read is processed completely inside the poller's callback. If the time slice runs out first, the link's own
 task processes the rest in further slices. The link is not read meanwhile, so no input piles up. Such links take their
-slices one at a time, so many of them stall the event loop no longer than a single one does.
+slices one at a time, so any number of such links stall the event loop no longer than a single one does.
 
 A decoded message can take thirty times as much memory as its bytes, so only one large message is processed at a time.
 """

@@ -1,4 +1,4 @@
-"""Tells which answers prove that the cluster has gone back to an earlier state (S57). Pure.
+"""Decides which answers prove that the cluster has gone back to an earlier state (S57). Pure.
 
 1. The client sees revision 274.
 2. The disks of all members return from snapshots. The cluster keeps its id, and is at revision 66.

@@ -3,8 +3,8 @@
 A lease's stored row normally holds a note (`LockNote`) for each of its lock keys, with the kind of lock and the time
 since which it is held or awaited. Losing the time only makes a listing less exact, but losing the kind would let a
 semaphore be held alongside a lock of the same name (`rivals.py`). The lease's row cannot simply grow: it is rewritten
-whole for each note, so many locks would take quadratic time (S39). So each further note gets a row of its own, which is
-deleted with its key.
+whole for each note, which would take quadratic time for many locks (S39). So each further note gets a row of its own,
+which is deleted with its key.
 
 Notes that fit stay in the lease's row, where older releases read them. A downgrade therefore has nothing to move.
 """

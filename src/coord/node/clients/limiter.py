@@ -6,7 +6,7 @@ full. Delaying slows down a client that sends in a loop, whereas an immediate re
 the limit of leases or watches are passed on after their delay: the state machine refuses the lease, and the watch
 broadcaster refuses the watch.
 
-Requests that wait for a rate are let through in order. The first write in the queue passes, whatever its size, as soon
+Rate-limited requests pass in the order of arrival. The first write in the queue passes, whatever its size, as soon
 as the bytes of all earlier writes are paid for. If it had to wait for tokens for its own bytes, a large write would
 time out before enough had accumulated, and smaller writes would use them up.
 

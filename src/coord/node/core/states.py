@@ -20,7 +20,8 @@ empty (S1)
     1. B and C lose their disks, and start with the flags of their first day.
     2. They are a majority of the initial members, so they found the cluster again.
     3. Clients find no keys there, and get locks that others still hold.
-    So an empty member first asks whether there is a cluster. If all have lost their disks, only their backups tell.
+    So an empty member first asks whether there is a cluster. If all have lost their disks, only their backups show
+    that a cluster existed.
 
 starting (S1)
     1. A is the only voter. Its machine is cloned, and the clone boots.

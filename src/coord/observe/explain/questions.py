@@ -21,7 +21,7 @@ ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
 such events are kept only if they match it. The exception is a client's report of a lost session, which is not
 filtered."""
 ABOUT_LEASES: Final = (*EXPIRIES, REVOKED, AUDITED, REPORTED)
-"""The events that tell why a lease has ended."""
+"""The events that report why a lease has ended."""
 LATER_CHANGE: Final = "The logs have only some of the writes, so a later change may be missing."
 _SHORT_STALL_S: Final = 2.0
 _LEASE_DIGITS_MIN: Final = 12
