@@ -61,8 +61,8 @@ _ROWS: Final = {
 }
 """What is done in each row of the comparison with etcd, in the order of the table."""
 _HEADLINES: Final = {
-    "puts, 1 000 callers": ("put-10-1000", "grpc-put-10-1000"),
-    "gets, 1 000 callers": ("get-10-1000", "grpc-get-10-1000"),
+    "puts, 1 000 callers on 10 connections": ("put-10-1000", "grpc-put-10-1000"),
+    "gets, 1 000 callers on 10 connections": ("get-10-1000", "grpc-get-10-1000"),
     "puts, one caller": ("put-1-1", "grpc-put-1-1"),
     "gets, one caller": ("get-1-1", "grpc-get-1-1"),
     "lock and unlock": ("lock", "grpc-lock-any"),

@@ -151,13 +151,13 @@ class ServeConfig:
     )  # fmt: skip
     election_timeout_ms: int = option(
         "Consensus", "DURATION", "1s", parse.milliseconds(50, 50_000),
-        "A leader that is silent for so long is always replaced; at least five heartbeat intervals. A plain "
+        "A leader that is silent for this long is always replaced; at least five heartbeat intervals. A plain "
         "number is milliseconds.",
     )  # fmt: skip
     suspicion_timeout_ms: int = option(
         "Consensus", "DURATION", _seconds(SUSPICION_S_DEFAULT), parse.milliseconds(20, 50_000),
-        "A leader that has been punctual is replaced after so long a silence, but not before two heartbeat intervals. "
-        "The value of --election-timeout turns that off, and is the default if it is above 1s.",
+        "A leader that has been punctual is replaced after a silence of this length, but not before two heartbeat "
+        "intervals. The value of --election-timeout turns that off, and is the default if it is above 1s.",
         value=Factory(_default_suspicion, takes_self=True),
     )  # fmt: skip
     snapshot_count: int = option(

@@ -56,7 +56,7 @@ _info("node.identity.created", "The node created its identity in an empty data d
 _info("node.identity.loaded", "The node read its identity from its data directory. `boot` counts its starts.",
       member=ID, incarnation=ID, boot=INT)
 _info("node.downtime.measured",
-      "The process before this one was last known to be alive so long ago. Its `state` was `starting`, `serving`, "
+      "The process before this one was last known to be alive this long ago. Its `state` was `starting`, `serving`, "
       "`stopping` or `failed`. It ended up to a second later, or five if the host lost power. If the host has booted "
       "since, `uptime_ms` says when.",
       boot=INT, ms=FLOAT, state=TEXT, cluster_id=ID, uptime_ms=FLOAT)
@@ -621,7 +621,7 @@ _error("client.request.failed", "A bug in coord ended a request, and the node go
        limited=True, operation=TEXT, error=TEXT)
 _warn("client.request.slow",
       "A request took 300 ms or more: in a `queue` of this node, for the `sync` of its log, for a `quorum` or the "
-      "leader, to `apply` entries or to read, and to `send` the answer. `requests` writes came in one frame of so many "
+      "leader, to `apply` entries or to read, and to `send` the answer. `requests` writes came in one frame of size "
       "`bytes`, and the first is described. For a read, `bytes` are those of the answer.",
       client=TEXT, user=TEXT, peer=TEXT, operation=TEXT, prefix=KEY, outcome=TEXT, requests=INT, bytes=INT, ms=FLOAT,
       queue_ms=FLOAT, sync_ms=FLOAT, quorum_ms=FLOAT, apply_ms=FLOAT, send_ms=FLOAT)

@@ -92,7 +92,7 @@ clients = Command(
     flags=(
         Flag("sort", f"Sort by this column: {', '.join(ORDERS)}.", "requests", text_value, "COLUMN"),
         Flag("reverse", "Sort the other way round."),
-        Flag("limit", "Show at most so many connections.", LISTED_MAX, int_value, "N"),
+        Flag("limit", "Show at most this many connections.", LISTED_MAX, int_value, "N"),
         Flag("of-user", "With close: the connections of this user.", "", text_value, "NAME"),
     ),
 )

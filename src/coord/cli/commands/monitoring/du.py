@@ -75,7 +75,7 @@ du = Command(
     """,
     examples="coord du\ncoord du /registry/ --depth 2",
     flags=(
-        Flag("depth", "Go so many folders below the prefix.", 1, int_value, "N", short="d"),
-        Flag("limit", "Show at most so many rows.", 30, int_value, "N"),
+        Flag("depth", "Go this many folders below the prefix.", 1, int_value, "N", short="d"),
+        Flag("limit", "Show at most this many rows.", 30, int_value, "N"),
     ),
 )
