@@ -201,7 +201,7 @@ class Holder:
     @staticmethod
     def from_wire(wire: Sequence[Any] | None) -> Holder | None:
         """Build a `Holder` from its wire form (the rule `holder` in coord.cddl), or return None for null."""
-        return Holder(*wire[:4]) if wire else None
+        return Holder(*wire[: len(Holder.__match_args__)]) if wire else None
 
 
 def host_of(address: str) -> str:

@@ -11,7 +11,7 @@ from itertools import repeat
 from operator import eq
 from typing import Any, Final, NamedTuple
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.codec import array_head, bytes_head, decode, encode, head_at, uint
 from coord.errors import ProtocolViolation, request_too_large
@@ -243,9 +243,13 @@ def decode_message(data: bytes) -> ServerHello | Frame | Notice | None:
         if kind == _NOTIFICATIONS:
             return _make_frame(message[:_FRAME_ITEMS])
         if kind == _HELLO:
-            choices = tuple((int(row[0]), int(row[1])) for row in message[10]) if len(message) > 10 else ()
-            first = int(message[11]) if len(message) > 11 else 0
-            return ServerHello(*message[1:9], len(message) > 9 and message[9] is True, choices, first)  # type: ignore[call-arg]
+            hello = from_items(ServerHello, *message[1:])
+            return evolve(
+                hello,
+                has_lock_wait=hello.has_lock_wait is True,
+                choices=tuple((int(row[0]), int(row[1])) for row in hello.choices),
+                first_revision=int(hello.first_revision),
+            )
         if kind == _LEADER:
             return from_items(LeaderNotice, *message[1:])
         if kind == _MEMBERS:

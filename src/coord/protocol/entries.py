@@ -15,6 +15,7 @@ from attrs import define, evolve, frozen
 from coord.codec import array_head, bytes_head, decode, encode, uint
 from coord.errors import DecodeError
 from coord.protocol.features import GIVEN_PEER_URLS, REGISTERED_KEYS
+from coord.protocol.fields import from_items
 from coord.protocol.ops import (
     ENTRY_FORMAT,
     NOOP_CHECK,
@@ -260,7 +261,9 @@ def encode_hash_request(request: HashRequest) -> bytes:
 
 def read_hash_request(header: Any) -> HashRequest | None:
     """Return the hash request in the header of a no-op, or None."""
-    return HashRequest(*header[1:4]) if type(header) is list and len(header) >= 4 and header[0] == NOOP_CHECK else None
+    if type(header) is list and len(header) > len(HashRequest._fields) and header[0] == NOOP_CHECK:
+        return from_items(HashRequest, *header[1:])
+    return None
 
 
 def decode_entry(data: bytes) -> tuple[int, Any, Any]:

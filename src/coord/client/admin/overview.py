@@ -93,7 +93,7 @@ def request(with_series: bool) -> Request[OverviewResponse]:
 
 
 def _response(header: Header, wire: Any) -> OverviewResponse:
-    state, summary, may_fail, node, members, alarms, warnings, backup_age_s, requests_per_s, series = wire[:10]
+    state, summary, may_fail, node, members, alarms, warnings, backup_age_s, requests_per_s, series, *_ = wire
     return OverviewResponse(
         header,
         state,

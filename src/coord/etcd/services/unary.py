@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from coord.errors import InvalidArgument, Kind, kind_of
 from coord.etcd.encoding.protobuf import Message
-from coord.etcd.encoding.schema import ENUMS
+from coord.etcd.encoding.schema import ENUMS, MESSAGES
 from coord.etcd.status import ETCD_RELEASE, NO_LEADER
 from coord.mvcc.auth.store import ROOT, check_permission_range
 from coord.mvcc.writes.txn import only_ranges
@@ -173,7 +173,7 @@ def _alarms(request: Message, result: Any) -> Message:
 
 
 def _member(member: Message) -> Message:
-    return member[:5]
+    return member[: len(MESSAGES["Member"])]
 
 
 def _members(members: Any) -> Message:
@@ -304,7 +304,7 @@ UNARY_CALLS: Final[Mapping[str, UnaryCall]] = {
         "LeaseTimeToLiveRequest",
         "LeaseTimeToLiveResponse",
         _trimmed_request(Method.LEASE_TIME_TO_LIVE),
-        lambda result: result[:4],
+        lambda result: result[: len(MESSAGES["LeaseTimeToLiveResponse"]) - 1],  # all fields but the header
     ),
     "/etcdserverpb.Lease/LeaseLeases": UnaryCall(
         "LeaseLeasesRequest",
