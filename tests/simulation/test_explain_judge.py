@@ -199,7 +199,7 @@ def test_a_stored_run_is_not_played_again(run: Run, tmp_path: Path, monkeypatch:
 
 @pytest.mark.slow
 def test_a_node_that_takes_each_delete_for_the_holders_own_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(DeletionLines, "_is_in_order", lambda *arguments: True)
+    monkeypatch.setattr(DeletionLines, "_is_clean_release", lambda *arguments: True)
     assert judge(play(1)).unanswered
 
 

@@ -35,7 +35,7 @@ WAIT_S: Final = 1.0
 """A client that has waited this long for a fragment gets an empty one, and asks again. The worker thread may be busy
 for minutes, and the request must not time out."""
 
-Requester = tuple[Sink, int]
+WaitingRequest = tuple[Sink, int]
 """A connection and the id of its request."""
 
 
@@ -59,7 +59,7 @@ class _Backup:
     is_advancing: bool = False
     """True while the worker thread is producing the stream's next fragment. The event loop must not touch the stream
     then."""
-    waiting: Requester | None = None
+    waiting: WaitingRequest | None = None
     file: File | None = None
     size_bytes: int = 0
     failure: str = ""
@@ -179,7 +179,7 @@ class Backups(Part):
             backup.stream = self.store.backup_stream()
             self._advance(backup, backup.stream)
 
-    def _answer(self, requester: Requester, backup: _Backup, fragment: bytes = b"") -> None:
+    def _answer(self, requester: WaitingRequest, backup: _Backup, fragment: bytes = b"") -> None:
         sink, request_id = requester
         self.outbox.reply(sink, reply_value(request_id, self.revision(), [backup.id, backup.size_bytes, fragment]))
         self.wake()
@@ -217,7 +217,7 @@ class Backups(Part):
 
     # Backups in coord's format, which are streamed from the store.
 
-    def _fetch_from_stream(self, requester: Requester, backup: _Backup, stream: BackupStream, offset: int) -> None:
+    def _fetch_from_stream(self, requester: WaitingRequest, backup: _Backup, stream: BackupStream, offset: int) -> None:
         if backup.is_advancing:
             # Answer with an empty fragment, so that the client asks again. The offset can be checked against the stream
             # only once the worker has finished with it.
@@ -249,7 +249,7 @@ class Backups(Part):
 
     # Backups in etcd's format, which are written to a file first.
 
-    def _fetch_from_file(self, requester: Requester, backup: _Backup, file: File, offset: int) -> None:
+    def _fetch_from_file(self, requester: WaitingRequest, backup: _Backup, file: File, offset: int) -> None:
         fragments: list[bytes] = []
 
         def done(error: BaseException | None) -> None:

@@ -25,7 +25,7 @@ from coord.node.core.ports import Sink
 from coord.node.core.slow_requests import client_of
 from coord.node.leases.losses import Losses
 from coord.node.writes.admin_audit import DONE, Orders
-from coord.node.writes.deletion_lines import KEYS_DELETED, DeletionLines, Requester
+from coord.node.writes.deletion_lines import KEYS_DELETED, DeletionLines, WritingClient
 from coord.node.writes.waiters import Waiter
 from coord.observe.events import CONDITIONS, TAKEN_FIELDS
 from coord.protocol.entries import Frame, decode_entry, read_writes
@@ -126,39 +126,37 @@ class Audit(Part):
                 continue
             user = "" if frame.principal == SYSTEM.name else frame.principal
             client = client_of(sink)
-            requester = Requester(frame.client, client["client"] or "", user, address or client["peer"] or "")
+            writer = WritingClient(frame.client, client["client"] or "", user, address or client["peer"] or "")
             if deletions and write[1] == Op.LEASE_REVOKE and write[2] is not None:
-                yield from self._log_break(requester, deletions[0], write[2], changes)
+                yield from self._log_break(writer, deletions[0], write[2], changes)
                 deletions = []
             elif self.is_full:
                 yield from self._log_write(
-                    changes, requester._replace(user=frame.principal, address=address), write, answer
+                    changes, writer._replace(user=frame.principal, address=address), write, answer
                 )
             if not answer[1] and (error := _error(answer))[0] == Code.PERMISSION_DENIED:
                 code = Code.PERMISSION_DENIED.name.lower()
                 self.log("client.write.denied", peer=address, user=frame.principal, code=code, reason=error[1])
                 yield
-            of_deletes = (note for one in deletions for note in DeletionLines(self.machine, one).lines(requester))
+            of_deletes = (note for one in deletions for note in DeletionLines(self.machine, one).lines(writer))
             for event, fields in chain(notes, of_deletes):
-                self._log_action(requester, (event, fields))
+                self._log_action(writer, (event, fields))
                 if event == LIMIT_REFUSED:
                     self.on_limit_refused(user, fields["limit"])
                 yield
 
-    def _log_action(self, requester: Requester, note: Note) -> None:
+    def _log_action(self, writer: WritingClient, note: Note) -> None:
         event, fields = note
         subject = str(fields.get("start") or [fields.get(name) for name in _SUBJECT_FIELDS])
         # Events in `CONDITIONS` bypass the rate limit, because the logger already counts their repeats instead of
         # printing each.
         if event in CONDITIONS or self.context.line_rates.admits(
-            event, requester.user, requester.name, requester.address, subject
+            event, writer.user, writer.name, writer.address, subject
         ):
-            self.log(
-                event, client=requester.name or None, user=requester.user, peer=requester.address or None, **fields
-            )
+            self.log(event, client=writer.name or None, user=writer.user, peer=writer.address or None, **fields)
 
     def _log_break(
-        self, requester: Requester, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
+        self, writer: WritingClient, deletion: Deletion, guard: list[Any], changes: dict[int, Changes]
     ) -> Iterator[None]:
         """Log that a lock was forcibly broken, which shows as a lease revoke with a fence.
 
@@ -169,17 +167,14 @@ class Audit(Part):
         lines = DeletionLines(self.machine, deletion)
         lease = deletion.revoked.lease
         if deletion.keys >= LARGE_DELETE_KEYS:
-            self._log_action(requester, lines.range_line())
+            self._log_action(writer, lines.range_line())
         lock = format_interval(*interval(guard[0], b""))
         rates = self.context.line_rates
         for number, lost in enumerate(lines.fields_of(deletion.revoked)):
-            if not (
-                self.is_full
-                or rates.admits(_CHANGE, requester.user, requester.name, requester.address, (lease, number))
-            ):
+            if not (self.is_full or rates.admits(_CHANGE, writer.user, writer.name, writer.address, (lease, number))):
                 continue
             yield from self._log_change(
-                requester,
+                writer,
                 SHAPES[Op.LEASE_REVOKE].name,
                 islice(_keys_of(changes.pop(deletion.revision, ())), None if self.is_full else _KEYS_SHOWN),
                 deletion.revision,
@@ -190,18 +185,18 @@ class Audit(Part):
 
     def _log_leaders_entry(self, applied: ApplyResult) -> Iterator[None]:
         operation = _LEADER_OPERATIONS[applied.kind]
-        requester = Requester(0, "", applied.importer, "")
+        writer = WritingClient(0, "", applied.importer, "")
         for revision, events in applied.events if self.is_full else ():
-            yield from self._log_change(requester, operation, _keys_of(events), revision, DONE)
+            yield from self._log_change(writer, operation, _keys_of(events), revision, DONE)
         for note in chain.from_iterable((applied.notable or {}).values()):
-            self._log_action(requester, note)
+            self._log_action(writer, note)
             yield
         # Log only deleted ranges of keys here, not lost locks. A lease expiry logs its locks separately, and an import
         # never touches locks.
         for deletion in chain.from_iterable(applied.deletions.values()):
             if deletion.ranges or deletion.keys >= LARGE_DELETE_KEYS:
                 _, fields = DeletionLines(self.machine, deletion).range_line()
-                self._log_action(requester, (KEYS_DELETED, fields | {"operation": operation}))
+                self._log_action(writer, (KEYS_DELETED, fields | {"operation": operation}))
             yield
 
     def log_order(self, sink: Sink, request_id: int, method: int, arguments: Sequence[Any]) -> None:
@@ -242,13 +237,13 @@ class Audit(Part):
         named = losses.fields(locks.leases.named)
         fields = {name: named[name] for name in ("names", "locks", "services")}
         fields |= {"lease": lease, "cause": cause, "reason": reason, "ago_ms": ago_ms, "ttl_s": ttl_s}
-        requester = Requester(0, client_of(sink)["client"] or "", user, sink.login.address)
-        self._log_action(requester, ("client.session.lost", fields))
+        writer = WritingClient(0, client_of(sink)["client"] or "", user, sink.login.address)
+        self._log_action(writer, ("client.session.lost", fields))
 
     def log_seen_revision(self, sink: Sink, seen: int, found: int) -> None:
         """Log a client's unverified report that it has seen a higher revision than the cluster now has."""
-        requester = Requester(0, client_of(sink)["client"] or "", sink.login.name, sink.login.address)
-        self._log_action(requester, ("client.revision.reported", {"seen": seen, "found": found}))
+        writer = WritingClient(0, client_of(sink)["client"] or "", sink.login.name, sink.login.address)
+        self._log_action(writer, ("client.revision.reported", {"seen": seen, "found": found}))
 
     def log_denied(self, sink: Sink, method: int, arguments: Sequence[Any], error: ApiError) -> None:
         """Log a non-write request that failed authentication or authorization, or a lease renewal that hit a limit."""
@@ -276,7 +271,7 @@ class Audit(Part):
             )
 
     def _log_write(
-        self, changes: dict[int, Changes], requester: Requester, write: list[Any], answer: Answer
+        self, changes: dict[int, Changes], writer: WritingClient, write: list[Any], answer: Answer
     ) -> Iterator[None]:
         _, op, _, arguments = write
         revision, is_done, _ = answer
@@ -287,22 +282,18 @@ class Audit(Part):
         # created a revision is credited with its changes.
         changed = changes.pop(revision, ()) if is_done or _is_gone(answer) else None
         if changed is None:
-            yield from self._log_change(requester, name, [], revision, _error(answer)[1])
+            yield from self._log_change(writer, name, [], revision, _error(answer)[1])
         elif op == Op.TXN:
             branch, keys = _branch(arguments, answer, changed)
-            yield from self._log_change(
-                requester, name, keys, revision, DONE, branch=branch, no_key_changed=not changed
-            )
+            yield from self._log_change(writer, name, keys, revision, DONE, branch=branch, no_key_changed=not changed)
         else:
             keys = _keys_of(changed) if op in (Op.LEASE_REVOKE, Op.REVERT) else _subjects(op, arguments)
             detail = _detail(op, arguments, answer)
-            yield from self._log_change(
-                requester, name, keys, revision, DONE, detail=detail, no_key_changed=not changed
-            )
+            yield from self._log_change(writer, name, keys, revision, DONE, detail=detail, no_key_changed=not changed)
 
     def _log_change(
         self,
-        requester: Requester,
+        writer: WritingClient,
         name: str,
         keys: Iterable[str],
         revision: int,
@@ -319,9 +310,9 @@ class Audit(Part):
         while True:
             self.log(
                 "client.change.made",
-                client=requester.name or None,
-                user=requester.user,
-                peer=requester.address,
+                client=writer.name or None,
+                user=writer.user,
+                peer=writer.address,
                 operation=name,
                 keys=shown,
                 revision=revision,

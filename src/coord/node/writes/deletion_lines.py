@@ -27,7 +27,7 @@ from coord.types import host_of
 KEYS_DELETED: Final = "client.keys.deleted"
 
 
-class Requester(NamedTuple):
+class WritingClient(NamedTuple):
     """The client that made a write.
 
     `id` is 0 for a client that has not registered. `name` and `address` can be empty if the client has disconnected.
@@ -49,11 +49,11 @@ class DeletionLines:
     _deleted: dict[bytes, list[int]] = field(factory=dict)
     """The create revisions of the lock contenders that this write deleted, by the lock's prefix."""
 
-    def lines(self, requester: Requester) -> Iterator[Note]:
-        """Yield the log events for this deletion. The caller adds the fields that identify `requester`."""
+    def lines(self, writer: WritingClient) -> Iterator[Note]:
+        """Yield the log events for this deletion. The caller adds the fields that identify `writer`."""
         deletion = self.deletion
-        taken = [victim for victim in deletion.victims if not self._is_in_order(requester, victim)]
-        if self._concerns_others(requester, taken):
+        taken = [victim for victim in deletion.victims if not self._is_clean_release(writer, victim)]
+        if self._concerns_others(writer, taken):
             yield self.range_line()
         for lost in chain.from_iterable(map(self.fields_of, taken)):
             if deletion.revoked is not None:
@@ -91,17 +91,17 @@ class DeletionLines:
                 "holder_peer": holder and holder.address,
             }
 
-    def _concerns_others(self, requester: Requester, taken: list[Victim]) -> bool:
+    def _concerns_others(self, writer: WritingClient, taken: list[Victim]) -> bool:
         deletion = self.deletion
         if deletion.keys >= LARGE_DELETE_KEYS or deletion.op == Op.REVERT:
             return True
         if (revoked := deletion.revoked) is not None:
-            return deletion.keys > len(revoked.owned) and not self._is_holder(requester, revoked)
+            return deletion.keys > len(revoked.owned) and not self._is_holder(writer, revoked)
         # A range delete that removed only the client's own lock key is not logged, because some etcd clients release a
         # lock by deleting its key as a prefix.
         return bool(deletion.ranges) and not (deletion.keys == 1 and deletion.victims and not taken)
 
-    def _is_in_order(self, requester: Requester, victim: Victim) -> bool:
+    def _is_clean_release(self, writer: WritingClient, victim: Victim) -> bool:
         deletion = self.deletion
         if deletion.revoked is None and deletion.keys > 1:
             # A delete of several keys is a clean release only if a registered client (one with an id) names the keys
@@ -109,22 +109,22 @@ class DeletionLines:
             is_in_range = any(
                 start <= key and (end is None or key < end) for start, end in deletion.ranges for key in victim.owned
             )
-            if is_in_range or not requester.id:
+            if is_in_range or not writer.id:
                 return False
-        return self._is_holder(requester, victim)
+        return self._is_holder(writer, victim)
 
-    def _is_holder(self, requester: Requester, victim: Victim) -> bool:
+    def _is_holder(self, writer: WritingClient, victim: Victim) -> bool:
         # Compare client ids only while the holder's id is still registered. A client whose record was evicted registers
         # under a new id, but keeps its leases.
         if victim.client and self.machine.has_client(victim.client):
-            return requester.id == victim.client
+            return writer.id == victim.client
         if (holder := victim.holder) is None:
             # Older cluster versions do not record which client holds a lease, so assume that the client that requested
             # the delete is the holder.
             return True
-        is_alike = requester.name in ("", holder.name) or (is_user_agent(requester.name) and is_user_agent(holder.name))
-        is_near = not requester.address or host_of(requester.address) == host_of(holder.address)
-        return is_alike and is_near and holder.user in ("", requester.user)
+        is_alike = writer.name in ("", holder.name) or (is_user_agent(writer.name) and is_user_agent(holder.name))
+        is_near = not writer.address or host_of(writer.address) == host_of(holder.address)
+        return is_alike and is_near and holder.user in ("", writer.user)
 
     def _has_held(self, owned: OwnedName) -> bool:
         """Return True if a deleted contender held its lock, and False if older contenders were ahead of it.

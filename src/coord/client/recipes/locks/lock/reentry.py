@@ -99,7 +99,7 @@ def block_to_reenter(holdings: Sequence[Holding], asker: Asker, terms: Terms) ->
     for other, held in holdings:
         # Only a `with` block of the same task and the same thread can be re-entered. Two async tasks on one thread are
         # different owners, even if both use a plain `with`.
-        is_own_block = not (other.is_acquire or asker.is_acquire) and {*other[:2]} == {*asker[:2]}
+        is_own_block = not (other.is_acquire or asker.is_acquire) and asker.runs_where(other)
         # If Ctrl-C interrupts a release, the lock stays in the table of holders until its key is deleted. It must not
         # be re-entered in that time.
         is_own_block &= not held._is_released
