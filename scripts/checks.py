@@ -20,6 +20,7 @@ from scripts import needs
 
 _OF_TESTS: Final = "make", "git", "ps", "curl", "dig", "nginx", "node"
 _OF_PROCESS_TESTS: Final = *_OF_TESTS, "etcdctl"
+_OF_NIGHTLY_TESTS: Final = *_OF_PROCESS_TESTS, "ip", "mount", "unshare", "postgres", "psql"
 _CONTROL_PLANE: Final = "kube-apiserver", "kube-controller-manager", "kube-scheduler"
 _OF_GUESTS: Final = "debootstrap", "mke2fs", "qemu-system-x86_64"
 STAGES: Final = {
@@ -29,7 +30,7 @@ STAGES: Final = {
     "test-simulated": ("make", "git"),
     "ui": ("ps", "chromium", "npm"),
     "site": ("make",),
-    "test-nightly": (*_OF_PROCESS_TESTS, "ip", "mount", "unshare", "postgres", "psql"),
+    "test-nightly": _OF_NIGHTLY_TESTS,
     "libraries": _OF_TESTS,
     "clients": (
         *("cargo", "curl", "etcd", "etcdctl", "go", "java", "javac", "mvn", "node", "npm", "prometheus", "promtool"),
@@ -45,7 +46,7 @@ STAGES: Final = {
     "model": (),
     "mutants": (),
     "sim": ("ps",),
-    "explain": (*_OF_PROCESS_TESTS, "weed"),
+    "explain": (*_OF_NIGHTLY_TESTS, "weed"),
     "soak": ("ps",),
     "workflows": ("actionlint",),
     "release": ("dh", needs.SYSTEM_PYTHON),
@@ -99,7 +100,7 @@ def run(stage: str, output: IO[str] | None = None, wrapper: Sequence[str] = ()) 
 
 
 def commit() -> str:
-    """Return the current commit, followed by a hash of any uncommitted changes. Outside a clone, return ""."""
+    """Return the current commit, followed by a hash of changes to tracked files. Outside a clone, return ""."""
     try:
         head, changes = (
             subprocess.run(["git", *words], cwd=needs.ROOT, capture_output=True, check=True).stdout

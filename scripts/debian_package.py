@@ -27,7 +27,7 @@ def maintainer() -> str:
 
 def build(wheel: Path, work: Path, *, is_trial: bool, root: Path = Path("/")) -> Path:
     """Return the package for the system at `root`. `work` is a new directory below that, and gets the package."""
-    enter = ["chroot", str(root)] * (root != Path("/"))
+    enter = [] if root == Path("/") else ["chroot", str(root)]
 
     def run(script: str) -> str:
         # With the PATH of the caller, tools of a conda environment could come before the system's.
