@@ -19,12 +19,12 @@ from crc32c import crc32c
 
 from coord.codec import decode, encode
 from coord.disk import Disk, Lock, remove_if_there
-from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError
+from coord.errors import DamageError, DataDirError, DataDirSettingError, DecodeError, DiskFullError, NodeError
 from coord.observe.stalls import disk_wait
 from coord.protocol.features import NAMED_RELEASE, NEWEST, RELEASES, why_unreadable
 from coord.store.lineage import LINEAGE_FORMAT, Lineage
 from coord.store.peer_history import HISTORY_FORMAT, PeerHistory
-from coord.wal.recovery import clear, is_unused
+from coord.wal.recovery import clear, is_unused, read_log
 
 IDENTITY_FORMAT: Final = 3
 _IDENTITY_FORMAT_OF_FIRST_RELEASE: Final = 2
@@ -363,6 +363,8 @@ def open_data_directory(
             identity = evolve(found, member=found.member or member, boot=found.boot + 1, nonce=random64())
         peers = _read_peers(disk, path)
         history = _read_history(disk, path)
+        if found is not None and log is not None:
+            finish_lineage(disk, path, log, found.member)
         lineage = read_lineage(disk, path / LINEAGE_NAME)
         if identity.incarnation in history.former:
             identity = evolve(identity, incarnation=random64(), join_mode=JoinMode.JOINED)
@@ -403,6 +405,40 @@ def read_lineage(disk: Disk, file: Path) -> Lineage:
 def write_lineage(disk: Disk, file: Path, lineage: Lineage) -> None:
     """Write the lineage, which records the clusters that this one replaces, to `file`. Raises `DiskError`."""
     write_items(disk, file, [LINEAGE_FORMAT, *lineage.to_items()])
+
+
+def stage_lineage(disk: Disk, path: Path, lineage: Lineage) -> None:
+    """Durably write the lineage of a recovery under its temporary name in the directory `path`. Raises `DiskError`.
+
+    It takes effect only with `switch_lineage` or `finish_lineage`.
+    """
+    _write_part(disk, path / LINEAGE_NAME, encode([LINEAGE_FORMAT, *lineage.to_items()]))
+    disk.sync_directory(path)
+
+
+def switch_lineage(disk: Disk, path: Path) -> None:
+    """Replace the lineage in the directory `path` with the one that `stage_lineage` wrote. Raises `DiskError`."""
+    disk.rename(path / (LINEAGE_NAME + _PART), path / LINEAGE_NAME)
+    disk.sync_directory(path)
+
+
+def finish_lineage(disk: Disk, path: Path, log: Path, member: int) -> None:
+    """Switch to a staged lineage if the `log` has committed its recovery, which was then interrupted (S49).
+
+    Raises the errors of `read_lineage` and `read_log`.
+    """
+    try:
+        first_index = read_lineage(disk, path / (LINEAGE_NAME + _PART)).first_index
+    except NodeError:
+        # A recovery syncs the file and hands it to the directory's owner before it commits. So a file that is torn, or
+        # that only root may read, belongs to no committed recovery, and must not keep the node from starting.
+        return
+    # A node that dies while it saves its lineage leaves a file of the same name. Only a recovery changes `first_index`.
+    if not first_index or first_index == read_lineage(disk, path / LINEAGE_NAME).first_index:
+        return
+    marker = read_log(disk, log, member).marker
+    if marker is not None and marker[0] == first_index:
+        switch_lineage(disk, path)
 
 
 def read_items(disk: Disk, file: Path, newest: int) -> list[Any]:
@@ -523,6 +559,11 @@ def write_items(disk: Disk, path: Path, items: list[Any]) -> None:
 
 
 def _replace(disk: Disk, path: Path, payload: bytes) -> None:
+    disk.rename(_write_part(disk, path, payload), path)
+    disk.sync_directory(path.parent)
+
+
+def _write_part(disk: Disk, path: Path, payload: bytes) -> Path:
     part = path.with_name(path.name + _PART)
     remove_if_there(disk, part)
     file = disk.create(part)
@@ -530,5 +571,4 @@ def _replace(disk: Disk, path: Path, payload: bytes) -> None:
         file.write_synced(0, [crc32c(payload).to_bytes(_CHECKSUM_BYTES, "big") + payload])
     finally:
         file.close()
-    disk.rename(part, path)
-    disk.sync_directory(path.parent)
+    return part

@@ -12,7 +12,7 @@ from attrs import evolve
 
 from coord.cli.main import main
 from coord.disk import ReadOnlyDisk, RealDisk
-from coord.errors import DataDirError
+from coord.errors import DataDirError, DiskError
 from coord.mvcc.backend import Table
 from coord.mvcc.revisions.restore import JUMP
 from coord.node.startup.bootstrap import forget_old_cluster
@@ -21,8 +21,9 @@ from coord.protocol.peer.choice import NO_CHOICE, OLD_YIELDS
 from coord.protocol.peer.cluster_status import Replacement
 from coord.store.data_directory import LINEAGE_NAME, read_lineage, write_lineage
 from coord.store.lineage import Lineage
-from coord.store.offline.reader import open_member
+from coord.store.offline.reader import ReadOnlyEngine, open_member
 from coord.store.offline.recover import force_new_cluster
+from coord.wal.log import Wal
 from tests.kill_points import kill_at_every_step
 from tests.mvcc.rig import Rig
 
@@ -136,6 +137,7 @@ def test_a_recovery_that_is_killed_leaves_the_old_cluster_or_the_new_one(tmp_pat
         with started(path) as found:
             outcomes.append(found.machine.cluster_id != rig.machine.cluster_id)
             assert outcomes[-1] is is_new
+            assert [one.new for one in found.directory.lineage.replacements] == [found.machine.cluster_id] * is_new
             assert keys_of(found.machine) == keys_of(rig.machine)
         if outcomes[-1]:
             check_recovered(path, rig)
@@ -162,3 +164,58 @@ def test_the_new_cluster_records_what_it_replaces_and_no_longer_counts_as_stoppe
             old, found.machine.cluster_id, 5000, NO_CHOICE, urls, source=source, first_revision=found.machine.revision
         )
         assert found.directory.lineage == Lineage((made,), first_index=found.machine.applied_index)
+
+
+def interrupt_recovery(path: Path, owner: type, step: str) -> None:
+    """Recover `path`, but fail in place of the method `step` of `owner`."""
+
+    def fail(*_: object) -> None:
+        raise DiskError("interrupted")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, step, fail)
+        with pytest.raises(DiskError, match="interrupted"):
+            recovered(path)
+
+
+def test_a_start_completes_the_lineage_of_a_recovery_that_was_committed(tmp_path: Path) -> None:
+    """S49."""
+    old = make_directory(path := tmp_path / "data").machine.cluster_id
+    write_lineage(RealDisk(), path / LINEAGE_NAME, Lineage((Replacement(old, old + 1, 1, OLD_YIELDS),), old))
+    interrupt_recovery(path, ReadOnlyEngine, "install")
+    for _ in range(2):
+        with started(path) as found:
+            lineage = found.directory.lineage
+            assert [(one.old, one.new) for one in lineage.replacements] == [(old, found.machine.cluster_id)]
+            assert (lineage.stopped, lineage.first_index) == (0, found.machine.applied_index)
+
+
+def test_a_recovery_that_was_not_committed_leaves_a_stopped_member_stopped(tmp_path: Path) -> None:
+    """S49."""
+    old = make_directory(path := tmp_path / "data").machine.cluster_id
+    stopped = Lineage((Replacement(old, old + 1, 1, OLD_YIELDS),), old)
+    write_lineage(RealDisk(), path / LINEAGE_NAME, stopped)
+    interrupt_recovery(path, Wal, "plan")
+    with started(path) as found:
+        assert (found.machine.cluster_id, found.directory.lineage) == (old, stopped)
+
+
+def test_a_second_recovery_also_replaces_what_an_interrupted_one_has_replaced(tmp_path: Path) -> None:
+    """S49."""
+    old = make_directory(path := tmp_path / "data").machine.cluster_id
+    interrupt_recovery(path, ReadOnlyEngine, "install")
+    recovered(path)
+    with started(path) as found:
+        assert (old, found.machine.cluster_id) in [(one.old, one.new) for one in found.directory.lineage.replacements]
+
+
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_a_lineage_that_a_node_did_not_finish_saving_is_ignored(tmp_path: Path, is_torn: bool) -> None:
+    make_directory(path := tmp_path / "data")
+    recovered(path)
+    saved = read_lineage(RealDisk(), path / LINEAGE_NAME)
+    write_lineage(RealDisk(), part := path / "lineage.part", evolve(saved, stopped=1))
+    if is_torn:
+        part.write_bytes(part.read_bytes()[:-1])
+    with started(path) as found:
+        assert found.directory.lineage == saved

@@ -1,8 +1,8 @@
 """Recovers from quorum loss, like etcd's `--force-new-cluster`: a surviving member becomes a new cluster's only voter.
 
-It works like the installation of a snapshot (S6). A new store is built beside the old store, and a single record in the
-log commits the change. A crash before that record is written leaves the old cluster intact. After a crash that comes
-later, the next start completes the switch to the new store.
+It works like the installation of a snapshot (S6). A new store and a new lineage are written beside the old ones, and a
+single record in the log commits the change. A crash before that record is written leaves the old cluster intact. After
+a crash that comes later, the next start completes the switch to both.
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from coord.raft.types import HardState
 from coord.store.data_directory import (
     LINEAGE_NAME,
     LOG_NAME,
+    finish_lineage,
     read_lineage,
-    write_lineage,
+    stage_lineage,
+    switch_lineage,
 )
 from coord.store.offline.policy import BY_HAND, Policy
 from coord.store.offline.reader import OfflineMember
@@ -52,6 +54,7 @@ def force_new_cluster(
     to the old cluster, unless the log record that commits the recovery was already written.
     """
     check_recoverable(survivor)
+    finish_lineage(disk, survivor.path, survivor.path / LOG_NAME, survivor.identity.member)
     lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
     survivor.engine.finish_install()
     index, term = survivor.applied
@@ -62,6 +65,9 @@ def force_new_cluster(
         index = writer.finish(_membership(survivor, policy.keeps_others, on_this_host), index, term)
     finally:
         stage.close()
+    # S49: the new lineage must be durable before the commit, because nothing else records which cluster was replaced.
+    # But it must not take effect yet, since it clears the flag that keeps a member of a replaced cluster from serving.
+    stage_lineage(disk, survivor.path, writer.lineage(lineage, survivor.committed_revision))
     wal, log = recover_log(
         disk, survivor.path / LOG_NAME, survivor.identity.member, salt=lambda: random64() & 0xFFFFFFFF
     )
@@ -76,10 +82,7 @@ def force_new_cluster(
     finally:
         wal.close()
     survivor.engine.install()
-    # Write the `lineage` file, which records that the new cluster replaces the old one, last. Writing it also clears
-    # the flag that keeps a member of an already replaced cluster from serving. If the recovery fails earlier, that flag
-    # must stay set.
-    write_lineage(disk, survivor.path / LINEAGE_NAME, writer.lineage(lineage, survivor.committed_revision))
+    switch_lineage(disk, survivor.path)
     chown_to_owner(survivor.path)
     return writer.revision, writer.notes
 
