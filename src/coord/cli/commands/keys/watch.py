@@ -25,7 +25,7 @@ from coord.cli.stdio import exit_when_reader_closes, report_ignored, show, show_
 from coord.client.responses import Batch, Header
 from coord.client.sync.client import BlockingClient
 from coord.client.sync.watch import BlockingWatch
-from coord.errors import ApiError, Compacted
+from coord.errors import ApiError, Compacted, ConnectionFailed
 from coord.tools.errors import EXIT_ARGUMENTS, EXIT_INPUT, EXIT_INTERRUPTED, CommandError, bad_arguments
 from coord.tools.quoting import quote
 from coord.types import Event, Revision
@@ -43,7 +43,7 @@ _BAD_NUMBER: Final = "bad number of arguments"
 _NO_COMMAND: Final = "bad number of arguments (found separator --, but no commands)"
 _CONFLICT: Final = "bad number of arguments (found conflicting environment key)"
 _POLL_S: Final = 0.1
-"""With `-i`, a watch's thread checks whether the user has typed `progress` whenever no event has come for this long."""
+"""With `-i`, a watch's thread waits at most this long for an event before it checks for a typed `progress`."""
 
 
 @frozen
@@ -116,6 +116,7 @@ class _WatchPrinter:
         self._printer = printer
         self._lock = lock
         self.progress_requests: SimpleQueue[None] = SimpleQueue()
+        self._is_behind = False
         try:
             self._watch: BlockingWatch = client.watch(
                 arguments.key,
@@ -131,15 +132,30 @@ class _WatchPrinter:
     def follow(self, poll_s: float | None = None) -> None:
         """Print events until the node cancels the watch, and then raise `CommandError`.
 
-        Whenever no event has come for `poll_s` seconds, check whether the user has asked for a progress notification.
+        After each batch, and whenever none has come for `poll_s` seconds, check whether the user has asked for a
+        progress notification.
         """
         while True:
             try:
                 self._show(self._watch.next(poll_s))
             except TimeoutError:
+                self._is_behind = False
                 self._request_progress()
             except ApiError as error:
                 self._report_canceled(error, self._watch.header(Revision(0)))
+            else:
+                self._request_progress_while_busy()
+
+    def _request_progress_while_busy(self) -> None:
+        if self.progress_requests.empty() or self._is_behind or not self._watch.is_live:
+            return
+        try:
+            self._request_progress()
+        except (ApiError, ConnectionFailed):
+            # The client pauses a watch whose buffer is full, and a paused watch gets no answer. Each further try could
+            # hold the events up for a whole timeout, so keep the request until they have all been printed.
+            self.progress_requests.put(None)
+            self._is_behind = True
 
     def _request_progress(self) -> None:
         try:
