@@ -289,3 +289,17 @@ def test_writes_without_a_fence_add_lasting_bytes_only_within_a_quarter_of_the_a
             assert rig.txn([], move).ok == (added == QUOTA_MOVE_BYTES)
         guard = [b"s/lock", rig.range(b"s/lock")[0][0][1]]
         assert rig.entry([0, PUT, guard, [b"s/mark", bytes(90)]])[0].ok
+
+
+def test_the_counters_of_metrics_outlast_the_installation_of_a_snapshot():
+    rig = with_quota(keys_max=1)
+    assert rig.put(b"s/a").ok
+    assert is_refused(rig.put(b"s/b"))
+    machine = rig.machine
+    before = list(machine.applied_by_op)
+    machine.flush_rows()
+    run(machine.reload())
+    assert (machine.applied_by_op, machine.quotas.refusals) == (before, 1)
+    assert rig.put(b"t").ok
+    assert is_refused(rig.put(b"s/b"))
+    assert (machine.applied_by_op[PUT], machine.quotas.refusals) == (before[PUT] + 1, 2)
