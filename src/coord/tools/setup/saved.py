@@ -31,6 +31,7 @@ class Backup:
     restore: Callable[[ServeConfig], None]
     """A callback that restores the backup into the data directory, as a single-member cluster that accepts only
     registered keys."""
+    is_pipe: bool = False
 
 
 def read_saved_ca(directory: Path) -> tuple[str, str]:

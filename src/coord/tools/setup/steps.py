@@ -125,6 +125,12 @@ class Setup(Host):
                 )
                 raise CommandError(f"this host is {self.config.name}, with data in {data}", hint=hint)
             self.say(f"{data} was restored by an earlier run, and stays as it is")
+            if backup.is_pipe:
+                # S42: a pipe has no hash to compare, so the earlier run may have restored another backup.
+                self.say(
+                    "The pipe was not read. If it has another backup, and you want to go back to that one, stop all "
+                    "nodes, move their data away, and repeat this command."
+                )
             if self._progress.stage is Stage.WRITTEN:
                 self._reach(Stage.MEMBER)
             return

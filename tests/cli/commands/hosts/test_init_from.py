@@ -150,6 +150,16 @@ def test_an_unfinished_restore_founds_no_empty_cluster(
     assert len(starts) == 2
 
 
+def test_a_pipe_that_is_not_read_is_reported(
+    init: Callable[..., int], backup: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """S42."""
+    for file, is_ignored in ((backup, False), (snapshot_of(Rig(), Path.cwd()), True)):
+        monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(file.read_bytes())))
+        assert init("--from=-") == 0
+        assert ("The pipe was not read" in capsys.readouterr().err) is is_ignored
+
+
 @pytest.fixture
 def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Set up a service whose node runs, and whose two other members are lost. Return what systemd is asked."""

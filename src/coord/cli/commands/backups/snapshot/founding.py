@@ -51,7 +51,7 @@ def backup_of(line: Parsed) -> Backup:
         return Backup(sha256(f"{file} {file.version.e_tag}".encode()).hexdigest(), check, restore)
     if file == PIPE or Path(file).is_fifo():
         # A pipe can be read only once, so the step that verifies the backup before the restore does nothing.
-        return Backup(PIPE, lambda: None, restore)
+        return Backup(PIPE, lambda: None, restore, is_pipe=True)
     with Path(file).open("rb") as opened:
         return Backup(file_digest(opened, "sha256").hexdigest(), check, restore)
 
