@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from coord.cli.output.json import document
+from coord.limits import MAX_REQUEST_BYTES_MAX
 from coord.tools.errors import CommandError
 from coord.tools.importer import json_lines, json_text
 
@@ -58,6 +60,14 @@ def test_the_whole_output_is_decoded_without_a_word(
 def test_bytes_that_look_like_a_word_are_decoded_in_the_whole_output() -> None:
     assert read('[{"key":"a","flags":0,"value":"true"}]') == ({b"a": b"\xb6\xbb\x9e"}, 0, "")
     assert read('{"kvs":[{"key":"true","value":""}]}') == ({b"\xb6\xbb\x9e": b""}, 0, "")
+
+
+@pytest.mark.nightly
+@pytest.mark.slow
+def test_the_largest_value_is_read_although_an_export_escapes_each_of_its_bytes() -> None:
+    value = "\0" * (MAX_REQUEST_BYTES_MAX - 100)
+    pairs, _, _ = read(document({"key": "a", "value": value}).decode())
+    assert len(pairs[b"a"]) == len(value)
 
 
 def test_an_output_may_be_larger_than_any_record(monkeypatch: pytest.MonkeyPatch) -> None:

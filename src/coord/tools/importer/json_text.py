@@ -10,15 +10,16 @@ from typing import Any, BinaryIO, Final
 
 from attrs import Factory, define, field
 
-from coord.limits import IMPORT_BYTES_MAX, MIB
+from coord.limits import IMPORT_BYTES_MAX, MAX_REQUEST_BYTES_MAX, MIB
 from coord.tools.errors import EXIT_INPUT, CommandError
 
 HEAD_BYTES: Final = 16
 TEXT_BYTES_MAX: Final = 2 * IMPORT_BYTES_MAX
 EXAMPLE: Final = '{"key":"cfg/color","value":"blue"}'
 _CHUNK_BYTES: Final = MIB
-_VALUE_CHARACTERS_MAX: Final = 48 * MIB
-"""The longest JSON value to accept: 8 MiB of data, even if each byte is escaped as six characters."""
+_VALUE_CHARACTERS_MAX: Final = 6 * MAX_REQUEST_BYTES_MAX + MIB
+"""The longest JSON value to accept. It has room for the largest request, even if each byte is escaped as six
+characters, and for the other fields of a record."""
 _AHEAD_CHARACTERS: Final = 256
 """How many characters to buffer ahead. With this many, a chunk boundary cannot split a number or the name of an
 object's first field."""
