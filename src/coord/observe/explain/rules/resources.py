@@ -212,8 +212,6 @@ def overloads(logs: Logs) -> Iterator[Finding]:
         cause += f", with {worst.number('requests'):.0f} requests a second." if worst.number("requests") else "."
         if stalls := [event.seconds() for event in run if event.name in STALLS]:
             cause += f" One step took {span(max(stalls))}."
-        if any(event.number("refused") for event in run):
-            cause += " Requests were refused."
         advice = "Slow the busiest clients down, or spread them over the members. 'coord clients' lists them."
         if costliest is not None:
             cause += f" {_time_taken(costliest)}"
