@@ -218,7 +218,10 @@ def _read(path: Path) -> bytes:
 
 
 def write_all(directory: Path, pairs: Mapping[str, KeyPair], *, replace: bool) -> None:
-    """Write `<name>.crt` and `<name>.key` for each of `pairs`, all or nothing. Keys are readable only by their owner.
+    """Write `<name>.crt` and `<name>.key` for each of `pairs`. Keys are readable only by their owner.
+
+    All files are synced before the first one is renamed into place, so only a failure between two renames can leave
+    some of them old and some new.
 
     Raises `CommandError` on failure, including if a file exists and `replace` is False.
     """
