@@ -33,7 +33,7 @@ from simulators.checks.linearizability import calls_by_key
 from simulators.checks.progress import ProgressChecker
 from simulators.model.replay import replay
 from simulators.nodes.clients import World
-from simulators.nodes.convergence import check_end, converge
+from simulators.nodes.convergence import check_end, converge, until_converged
 from simulators.nodes.copies import CONTENDED_KEYS, full_lease_rows
 from simulators.nodes.coverage import ALL_FEATURES, count_events, must_happen
 from simulators.nodes.faults import Nemesis
@@ -184,6 +184,8 @@ async def _play(report: Report, trace: Trace) -> None:
         report.found += await converge(cluster, world)
         if not report.found:
             await world.authorship.collect(cluster)
+            # Collecting takes time, in which the leader may have applied an entry of its own, such as a checkpoint.
+            await until_converged(cluster)
             _check_run(report, workload, disaster, old)
 
 
