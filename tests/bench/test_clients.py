@@ -72,7 +72,7 @@ def test_redis_is_asked_for_the_keys_that_it_was_filled_with(
     monkeypatch.setitem(sys.modules, "redis.asyncio", library)
     wanted = {"endpoints": "a:1", "conns": 7, "clients": 2, "keys": 1, "value_bytes": 3, "seconds": 0.01}
     for mode in ("put", "get", "lock"):
-        module("clientload").CLIENTS["redis"](argparse.Namespace(mode=mode, **wanted))
+        module("clientload").CLIENTS["redis"](argparse.Namespace(mode=mode, together=False, **wanted))
     assert set(asked) == {("set", b"key:000000000000", bytes(3)), ("get", b"key:000000000000"), ("lock", "bench/lock")}
     assert [(pool["host"], pool["port"], pool["max_connections"]) for pool in pools] == [("a", 1, 7)] * 3
 

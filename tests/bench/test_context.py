@@ -78,7 +78,7 @@ def zkload(monkeypatch: pytest.MonkeyPatch, module: Callable[[str], ModuleType])
 
 def options(mode: str, **others: object) -> argparse.Namespace:
     sizes = {"conns": 3, "clients": 7, "keys": 50, "value_bytes": 4, "seconds": 0.05, "endpoints": "a:1,b:2"}
-    return argparse.Namespace(mode=mode, **{**sizes, **others})
+    return argparse.Namespace(mode=mode, together=False, **{**sizes, **others})
 
 
 def test_the_load_processes_together_create_every_key_once(zkload: ModuleType) -> None:
@@ -125,7 +125,7 @@ def test_the_threaded_load_sends_the_same_requests(zkload: ModuleType, module: C
         Client.made.clear()
         report = module("clientload").CLIENTS["kazoo"](options(mode))
         (client,) = Client.made
-        calls = client.asked[1:-2]
+        calls = [call for call in client.asked if call[0] not in ("start", "Counter", "stop", "close")]
         assert {call[0] for call in calls} == asked
         assert len(calls) >= report["operations"] * len(asked) > 0
 

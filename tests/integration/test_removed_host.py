@@ -60,7 +60,7 @@ FILES = {
     **dict.fromkeys(("coord.toml", "members.json", "members.keys", "backups/*.snapshot"), ""),
     **dict.fromkeys(("ca.crt", "members.ca.crt", "members.root.crt", "data/certificates/node.crt"), ""),
     **dict.fromkeys(("data/lock", "data/identity", "data/peers", "data/past", "data/events"), ""),
-    **dict.fromkeys(("data/store/lock.mdb", "data/store/reserve"), ""),
+    **dict.fromkeys(("data/store/lock.mdb", "data/store/reserve", "data/store/authors"), ""),
 }
 """The secret that each kind of file may have. If a new kind has another secret, try it here, and tell SECURITY.md."""
 PRIVATE_KEY = re.compile(rb"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----")
