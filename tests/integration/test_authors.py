@@ -107,6 +107,7 @@ def test_older_data_under_a_newer_record_gives_no_wrong_author(node, tmp_path):
     put(node, "k", "lost")
     node.stop()
     shutil.copytree(tmp_path / "copy", node.data, dirs_exist_ok=True)
+    node.note("put back")
     unpack(EIGHTH, tmp_path / "0.8").put_on(node)
     node.start()
     with coord.connect_sync(node.endpoint, timeout=WAIT_S) as client:
