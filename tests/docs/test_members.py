@@ -68,7 +68,8 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
     shell = Shell(tmp_path)
     try:
         shell.run(NODES)
-        shell.run("node n1 127.0.0.1 COORD_INITIAL_CLUSTER=n1=http://127.0.0.1:7380; coord put greeting hello")
+        shell.run("node n1 127.0.0.1 COORD_INITIAL_CLUSTER=n1=http://127.0.0.1:7380; votes n1")
+        assert shell.run("coord put greeting hello") == "OK\n"
         yield Hosts(shell)
     finally:
         shell.run("kill -9 $(cat *.pid); wait")
