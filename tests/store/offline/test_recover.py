@@ -219,3 +219,14 @@ def test_a_lineage_that_a_node_did_not_finish_saving_is_ignored(tmp_path: Path, 
         part.write_bytes(part.read_bytes()[:-1])
     with started(path) as found:
         assert found.directory.lineage == saved
+
+
+def test_an_uncommitted_second_recovery_keeps_the_lineage_of_the_first(tmp_path: Path) -> None:
+    """S49: the log names the first recovery, which must not count as the commit of the second."""
+    old = make_directory(path := tmp_path / "data").machine.cluster_id
+    recovered(path)
+    first = read_lineage(RealDisk(), path / LINEAGE_NAME)
+    assert [one.old for one in first.replacements] == [old]
+    interrupt_recovery(path, Wal, "plan")
+    with started(path) as found:
+        assert found.directory.lineage == first
