@@ -38,18 +38,15 @@ def run_and_keep(stage: str, command: Sequence[str]) -> int:
 
 
 def run_missing() -> int:
-    """Run the process tests of the stages that have left no logs for this commit. Return 0 if all logs are complete.
-
-    A failed test does not fail `make explain`, which only judges the logs. Otherwise the result would depend on whether
-    the test ran here or in its own stage.
-    """
+    """Run the process tests of the stages that have left no logs for this commit. Return the worst exit status."""
+    statuses = [0]
     for stage in STAGES:
         stamp = LOGS / stage / "commit"
         if stamp.exists() and stamp.read_text() == commit():
             print(f"== using the logs that {stage} has left", flush=True)
-        elif (status := run_and_keep(stage, [*PYTEST, f"--stage={stage}"])) not in _RAN_TO_THE_END:
-            return status
-    return 0
+        else:
+            statuses.append(run_and_keep(stage, [*PYTEST, f"--stage={stage}"]))
+    return max(statuses, key=abs)
 
 
 if __name__ == "__main__":

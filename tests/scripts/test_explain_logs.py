@@ -57,7 +57,6 @@ def test_outside_a_clone_no_logs_are_reused(ran, tmp_path):
     assert ran() == ran() == list(explain_logs.STAGES)
 
 
-@pytest.mark.parametrize(("status", "result"), [(1, 0), (2, 2)], ids=["a test failed", "interrupted"])
-def test_only_incomplete_logs_fail_the_stage_and_do_so_each_time(ran, monkeypatch, status, result):
-    monkeypatch.setattr(explain_logs, "PYTEST", ("sh", "-c", f"exit {status}"))
-    assert (explain_logs.run_missing(), explain_logs.run_missing()) == (result, result)
+def test_a_failed_test_fails_the_stage(ran, monkeypatch):
+    monkeypatch.setattr(explain_logs, "PYTEST", ("false",))
+    assert explain_logs.run_missing() == 1
