@@ -45,10 +45,9 @@ def copy_watchdog_files(pytester: pytest.Pytester) -> None:
 
 def is_running(process: str) -> bool:
     try:
-        stat = Path("/proc", process, "stat").read_text()
+        return watchdog.status_of(int(process))[0] != "Z"
     except OSError:
         return False
-    return stat.rpartition(")")[2].split()[0] != "Z"
 
 
 def wait_for_their_end(pytester: pytest.Pytester) -> list[str]:

@@ -125,7 +125,8 @@ def test_the_threaded_load_sends_the_same_requests(zkload: ModuleType, module: C
         Client.made.clear()
         report = module("clientload").CLIENTS["kazoo"](options(mode))
         (client,) = Client.made
-        calls = [call for call in client.asked if call[0] not in ("start", "Counter", "stop", "close")]
+        assert client.asked[1][0] == "Counter"
+        calls = client.asked[2:-2]
         assert {call[0] for call in calls} == asked
         assert len(calls) >= report["operations"] * len(asked) > 0
 
