@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from coord.observe.explain import jumps
 from coord.observe.explain.event import parse_time, show_time
 from coord.observe.log import Log, LogContext
 from coord.observe.output import MemoryOutput
@@ -39,8 +40,8 @@ def jumped(lines: list[Line], place: int, by_s: float, node: str = "n2") -> list
 def told(lines: list[Line]) -> tuple[list[tuple[str, int]], list[str], list[str]]:
     incidents, explainer = read(lines)
     assert explainer.incidents() == incidents
-    jumps = [note.partition(", before")[0] for note in explainer.notes if "jumped" in note]
-    return [(one.summary, round(one.began_s)) for one in incidents], explainer.unseen, jumps
+    notes = [note.partition(", before")[0] for note in explainer.notes if "jumped" in note]
+    return [(one.summary, round(one.began_s)) for one in incidents], explainer.unseen, notes
 
 
 @pytest.mark.parametrize("in_order", [True, False])
@@ -62,8 +63,8 @@ def test_a_clock_that_is_set_right_again_has_jumped_twice(by_s: float) -> None:
         scene.end(2, in_order=True)
         places.append(len(scene.lines))
         scene.start(2)
-    incidents, unseen, jumps = told(jumped(jumped(scene.lines, places[0], by_s), places[1], -by_s))
-    assert (incidents, unseen, len(jumps)) == (told(scene.lines)[0], [], 2)
+    incidents, unseen, notes = told(jumped(jumped(scene.lines, places[0], by_s), places[1], -by_s))
+    assert (incidents, unseen, len(notes)) == (told(scene.lines)[0], [], 2)
 
 
 def test_the_restart_of_another_member_shows_whose_clock_has_jumped() -> None:
@@ -81,8 +82,8 @@ def test_the_restart_of_another_member_shows_whose_clock_has_jumped() -> None:
 @pytest.mark.parametrize("moment", ["while it runs", "between two runs", "at the end"])
 def test_a_jump_back_needs_no_second_log(moment: str) -> None:
     lines, places = restart_of_n2(1)
-    incidents, unseen, jumps = told(jumped(lines, places[moment], -3600, "n1"))
-    assert ([text[:24] for text, _ in incidents], unseen, len(jumps)) == (["n1 was stopped in order."], [], 1)
+    incidents, unseen, notes = told(jumped(lines, places[moment], -3600, "n1"))
+    assert ([text[:24] for text, _ in incidents], unseen, len(notes)) == (["n1 was stopped in order."], [], 1)
 
 
 @pytest.mark.parametrize(
@@ -92,6 +93,35 @@ def test_the_order_of_files_is_no_jump(arranged: Callable[[list[Line], list[Line
     lines, places = restart_of_n2()
     for place in places.values():
         assert told(arranged(lines[:place], lines[place:])) == told(lines)
+
+
+def test_files_that_overlap_are_no_jump() -> None:
+    """The first line that is read again can have the very number that the newest process would have used next."""
+    scene = Scene(1)
+    for _ in range(4):
+        scene.say(1, "wal.segment.released", index=0)
+    old = scene.lines
+    scene.end(1, in_order=True)
+    scene.start(1)
+    again = old[scene.lines[-1]["seq"] :]
+    assert again[0]["seq"] == scene.lines[-1]["seq"] + 1
+    assert told(scene.lines + again) == told(scene.lines)
+
+
+@pytest.mark.parametrize("moment", ["while it runs", "between two runs"])
+def test_lines_from_after_a_jump_may_be_read_again(moment: str) -> None:
+    lines, places = restart_of_n2(1)
+    lines = jumped(lines, places[moment], -3600, "n1")
+    for place in range(len(lines)):
+        assert told(lines + lines[place:]) == told(lines)
+
+
+def test_a_clock_remembers_only_the_newest_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(jumps, "REMEMBERED_MAX", 3)
+    clock = jumps.SteadyClock("n1")
+    for seq in range(1, 9):
+        list(clock.take(jumps.Line("wal.segment.released", 100 + seq, "c1", seq, {})))
+    assert [seq for _, seq, _ in clock._shifts_s] == [6, 7, 8]
 
 
 def test_a_copy_of_a_running_member_is_no_jump() -> None:

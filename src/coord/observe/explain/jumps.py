@@ -7,7 +7,7 @@ and the newest are kept, because those can be compared with the current time.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from math import inf
@@ -23,6 +23,8 @@ from coord.observe.explain.event import DOWNTIME, STARTED, Event, show_second, s
 from coord.observe.explain.fields import read_fields
 
 JUMPED: Final = "node.clock.jumped"
+REMEMBERED_MAX: Final = 2_000
+"""This many of a node's newest lines are recognized if they are read again."""
 _START_LINES: Final = 32
 """A process logs its boot number and its downtime within its first this many lines."""
 _IN_ORDER_MIN: Final = 3
@@ -82,6 +84,8 @@ class SteadyClock:
     """How far the raw timestamp of the newest line is ahead of its corrected one, which is the net effect of the jumps
     before it."""
     _shift_s: float = 0.0
+    _shifts_s: OrderedDict[tuple[float, int, str], float] = field(factory=OrderedDict)
+    """The correction that each recent line got, by its raw timestamp, its sequence number and its event."""
     _newest_s: float = -inf
     _last: Line | None = None
     _in_order: int = 0
@@ -129,7 +133,12 @@ class SteadyClock:
         last = self._last
         if not line.seq:
             return line.at_s - self._shift_s
-        if last is not None and line.name == JUMPED and line.seq > last.seq:
+        key = line.at_s, line.seq, line.name
+        if key in self._shifts_s:
+            # Two log files overlap. The repeated line goes back in time, and may by chance have the next sequence
+            # number, but it is no jump.
+            self._shift_s = self._shifts_s[key]
+        elif last is not None and line.name == JUMPED and line.seq > last.seq:
             told = _event(line)
             self._jump(line, told.seconds() * (-1 if told.text("direction") == "back" else 1))
         elif last is not None and self._goes_back(line):
@@ -138,6 +147,9 @@ class SteadyClock:
                 self._jump(line, line.at_s - last.at_s - _STEP_S)
             else:
                 self._shift_s = 0.0
+        self._shifts_s[key] = self._shift_s
+        if len(self._shifts_s) > REMEMBERED_MAX:
+            self._shifts_s.popitem(last=False)
         self._in_order = self._in_order + 1 if last is not None and line.seq in (1, last.seq + 1) else 0
         self._last = line
         if line.name == STARTED:
