@@ -61,7 +61,7 @@ def false_losses(incident: Incident, truth: Truth, logs_end_s: float) -> Iterato
         yield "another holder"
     elif (incident.kind == "service_lost") != all(one.details["thing"] == "service" for one in facts):
         yield "another kind"
-    elif _REFUSED in said and not all(_was_refused(one, truth) for one in facts):
+    elif _REFUSED in said and not all(_was_refused(one, truth) and not _gave_up_first(one, truth) for one in facts):
         yield "its renewals were not refused"
     elif _AWAY in said and any(_was_refused(one, truth) and one.began_s < logs_end_s for one in facts):
         yield "its renewals were refused"
@@ -122,6 +122,12 @@ def _outage_follows_refusals(loss: Fact, truth: Truth) -> bool:
     return any(min(end_s, loss.began_s) - max(start_s, last_s) >= TTL_S / 2 for start_s, end_s in truth.commit_gaps())
 
 
+def _gave_up_first(loss: Fact, truth: Truth) -> bool:
+    """The holder has then stopped renewing, and the cluster has only refused its attempt to clean up."""
+    first_s = min(one.began_s for one in _of_holder("refusal", loss, truth))
+    return any(one.began_s < first_s for one in _of_holder("holder gave up", loss, truth))
+
+
 def _applied_s(fact: Fact, truth: Truth) -> float | None:
     """Return when the process that has proposed an entry was seen to have applied it, or None if it ended before."""
     details = fact.details
@@ -162,7 +168,7 @@ def cause_of(fact: Fact, truth: Truth) -> str:
     """Return the true cause of a loss, or the kind of an action."""
     if fact.details.get("how") != "expiry":
         return str(fact.details.get("how", fact.kind))
-    if _was_refused(fact, truth) and not _outage_follows_refusals(fact, truth):
+    if _was_refused(fact, truth) and not (_outage_follows_refusals(fact, truth) or _gave_up_first(fact, truth)):
         return "refused renewals"
     return "dead holder" if fact.details["is_calm"] and _of_holder("holder left", fact, truth) else "expiry in a fault"
 

@@ -19,6 +19,7 @@ from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import Truth
 from simulators.explain.judge import judge
+from simulators.explain.losses import cause_of
 from simulators.explain.record import SUFFIX, Action, Run
 from simulators.explain.runs import play
 
@@ -134,6 +135,20 @@ def test_a_loss_needs_its_cause_its_actor_and_its_holder(kind: str, summary: str
     actions = [did(9, "is refused", address="10.1.0.2:4000"), lost(10, 1, "revoke")]
     actions += [lost(10, 2, "expiry"), lost(10, 3, "expiry"), did(60, "end")]
     assert next(untruths(Incident(kind, None, 7, 10, summary, "", ()), Truth(actions), 60), "") == why
+
+
+@pytest.mark.parametrize(
+    ("gave_up_s", "cause", "why"),
+    [(8, "expiry in a fault", "its renewals were not refused"), (9.5, "refused renewals", "")],
+)
+def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: float, cause: str, why: str) -> None:
+    actions = [
+        did(9, "is refused", address="10.1.0.2:4000"),
+        did(gave_up_s, "holder gives up", address="10.1.0.2:4000"),
+    ]
+    truth = Truth([did(0, "begin"), *actions, lost(10, 2, "expiry") | {"is_calm": False}, did(60, "end")])
+    assert [cause_of(one, truth) for one in truth.find(["lost lock"], None, 0, 60)] == [cause]
+    assert next(untruths(Incident("lock_lost", None, 7, 10, REFUSAL, "", ()), truth, 60), "") == why
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
+from math import inf
 from typing import Final
 
 from coord.observe.event_spec import LIST_ITEMS_SHOWN
@@ -23,6 +24,7 @@ from coord.observe.explain.rules.actions import (
     sentence_about,
 )
 from coord.observe.explain.rules.changes import RESTORED
+from coord.observe.explain.rules.leaderless import known_until_s
 from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
 from coord.observe.lock_names import title_of
 
@@ -35,6 +37,8 @@ KINDS: Final = ("lock_lost", "service_lost")
 _CLOCK_STARTED: Final = "lease.clock.started"
 _ELECTION_S: Final = 5.0
 """A new leader may be elected up to this long after a fault has ended."""
+_QUEUED_S: Final = 1.0
+"""A renewal that has waited for the end of a fault arrives within this time."""
 _COMMIT_S_MAX: Final = 60.0
 _TOGETHER_S: Final = 1.0
 """Leases that expire within this time of each other probably missed their renewals for the same reason, and are
@@ -159,19 +163,33 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
     # If the lease's last countdown began well after this fault ended, the lease survived the fault, which is then not
     # the cause of its expiry. Allow some slack, because a renewal that was queued in a socket is counted just after the
     # fault ends.
-    if since_s > ended_s + (_ELECTION_S if is_inherited else 1):
+    if since_s > ended_s + (_ELECTION_S if is_inherited else _QUEUED_S):
+        return 0
+    # For the same reason, the fault is not the cause if another leader has served since it ended.
+    if any(one.term < expiry.term for one in logs.named(*LEADER_KNOWN, since_s=ended_s, until_s=since_s - _QUEUED_S)):
         return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
     if is_inherited and expiry.term in terms:
-        # A long fault of one member can span several leaders, each of which served lease renewals. So count the outage
-        # only from the last election before the term in which the lease expired.
-        elections = logs.named(LEADER_KNOWN[1], since_s=began_s, until_s=since_s)
-        began_s = max([began_s, *(one.at_s for one in elections if one.term < expiry.term)])
+        # A long fault of one member can span several leaders, each of which served lease renewals.
+        began_s = max(began_s, _last_led_s(logs, expiry, since_s))
         return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
     # If the leader itself stalled, its expiry event has the total duration of its stalls.
     return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
+
+
+def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
+    """Return the last time at which a leader may have been elected, before the one under which the lease expired."""
+    earlier = [one for one in logs.named(*LEADER_KNOWN, until_s=since_s) if one.term < expiry.term]
+    if not earlier:
+        return -inf
+    last = earlier[-1]
+    if last.term + 1 == expiry.term or known_until_s(logs, expiry.node, last.at_s) >= since_s:
+        return last.at_s
+    # The terms in between may have had a leader whose lines are lost, for example in a power cut. Only the newest lines
+    # of the new leader show that it had none.
+    return max(last.at_s, logs.coverage.run_at(expiry.node, since_s)[0], logs.coverage.ran_since(expiry.node, since_s))
 
 
 def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
@@ -241,6 +259,7 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
     # further back, and check when its condition ended.
     lasting = logs.named("client.connection.refused", until_s=expiry.at_s)[-_REFUSALS_MAX:]
     near += [one for one in lasting if logs.end_of([one]) >= since_s]
+    near += _refusals_before(logs, expiry, since_s)
     possible = None
     for refusal in near:
         if expiry.text("lease") in refusal.texts("leases"):
@@ -251,6 +270,23 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
             if is_of_user and refusal.host == expiry.host != "":
                 possible = possible or refusal
     return possible, False
+
+
+def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
+    """Return the refused renewals from before the countdown began at `since_s` that still explain the expiry.
+
+    A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. A missing
+    permission lasts until the user's access changes, whereas the holder may have recovered from any other refusal.
+    """
+    if expiry.text("counted_from") == "renewal":
+        return []
+    before = partial(logs.named, since_s=since_s - expiry.number("ttl_s"), until_s=since_s)
+    changes = [one.at_s for one in before("client.access.changed") if expiry.text("user") in one.texts("users")]
+    return [
+        one
+        for one in before("client.read.denied")[-_REFUSALS_MAX:]
+        if one.text("code") == "permission_denied" and one.texts("leases") and one.at_s >= max(changes, default=-inf)
+    ]
 
 
 def _may_end_session(refusal: Event, expiry: Event) -> bool:
@@ -310,7 +346,7 @@ def _expired(logs: Logs, run: list[Event], refusal: Event | None, is_certain: bo
         fault = _change_behind(logs, refusal)
     else:
         cause += f"no renewal came for {span(silent_s)}."
-        why, advice, fault = _why_unrenewed(logs, first, refusal, said)
+        why, advice, fault = _why_unrenewed(logs, first, refusal, reports[0] if reports else None)
         cause += f" {why}" if why else ""
     if reports:
         cause += f" {_word_of(reports[0])}"
@@ -326,7 +362,9 @@ def _change_behind(logs: Logs, refusal: Event) -> Finding | None:
     return next((one for one in logs.findings if one.kind == "access_lost" and refusal in one.events), None)
 
 
-def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) -> tuple[str, str, Finding | None]:
+def _why_unrenewed(
+    logs: Logs, expiry: Event, refusal: Event | None, report: Event | None
+) -> tuple[str, str, Finding | None]:
     """Decide whether the client or the cluster is to blame for a lease that was not renewed.
 
     Return a sentence with the explanation, the advice, and the responsible fault if there is one.
@@ -346,12 +384,15 @@ def _why_unrenewed(logs: Logs, expiry: Event, refusal: Event | None, said: str) 
         if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
     ]
     fault, outage_s = min(outages, key=lambda one: one[0].kind != "quorum_lost", default=(None, 0.0))
+    said = report.text("cause") if report else ""
     advice = _ADVICE_BY_CAUSE.get(said, CHECK_CLIENT) if said != "ended" else CHECK_CLIENT
     if fault is not None:
         # The outage is measured from the process's last "still alive" timestamp, which is earlier than its death. So
         # the duration is an upper bound.
         bound = "at most " if any(one.name == DOWNTIME for one in fault.events) else ""
         return f"The cluster was away: no leader answered for {bound}{span(outage_s)}.", _MEND_OUTAGE, fault
+    if report and (fault := _lost_quorum_behind(logs, report)):
+        return "The cluster had no quorum before the client gave up.", _MEND_OUTAGE, fault
     if refusal is not None:
         why = f"{refusal.node} refused a client of that user and host in that time ({_reason_of(refusal)})."
         advice = f"If that was this program, give it its access back. {CHECK_CLIENT}"
@@ -453,10 +494,22 @@ def reported_losses(logs: Logs) -> Iterator[Finding]:
             yield _reported(logs, run)
 
 
+def _last_ttl(report: Event) -> Interval:
+    """Return the time in which the client tried to renew its lease, before it gave up."""
+    lost_s = report.at_s - report.seconds("ago_ms")
+    return Interval(lost_s - report.number("ttl_s"), lost_s)
+
+
+def _lost_quorum_behind(logs: Logs, report: Event) -> Finding | None:
+    """Return the lost quorum that explains a client's report of unanswered renewals, if there is one."""
+    since_s, lost_s = _last_ttl(report)
+    faults = _faults_in(logs, since_s, lost_s) if report.text("cause") == "unanswered" else []
+    return next((one for one in faults if one.kind == "quorum_lost" and one.ended_s >= since_s), None)
+
+
 def _reported(logs: Logs, run: list[Event]) -> Finding:
     first = run[0]
-    lost_s = first.at_s - first.seconds("ago_ms")
-    since_s = lost_s - first.number("ttl_s")
+    since_s, lost_s = _last_ttl(first)
     holders = listed(name for event in run for name in clients_of(event))
     user = f" (the user {first.text('user')})" if first.text("user") else ""
     cause = f"{holders}{user} reports that it lost {_lost(run)}. {_word_of(first)}"
@@ -464,7 +517,7 @@ def _reported(logs: Logs, run: list[Event]) -> Finding:
     fault = None
     if first.text("cause") == "unanswered":
         faults = [one for one in _faults_in(logs, since_s, lost_s) if one.ended_s >= since_s]
-        fault = next((one for one in faults if one.kind == "quorum_lost"), None)
+        fault = _lost_quorum_behind(logs, first)
         outages = _outages_in(logs, since_s, lost_s)
         away = _intervals_of(outages) or _downtime_before_logs(logs, first)
         if fault is not None:

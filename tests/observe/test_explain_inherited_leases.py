@@ -1,0 +1,99 @@
+"""Why a lease expired under a leader that never renewed it. The cause then lies before that leader's election."""
+
+import pytest
+
+from coord.reasons import ReasonCode
+
+from .test_explain_blackouts import restart, told
+from .test_explain_doubt import UNHEARD, Story
+
+HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5", "locks": ["job"], "ttl_s": 4}
+CLIENT_AWAY = "so the client was away"
+
+
+def why_lost(story, elected_s, term, counted_from="election"):
+    """Elect n1, let the lease expire one TTL later, and return the summary of that loss."""
+    story.say(elected_s, "n1", "raft.election.won", term=term)
+    story.say(
+        elected_s + 4, "n1", "lease.holder.expired", term=term, silent_ms=4000, counted_from=counted_from, **HOLDER
+    )
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    return summary
+
+
+def without_quorum():
+    """Return a cluster of two that has no quorum from 100 s to 110 s, when n2 is back."""
+    story = Story()
+    story.say(100, "n2", "node.shutdown.started", reason="SIGTERM")
+    story.say(100, "n2", "node.shutdown.finished")
+    story.say(101, "n1", "raft.leader.lost", leader="a", reason_code=ReasonCode.QUORUM_UNHEARD)
+    story.start(110, "n2", boot=2)
+    return story
+
+
+@pytest.mark.parametrize(("next_s", "is_blamed"), [(110.9, True), (112, False)])
+def test_an_outage_is_not_blamed_if_another_leader_has_served_since(next_s, is_blamed):
+    story = without_quorum()
+    story.say(110.1, "n2", "raft.election.won", term=2)
+    assert ("no leader answered for 10.1 s" in why_lost(story, next_s, 3)) == is_blamed
+
+
+def test_the_first_election_after_an_outage_may_take_some_seconds():
+    assert "no leader answered for 14.0 s" in why_lost(without_quorum(), 114, 2)
+
+
+@pytest.mark.parametrize(
+    ("found_s", "term", "host", "outage_s"),
+    [
+        pytest.param(None, 3, {"uptime_ms": 500}, 41, id="no term lies between"),
+        pytest.param(None, 4, {}, 41, id="a whole log shows that term 3 had no leader"),
+        pytest.param(None, 4, {"uptime_ms": 500}, 3, id="a power cut may hide a leader of term 3"),
+        pytest.param(120, 4, {}, 20, id="only a follower shows the leader of term 3"),
+    ],
+)
+def test_an_outage_is_counted_from_the_last_time_that_a_leader_may_have_served(found_s, term, host, outage_s):
+    story = Story(3)
+    story.say(50, "n2", "raft.election.won", term=2)
+    story.say(50, "n1", "raft.leader.found", leader="b", term=2)
+    story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD, term=2)
+    story.say(100, "n1", "peer.link.failed", "n2", began=True)
+    if found_s:
+        story.say(found_s, "n3", "raft.leader.found", leader="b", term=3)
+    restart(story, 137, "n1", 136, **host)
+    story.names.remove("n2")
+    story.lose_log("n2")
+    assert f"no leader answered for {outage_s}.0 s" in why_lost(story, 140, term)
+
+
+@pytest.mark.parametrize(
+    ("refused_s", "code", "counted_from", "changed_s", "says"),
+    [
+        (99, "permission_denied", "election", None, "its renewals were refused"),
+        (97, "permission_denied", "checkpoint", 96, "its renewals were refused"),
+        (97, "permission_denied", "election", 101, "its renewals were refused"),
+        (95, "permission_denied", "election", None, CLIENT_AWAY),
+        (99, "permission_denied", "renewal", None, CLIENT_AWAY),
+        (97, "permission_denied", "election", 98, CLIENT_AWAY),
+        (99, "unauthenticated", "election", None, CLIENT_AWAY),
+    ],
+)
+def test_a_refusal_by_the_previous_leader_counts_if_it_must_have_lasted(refused_s, code, counted_from, changed_s, says):
+    story = Story(3)
+    refusal = {"user": "ann", "leases": ["ff"], "operation": "lease_keep_alive", "code": code, "reason": "no"}
+    story.say(refused_s, "n2", "client.read.denied", **refusal)
+    if changed_s:
+        story.say(changed_s, "n3", "client.access.changed", users=["ann"], operation="user_grant")
+    assert says in why_lost(story, 100, 2, counted_from)
+
+
+@pytest.mark.parametrize(
+    ("cause", "lost_s", "is_blamed"), [("unanswered", 104, True), ("paused", 104, False), ("unanswered", 115, False)]
+)
+def test_a_holder_that_gave_up_without_a_quorum_was_not_away(cause, lost_s, is_blamed):
+    story = without_quorum()
+    story.say(110.1, "n2", "raft.election.won", term=2)
+    story.say(116, "n2", "client.session.lost", cause=cause, reason="why", ago_ms=(116 - lost_s) * 1000, **HOLDER)
+    summary = why_lost(story, 117, 3)
+    assert ("The cluster had no quorum" in summary) == is_blamed
+    assert (CLIENT_AWAY in summary) != is_blamed
