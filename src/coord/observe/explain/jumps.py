@@ -135,8 +135,8 @@ class SteadyClock:
             return line.at_s - self._shift_s
         key = line.at_s, line.seq, line.name
         if key in self._shifts_s:
-            # Two log files overlap. The repeated line goes back in time, and may by chance have the next sequence
-            # number, but it is no jump.
+            # Two log files overlap. The repeated line has an older timestamp, and may by chance have the next
+            # sequence number, but it is no jump.
             self._shift_s = self._shifts_s[key]
         elif last is not None and line.name == JUMPED and line.seq > last.seq:
             told = _event(line)

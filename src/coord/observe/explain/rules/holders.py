@@ -280,13 +280,12 @@ def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
     """
     if expiry.text("counted_from") == "renewal":
         return []
-    before = partial(logs.named, since_s=since_s - expiry.number("ttl_s"), until_s=since_s)
-    changes = [one.at_s for one in before("client.access.changed") if expiry.text("user") in one.texts("users")]
-    return [
-        one
-        for one in before("client.read.denied")[-_REFUSALS_MAX:]
-        if one.text("code") == "permission_denied" and one.texts("leases") and one.at_s >= max(changes, default=-inf)
-    ]
+    first_s = since_s - expiry.number("ttl_s")
+    for change in logs.named("client.access.changed", since_s=first_s, until_s=since_s):
+        if expiry.text("user") in change.texts("users"):
+            first_s = change.at_s
+    refusals = logs.named("client.read.denied", since_s=first_s, until_s=since_s)[-_REFUSALS_MAX:]
+    return [one for one in refusals if one.text("code") == "permission_denied" and one.texts("leases")]
 
 
 def _may_end_session(refusal: Event, expiry: Event) -> bool:
