@@ -9,6 +9,7 @@ import pytest
 
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.present import Present
+from coord.reasons import ReasonCode
 
 from .test_explain_doubt import Story
 from .test_explain_evidence import read
@@ -222,3 +223,19 @@ def test_a_power_cut_soon_after_a_restart_is_no_part_of_it():
     (began_s, summary), *_ = told(story, "quorum_lost")
     assert began_s == 100
     assert summary.startswith("Too few voters ran without n1. The cluster was down for at most 3.0 s.")
+
+
+def test_a_handover_does_not_hide_the_stop_of_a_majority():
+    story = Story(3)
+    for name in ("n1", "n2"):
+        story.say(100, name, "node.shutdown.started", reason="SIGTERM")
+    story.say(100.03, "n3", "raft.election.won", term=2)
+    for name in ("n1", "n2"):
+        story.say(100.1, name, "node.shutdown.finished", term=2)
+    story.say(101.1, "n3", "raft.leader.lost", leader="c", term=2, reason_code=ReasonCode.QUORUM_UNHEARD)
+    for name in ("n1", "n2"):
+        story.start(116, name, boot=2)
+    story.say(116.28, "n3", "raft.election.won", term=3)
+    story.go_on(200)
+    ((_, summary),) = told(story, "quorum_lost")
+    assert "Without n1 and n2, too few of the 3 voters could reach each other. Writes paused for 16.0 s." in summary

@@ -46,7 +46,7 @@ _CURRENT_S: Final = 3 * TIMEOUT_S
 
 def lost_quorums(logs: Logs) -> Iterator[Finding]:
     """Yield a `quorum_lost` finding for each leaderless period in which faults left too few voters."""
-    spans = leaderless_spans(logs)
+    spans = [part for whole in leaderless_spans(logs) for part in _split_at_leaders(logs, *whole)]
     told = [one for one in logs.findings if one.kind == "quorum_lost"]
     for since_s, until_s, causes in _without_majority(logs):
         during = spans[bisect_right(spans, since_s, key=_ENDED) : bisect_left(spans, (until_s,))]
@@ -73,6 +73,25 @@ def lost_quorums(logs: Logs) -> Iterator[Finding]:
                 found = _lost_quorum(logs, lost_s, known_s, until_s, causes)
                 told_s = found.ended_s
                 yield found
+
+
+def _split_at_leaders(logs: Logs, began_s: float, ended_s: float) -> Iterator[tuple[float, float]]:
+    """Yield the parts of a leaderless period, with a new part wherever a leader of that period is lost again.
+
+    Members count as away from the start of their shutdown, but they still vote while the leader hands over. So if a
+    majority is stopped at once, the outage begins with an election, and goes on when the winner loses its quorum.
+    """
+    term = None
+    earliest_s = began_s
+    for event in logs.named(*LEADER_KNOWN, "raft.leader.lost", since_s=began_s, until_s=ended_s):
+        if event.name in LEADER_KNOWN:
+            term = event.term
+            earliest_s = event.at_s + PROMPT_S
+        elif event.term == term and (lost_s := max(earliest_s, unheard_since_s(event))) < ended_s:
+            yield began_s, lost_s
+            began_s = lost_s
+            term = None
+    yield began_s, ended_s
 
 
 def _first_leader_s(logs: Logs, began_s: float, ended_s: float) -> float:
