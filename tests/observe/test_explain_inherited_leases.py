@@ -8,6 +8,13 @@ from .test_explain_blackouts import restart, told
 from .test_explain_doubt import UNHEARD, Story
 
 HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5", "locks": ["job"], "ttl_s": 4}
+REFUSAL = {
+    "user": "ann",
+    "leases": ["ff"],
+    "operation": "lease_keep_alive",
+    "code": "permission_denied",
+    "reason": "no",
+}
 CLIENT_AWAY = "so the client was away"
 
 
@@ -33,10 +40,12 @@ def without_quorum():
 
 
 @pytest.mark.parametrize(("next_s", "is_blamed"), [(110.9, True), (112, False)])
-def test_an_outage_is_not_blamed_if_another_leader_has_served_since(next_s, is_blamed):
+def test_an_outage_is_only_a_possible_cause_if_another_leader_has_served_since(next_s, is_blamed):
     story = without_quorum()
     story.say(110.1, "n2", "raft.election.won", term=2)
-    assert ("no leader answered for 10.1 s" in why_lost(story, next_s, 3)) == is_blamed
+    summary = why_lost(story, next_s, 3)
+    assert ("no leader answered for 10.1 s" in summary) == is_blamed
+    assert ("Either the client gave up in an outage shortly before" in summary) != is_blamed
 
 
 def test_the_first_election_after_an_outage_may_take_some_seconds():
@@ -80,15 +89,34 @@ def test_an_outage_is_counted_from_the_last_time_that_a_leader_may_have_served(f
 )
 def test_a_refusal_by_the_previous_leader_counts_if_it_must_have_lasted(refused_s, code, counted_from, changed_s, says):
     story = Story(3)
-    refusal = {"user": "ann", "leases": ["ff"], "operation": "lease_keep_alive", "code": code, "reason": "no"}
-    story.say(refused_s, "n2", "client.read.denied", **refusal)
+    story.say(refused_s, "n2", "client.read.denied", **REFUSAL | {"code": code})
     if changed_s:
-        story.say(changed_s, "n3", "client.access.changed", users=["ann"], operation="user_grant")
+        story.say(changed_s, "n3", "client.access.changed", operation="auth_disable")
     assert says in why_lost(story, 100, 2, counted_from)
 
 
+@pytest.mark.parametrize("damage", ["no log", "a gap", "a dead member"])
+def test_an_earlier_refusal_needs_the_logs_that_would_show_a_grant(damage):
+    story = Story(3)
+    story.say(97, "n2", "client.read.denied", **REFUSAL)
+    if damage == "no log":
+        story.lose_log("n3")
+    if damage == "a gap":
+        story.seq["n3"] += 1
+    else:
+        story.names.remove("n3")
+    assert ("its renewals were refused" in why_lost(story, 100, 2)) == (damage == "a dead member")
+
+
 @pytest.mark.parametrize(
-    ("cause", "lost_s", "is_blamed"), [("unanswered", 104, True), ("paused", 104, False), ("unanswered", 115, False)]
+    ("cause", "lost_s", "is_blamed"),
+    [
+        ("unanswered", 104, True),
+        ("paused", 104, False),
+        ("unanswered", 115, False),
+        ("unanswered", 102.5, True),
+        ("unanswered", 101.5, False),
+    ],
 )
 def test_a_holder_that_gave_up_without_a_quorum_was_not_away(cause, lost_s, is_blamed):
     story = without_quorum()

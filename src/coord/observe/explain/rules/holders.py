@@ -165,9 +165,6 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
     # fault ends.
     if since_s > ended_s + (_ELECTION_S if is_inherited else _QUEUED_S):
         return 0
-    # For the same reason, the fault is not the cause if another leader has served since it ended.
-    if any(one.term < expiry.term for one in logs.named(*LEADER_KNOWN, since_s=ended_s, until_s=since_s - _QUEUED_S)):
-        return 0
     if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
         return min(ended_s, expiry.at_s) - began_s
     terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
@@ -177,6 +174,12 @@ def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> 
         return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
     # If the leader itself stalled, its expiry event has the total duration of its stalls.
     return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
+
+
+def _was_led_since(logs: Logs, ended_s: float, expiry: Event) -> bool:
+    """Return whether an earlier leader has served between the end of an outage and the lease's last countdown."""
+    known = logs.named(*LEADER_KNOWN, since_s=ended_s, until_s=_silent_since_s(logs, expiry) - _QUEUED_S)
+    return any(one.term < expiry.term for one in known)
 
 
 def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
@@ -275,17 +278,29 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
 def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
     """Return the refused renewals from before the countdown began at `since_s` that still explain the expiry.
 
-    A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. A missing
-    permission lasts until the user's access changes, whereas the holder may have recovered from any other refusal.
+    A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. The holder
+    may have recovered from any refusal but a missing permission, and from that too if anybody has changed the access.
     """
     if expiry.text("counted_from") == "renewal":
         return []
     first_s = since_s - expiry.number("ttl_s")
-    for change in logs.named("client.access.changed", since_s=first_s, until_s=since_s):
-        if expiry.text("user") in change.texts("users"):
-            first_s = change.at_s
-    refusals = logs.named("client.read.denied", since_s=first_s, until_s=since_s)[-_REFUSALS_MAX:]
-    return [one for one in refusals if one.text("code") == "permission_denied" and one.texts("leases")]
+    changes = logs.named("client.access.changed", since_s=first_s, until_s=since_s)
+    refusals = logs.named("client.read.denied", since_s=changes[-1].at_s if changes else first_s, until_s=since_s)
+    return [
+        one
+        for one in refusals[-_REFUSALS_MAX:]
+        if one.text("code") == "permission_denied"
+        and expiry.text("lease") in one.texts("leases")
+        and _would_show_changes(logs, one.at_s, since_s)
+    ]
+
+
+def _would_show_changes(logs: Logs, since_s: float, until_s: float) -> bool:
+    """Return whether every voter's log covers this period. Only the member that a client asks logs its change."""
+    return all(
+        name in logs.nodes and logs.coverage.has_no_gap(name, min(since_s, logs.coverage.last_s(name)), until_s)
+        for name in logs.voters(since_s)
+    )
 
 
 def _may_end_session(refusal: Event, expiry: Event) -> bool:
@@ -377,25 +392,31 @@ def _why_unrenewed(
     # session, so an outage that long is taken as the cause.
     half_s = (expiry.number("ttl_s") or silent_s) / 2
     outages = [
-        (one, outage_s)
+        (_was_led_since(logs, interval.ended_s, expiry), one, outage_s)
         for one in faults
         for interval in one.intervals
         if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
     ]
-    fault, outage_s = min(outages, key=lambda one: one[0].kind != "quorum_lost", default=(None, 0.0))
+    may_have_renewed, fault, outage_s = min(
+        outages, key=lambda one: (one[0], one[1].kind != "quorum_lost"), default=(False, None, 0.0)
+    )
     said = report.text("cause") if report else ""
     advice = _ADVICE_BY_CAUSE.get(said, CHECK_CLIENT) if said != "ended" else CHECK_CLIENT
-    if fault is not None:
+    if fault is not None and not may_have_renewed:
         # The outage is measured from the process's last "still alive" timestamp, which is earlier than its death. So
         # the duration is an upper bound.
         bound = "at most " if any(one.name == DOWNTIME for one in fault.events) else ""
         return f"The cluster was away: no leader answered for {bound}{span(outage_s)}.", _MEND_OUTAGE, fault
-    if report and (fault := _lost_quorum_behind(logs, report)):
-        return "The cluster had no quorum before the client gave up.", _MEND_OUTAGE, fault
+    if report and (lost_quorum := _lost_quorum_behind(logs, report)):
+        return "The cluster had no quorum before the client gave up.", _MEND_OUTAGE, lost_quorum
     if refusal is not None:
         why = f"{refusal.node} refused a client of that user and host in that time ({_reason_of(refusal)})."
         advice = f"If that was this program, give it its access back. {CHECK_CLIENT}"
         return why, advice, _change_behind(logs, refusal)
+    if fault is not None:
+        # No line shows whether the holder renewed its lease with the leader that came after the outage.
+        why = "Either the client gave up in an outage shortly before, or it was away after that."
+        return why, f"If the client kept running, mend the cause of that outage. {advice}", fault
     if _follows_gap(logs, faults, expiry):
         why = f"Cause unknown: {expiry.node} had just started, and no log shows for how long it was down."
         return why, "If the cluster was down for less than half of the TTL, check that client.", None
@@ -500,10 +521,14 @@ def _last_ttl(report: Event) -> Interval:
 
 
 def _lost_quorum_behind(logs: Logs, report: Event) -> Finding | None:
-    """Return the lost quorum that explains a client's report of unanswered renewals, if there is one."""
+    """Return the lost quorum that explains a client's report of unanswered renewals, if there is one.
+
+    The quorum must have been lost for half of the TTL. A shorter outage cannot have cost the session by itself.
+    """
     since_s, lost_s = _last_ttl(report)
     faults = _faults_in(logs, since_s, lost_s) if report.text("cause") == "unanswered" else []
-    return next((one for one in faults if one.kind == "quorum_lost" and one.ended_s >= since_s), None)
+    lost = [one for one in faults if one.kind == "quorum_lost" and one.ended_s >= since_s]
+    return lost[0] if lost and _held_for_s(_intervals_of(lost), since_s, lost_s) >= (lost_s - since_s) / 2 else None
 
 
 def _reported(logs: Logs, run: list[Event]) -> Finding:
