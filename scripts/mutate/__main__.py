@@ -178,6 +178,9 @@ def main() -> int:
     run = Run(trials, related, deadline)
     with tempfile.TemporaryDirectory(prefix="mutate") as temporary:
         flags = ["-qq", "-s", "--tb=short", "-p", "no:cacheprovider", f"--basetemp={temporary}/tests"]
+        # pytest would otherwise rewrite the asserts in coord's source, because coord has a plugin. Such a function no
+        # longer equals its compiled source, so it would not get its mutants, and they would all seem to survive.
+        flags.append("--assert=plain")
         status = pytest.main([*flags, "-m", "not sim and not conformance and not torture", *map(str, files)], [run])
     is_good = run.is_measured and report(trials, harmless)
     if run.error or not run.is_measured or status not in {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}:

@@ -84,6 +84,17 @@ def test_survivors_and_lines_without_a_test_are_reported_until_they_have_a_reaso
     assert "This mutant is gone. Remove it from scripts/mutate/harmless/:\nsrc/shop/box.py Box.gone" in output
 
 
+def test_a_function_whose_assert_pytest_would_rewrite_gets_its_mutants(project):
+    """pytest rewrites all modules of a package that has a plugin, as coord has."""
+    files = {
+        "src/shop/box.py": OLD + "def size(box):\n    assert box\n    return len(box)\n",
+        "tests/conftest.py": "import pytest\npytest.register_assert_rewrite('shop')\n",
+        "tests/test_box.py": "from shop.box import size\ndef test_size():\n    assert size('ab') == 2\n",
+    }
+    write(project, files)
+    assert "1 mutants, 0 harmless: 1 killed" in mutate(project)[1]
+
+
 def test_a_mutant_that_does_not_compile_counts_as_killed(project):
     counter = """
         def count():
