@@ -239,3 +239,18 @@ def test_a_handover_does_not_hide_the_stop_of_a_majority():
     story.go_on(200)
     ((_, summary),) = told(story, "quorum_lost")
     assert "Without n1 and n2, too few of the 3 voters could reach each other. Writes paused for 16.0 s." in summary
+
+
+def test_a_leader_in_the_middle_of_two_stops_divides_the_outage():
+    story = Story(3)
+    for name in ("n1", "n2"):
+        story.say(100, name, "node.shutdown.started", reason="SIGTERM")
+    story.say(103, "n3", "raft.election.won", term=2)
+    for lost_s in (106, 108):
+        story.say(lost_s, "n3", "raft.leader.lost", leader="c", term=2, reason_code=ReasonCode.QUORUM_UNHEARD)
+    for name in ("n1", "n2"):
+        story.say(105, name, "node.shutdown.finished")
+        story.start(116, name, boot=2)
+    story.say(116, "n3", "raft.election.won", term=3)
+    story.go_on(200)
+    assert [began_s for began_s, _ in told(story, "quorum_lost")] == [100, 105]

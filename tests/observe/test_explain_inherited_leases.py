@@ -6,6 +6,7 @@ from coord.reasons import ReasonCode
 
 from .test_explain_blackouts import restart, told
 from .test_explain_doubt import UNHEARD, Story
+from .test_explain_evidence import read
 
 HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5", "locks": ["job"], "ttl_s": 4}
 REFUSAL = {
@@ -75,6 +76,21 @@ def test_an_outage_is_counted_from_the_last_time_that_a_leader_may_have_served(f
     assert f"no leader answered for {outage_s}.0 s" in why_lost(story, 140, term)
 
 
+@pytest.mark.parametrize(("has_earlier_leader", "outage_s"), [(True, 3), (False, 41)])
+def test_a_gap_hides_a_leader_only_if_a_term_is_known_to_be_skipped(has_earlier_leader, outage_s):
+    story = Story(3)
+    story.names = ["n1"]
+    story.lose_log("n2")
+    story.lose_log("n3")
+    if not has_earlier_leader:
+        story.lines.pop()
+    story.say(100, "n1", "raft.leader.lost", leader="b", reason=UNHEARD)
+    story.say(100, "n1", "peer.link.failed", "n2", began=True)
+    story.seq["n1"] += 1
+    story.go_on(137)
+    assert f"no leader answered for {outage_s}.0 s" in why_lost(story, 140, 4)
+
+
 @pytest.mark.parametrize(
     ("refused_s", "code", "counted_from", "changed_s", "says"),
     [
@@ -125,3 +141,17 @@ def test_a_holder_that_gave_up_without_a_quorum_was_not_away(cause, lost_s, is_b
     summary = why_lost(story, 117, 3)
     assert ("The cluster had no quorum" in summary) == is_blamed
     assert (CLIENT_AWAY in summary) != is_blamed
+    assert ("what paused that process" in read(story.lines)[0][-1].advice) == (cause == "paused")
+
+
+@pytest.mark.parametrize(
+    ("lost_s", "ttl_s", "is_blamed"), [(104, 4, True), (101, 4, False), (113, 0, False), (105, 0, True)]
+)
+def test_a_report_without_an_expiry_is_traced_to_a_lost_quorum_by_the_same_rule(lost_s, ttl_s, is_blamed):
+    story = without_quorum()
+    story.say(110.1, "n2", "raft.election.won", term=2)
+    report = HOLDER | {"cause": "unanswered", "ago_ms": (116 - lost_s) * 1000, "ttl_s": ttl_s}
+    story.say(116, "n2", "client.session.lost", **report)
+    story.go_on(200)
+    ((_, summary),) = told(story, "lock_lost")
+    assert ("The cluster had no quorum in that time" in summary) == is_blamed

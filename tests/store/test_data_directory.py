@@ -18,7 +18,8 @@ from coord.disk import RealDisk
 from coord.errors import DamageError, DataDirError, DiskError, DiskFullError
 from coord.limits import WAL_BLOCK_BYTES
 from coord.protocol.features import why_unreadable
-from coord.store.data_directory import DataDirectory, JoinMode, open_data_directory
+from coord.store.data_directory import DataDirectory, JoinMode, open_data_directory, stage_lineage, switch_lineage
+from coord.store.lineage import Lineage
 from coord.testing.sim.disk import SimDisk
 from coord.wal.recovery import recover
 
@@ -352,3 +353,13 @@ def test_an_interrupted_first_start_can_be_repeated() -> None:
     start(disk).close()
     disk.create(ROOT / "identity.part").write(0, [b"half"])
     assert start(disk).identity.boot == 2
+
+
+def test_the_lineage_of_a_recovery_is_durable_when_it_is_staged_and_when_it_is_switched() -> None:
+    """S49: a power cut just after the recovery's commit must find the staged file."""
+    disk = simulated()
+    disk.make_directory(ROOT)
+    stage_lineage(disk, ROOT, Lineage(first_index=7))
+    assert disk.operations[-1] == "sync directory n1"
+    switch_lineage(disk, ROOT)
+    assert disk.operations[-2:] == ["rename lineage.part to lineage", "sync directory n1"]

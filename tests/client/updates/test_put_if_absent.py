@@ -23,6 +23,12 @@ async def test_only_the_first_call_creates_the_key(node, network, client):
 
 
 @scenario()
+async def test_a_plain_put_with_a_ttl_also_attaches_its_new_lease(node, network, client):
+    await client.put("k", b"", ttl=60)
+    assert node.leases_left == [(await client.get("k")).lease]
+
+
+@scenario()
 async def test_the_losers_of_a_race_revoke_their_leases(node, network, client):
     outcomes = await gather(*[partial(client.put_if_absent, "k", b"", ttl=60)] * 5)
     assert (sorted(outcomes), node.grants) == ([False] * 4 + [True], 5)

@@ -87,6 +87,7 @@ def test_a_backup_is_restored_once_and_with_the_newest_ca(
     said = capsys.readouterr().err
     assert "with data in" in said
     assert "leave out --from" in said
+    assert "The pipe was not read" not in said
     saved_ca("members.ca")
     assert init(f"--from={backup}", "--ca=saved") == 1
     assert "another CA" in capsys.readouterr().err

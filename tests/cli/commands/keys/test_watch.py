@@ -39,14 +39,27 @@ class BusyWatch:
             raise DeadlineExceeded("no answer")
 
 
-@pytest.mark.parametrize("is_answered", [True, False])
-def test_progress_is_requested_once_although_the_watch_never_falls_silent(is_answered: bool) -> None:
-    watch = BusyWatch(is_answered)
+def followed(watch: BusyWatch) -> _WatchPrinter:
+    """Print all batches of the watch, after the user has typed `progress`."""
     client = SimpleNamespace(watch=lambda *_, **__: watch)
     arguments = WatchArguments(b"k", None, False, 0, False, False, ())
     watcher = _WatchPrinter(client, arguments, JsonLinesPrinter(), threading.Lock())
     watcher.progress_requests.put(None)
     with pytest.raises(KeyboardInterrupt):
         watcher.follow(0.1)
+    return watcher
+
+
+def test_a_watch_without_a_connection_prints_its_buffered_events_first() -> None:
+    watch = BusyWatch(is_answered=True)
+    watch.is_live = False
+    assert not followed(watch).progress_requests.empty()
+    assert watch.progress_requests == 0
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_progress_is_requested_once_although_the_watch_never_falls_silent(is_answered: bool) -> None:
+    watch = BusyWatch(is_answered)
+    watcher = followed(watch)
     assert watch.progress_requests == 1
     assert watcher.progress_requests.empty() is is_answered, "an unanswered request is kept for later"
