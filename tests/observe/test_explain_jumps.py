@@ -124,6 +124,22 @@ def test_a_clock_remembers_only_the_newest_lines(monkeypatch: pytest.MonkeyPatch
     assert [seq for _, seq, _ in clock._shifts_s] == [6, 7, 8]
 
 
+@pytest.mark.parametrize("member", [1, 2, 3])
+def test_a_boot_number_that_a_rolled_back_disk_repeats_is_no_jump(member: int) -> None:
+    scene = Scene()
+    for _ in range(2):
+        scene.end(member)
+        scene.boots[member] = 1
+        scene.start(member)
+    scene.end(member)
+    scene.start(member)
+    incidents, _, notes = told(scene.lines)
+    assert notes == []
+    assert (f"n{member} started on an older copy of its disk", True) in {
+        (text.partition(".")[0], began_s > EPOCH_S + 140) for text, began_s in incidents
+    }
+
+
 def test_a_copy_of_a_running_member_is_no_jump() -> None:
     scene = Scene(1)
     original = scene.running[1]

@@ -123,6 +123,7 @@ class _Partners:
         ids: dict[str, str] = {}
         gone_s: dict[tuple[str, str], float] = {}
         links: set[Hashable] = set()
+        linked_starts: dict[tuple[str, float], set[Event]] = defaultdict(set)
         for event in events:
             node = event.node
             at_s = event.logged_s
@@ -136,11 +137,20 @@ class _Partners:
                 since_s = gone_s.get((node, self.other(event)), -inf)
                 if (start := starts.get(node)) and coverage.ran_until(node, start.logged_s) >= at_s:
                     self._process[event] = (ids[node], start.number("boot"))
+                    linked_starts[self._process[event]].add(start)
                     since_s = start.logged_s
                 link = node, since_s, event.name, event.text("member"), event.number("boot")
                 if link not in links and coverage.ran_until(node, since_s) >= at_s:
                     self._first_links.add(event)
                 links.add(link)
+        # A process on a rolled-back or copied disk repeats a boot number. The other members cannot tell it from the
+        # earlier process with that number, so its first link would be paired with a link from another time.
+        repeated = {process for process, found in linked_starts.items() if len(found) > 1}
+        self._first_links = {
+            one
+            for one in self._first_links
+            if repeated.isdisjoint([self._process.get(one), (one.text("member"), one.number("boot"))])
+        }
 
     def other(self, event: Event) -> str:
         """Return the name of the other member that an event is about.
