@@ -123,7 +123,7 @@ def _outage_follows_refusals(loss: Fact, truth: Truth) -> bool:
 
 
 def _gave_up_first(loss: Fact, truth: Truth) -> bool:
-    """The holder has then stopped renewing, and the cluster has only refused its attempt to clean up."""
+    """Return whether the holder gave up before its first refusal. Only its cleanup was refused then, and no renewal."""
     first_s = min(one.began_s for one in _of_holder("refusal", loss, truth))
     return any(one.began_s < first_s for one in _of_holder("holder gave up", loss, truth))
 

@@ -190,8 +190,8 @@ def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
     last = earlier[-1]
     if last.term + 1 == expiry.term or known_until_s(logs, expiry.node, last.at_s) >= since_s:
         return last.at_s
-    # The terms in between may have had a leader whose lines are lost, for example in a power cut. Only the newest lines
-    # of the new leader show that it had none.
+    # The terms in between may have had a leader whose lines are lost, for example in a power cut. The cluster is
+    # known to have had no leader only since the new leader's last restart, or since the last gap in its log.
     return max(last.at_s, logs.coverage.run_at(expiry.node, since_s)[0], logs.coverage.ran_since(expiry.node, since_s))
 
 
@@ -278,8 +278,9 @@ def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
 def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
     """Return the refused renewals from before the countdown began at `since_s` that still explain the expiry.
 
-    A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. The holder
-    may have recovered from any refusal but a missing permission, and from that too if anybody has changed the access.
+    A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. Only a
+    missing permission counts, because a holder can recover from an expired token or a limit. A permission can be
+    granted again too, so a refusal is ignored if any change of access follows it, or if the logs could hide one.
     """
     if expiry.text("counted_from") == "renewal":
         return []
