@@ -2,7 +2,8 @@
 
 The validation runs before the write is proposed, and again when it is applied, unless the applying member has just
 validated it itself (S15). Both runs see the same bytes, and the second uses the proposer's limits from the entry's
-header, so all members reach the same result.
+header, so all members reach the same result. What a put may contain also depends on the cluster version, which can
+change between the two runs.
 """
 
 from __future__ import annotations
@@ -23,8 +24,10 @@ from coord.limits import (
     TXN_DEPTH_MAX,
     USER_NAME_BYTES_MAX,
 )
+from coord.protocol.counters import counter_of
+from coord.protocol.features import ADDS, NEWEST
 from coord.protocol.fields import BYTES, INT, UINT, Field, check_fields, name_of
-from coord.protocol.intervals import check_intervals, interval
+from coord.protocol.intervals import check_intervals, each_operation, interval
 from coord.protocol.ops import AUTH_CHANGES, IMPORTED, AlarmAction, OldPassword, Op
 from coord.protocol.passwords import is_hash
 from coord.protocol.ranges import check_sort
@@ -34,33 +37,50 @@ from coord.types import LEASE_ID_MAX, AlarmType, CompareTarget, PermissionType
 
 _GUARD: Final = (Field("key", BYTES), Field("create_revision", UINT))
 
+_ITEMS_WITHOUT_ADD: Final = 6
+
+_CODE_PUT: Final = int(Op.PUT)
 _CODE_TXN: Final = int(Op.TXN)
 _CODE_REGISTER: Final = int(Op.REGISTER)
 _TARGET_VALUE: Final = int(CompareTarget.VALUE)
 _TARGET_MAX: Final = max(map(int, CompareTarget))
 
 
-def check_write(write: list[Any], max_txn_ops: int) -> ApiError | None:
+def check_write(write: list[Any], max_txn_ops: int, version: int = NEWEST) -> ApiError | None:
     """Return the error for a write that is invalid whatever the store holds, or None if the write is valid.
 
     `write` comes from a body that passed `check_body`. A transaction may have `max_txn_ops` compares, and as many
-    operations in each branch. Nested transactions count as in etcd.
+    operations in each branch. Nested transactions count as in etcd. `version` is the cluster version.
     """
     _, op, guard, arguments = write
     if type(op) is not int:
         return InvalidArgument(f"coord: op must be an integer, not {name_of(op)}")
-    if op not in _CHECKS and op != _CODE_TXN:
+    if op not in _CHECKS and op not in (_CODE_PUT, _CODE_TXN):
         return Unimplemented(f"coord: this release knows no write with op {op}")
     try:
         if guard is not None:
             _check_guard(op, guard)
-        if op == _CODE_TXN:
-            check_txn(arguments, max_txn_ops)
+        if op == _CODE_PUT:
+            _check_put(arguments, version)
+        elif op == _CODE_TXN:
+            check_txn(arguments, max_txn_ops, version)
         else:
             _CHECKS[op](arguments)
     except ApiError as error:
         return error
     return None
+
+
+def is_too_new(write: list[Any], version: int) -> bool:
+    """Return True if a write that is valid at the newest cluster version would fail `check_write` at `version`."""
+    if ADDS.is_on(version):
+        return False
+    _, op, _, arguments = write
+    if op == _CODE_TXN:
+        return any(
+            one == _CODE_PUT and len(inner) > _ITEMS_WITHOUT_ADD for one, inner in each_operation(*arguments[1:])
+        )
+    return op == _CODE_PUT and len(arguments) > _ITEMS_WITHOUT_ADD
 
 
 def _check_guard(op: int, guard: Any) -> None:
@@ -73,7 +93,7 @@ def _check_guard(op: int, guard: Any) -> None:
         raise InvalidArgument("coord: register takes no guard")
 
 
-def _check_put(arguments: Any) -> None:
+def _check_put(arguments: Any, version: int) -> None:
     if type(arguments) is list and 2 <= (count := len(arguments)) <= 3:
         # This is a fast path for the common put. The general checks below would accept it too, but take four times as
         # long.
@@ -82,10 +102,18 @@ def _check_put(arguments: Any) -> None:
         lease = arguments[2] if count == 3 else 0
         if type(key) is bytes and type(value) is bytes and key and type(lease) is int and 0 <= lease <= LEASE_ID_MAX:
             return
-    check_request(Op.PUT, arguments)
-    key, value, lease, _, ignore_value, ignore_lease = [*arguments, 0, False, False, False][:6]
+    # S15: until all members know the flag `add`, check the put against the fields that older releases know. The write
+    # then gets the same error on all members, also if it has other faults.
+    shape = SHAPES[_CODE_PUT]
+    fields = shape.fields if ADDS.is_on(version) else shape.fields[:_ITEMS_WITHOUT_ADD]
+    check_fields(shape.name, arguments, fields, shape.required)
+    key, value, lease, prev_kv, ignore_value, ignore_lease, add = [*arguments, 0, False, False, False, False][:7]
     if not key:
         raise errors.empty_key()
+    if add and (lease or prev_kv or ignore_value or ignore_lease):
+        raise InvalidArgument("coord: a put with add takes no lease and no other flag: the key keeps its lease")
+    if add and counter_of(value) is None:
+        raise InvalidArgument("coord: the value of a put with add must be a signed 64-bit amount in decimal, like -12")
     if ignore_value and value:
         raise errors.value_provided()
     if ignore_lease and lease:
@@ -108,12 +136,12 @@ def _check_range(arguments: Any) -> None:
     check_sort(arguments)
 
 
-def check_txn(arguments: Any, max_txn_ops: int) -> None:
+def check_txn(arguments: Any, max_txn_ops: int, version: int = NEWEST) -> None:
     """Validate a transaction and those nested in it. Read-only transactions are validated here too.
 
     Raises `ApiError`.
     """
-    _check_txn_level(arguments, max_txn_ops, TXN_DEPTH_MAX)
+    _check_txn_level(arguments, max_txn_ops, TXN_DEPTH_MAX, version)
     for branch in arguments[1:]:
         # Look for keys that the branch changes twice. A branch with a single operation cannot do that, unless the
         # operation is a nested transaction.
@@ -121,7 +149,7 @@ def check_txn(arguments: Any, max_txn_ops: int) -> None:
             check_intervals(branch)
 
 
-def _check_txn_level(arguments: Any, ops_left: int, levels_left: int) -> None:
+def _check_txn_level(arguments: Any, ops_left: int, levels_left: int, version: int) -> None:
     if type(arguments) is not list or len(arguments) < 3:
         raise InvalidArgument("coord: a txn must be an array [compares, success, failure]")
     if len(arguments) > 3:
@@ -140,10 +168,10 @@ def _check_txn_level(arguments: Any, ops_left: int, levels_left: int) -> None:
         _check_compare(compare)
     for branch in arguments[1:]:
         for operation in branch:
-            _check_operation(operation, ops_left - cost, levels_left - 1)
+            _check_operation(operation, ops_left - cost, levels_left - 1, version)
 
 
-def _check_operation(operation: Any, ops_left: int, levels_left: int) -> None:
+def _check_operation(operation: Any, ops_left: int, levels_left: int, version: int) -> None:
     if type(operation) is not list or not operation:
         raise errors.key_not_found()  # etcd returns this error for an empty operation
     op = operation[0]
@@ -153,13 +181,14 @@ def _check_operation(operation: Any, ops_left: int, levels_left: int) -> None:
         raise InvalidArgument("coord: an operation must be an array [op, arguments]")
     if len(operation) > 2:
         raise Unimplemented("coord: this release knows no item 3 of an operation")
-    if op == _CODE_TXN:
-        _check_txn_level(operation[1], ops_left, levels_left)
-        return
-    check = _OPERATION_CHECKS.get(op)
-    if check is None:
+    if op == _CODE_PUT:
+        _check_put(operation[1], version)
+    elif op == _CODE_TXN:
+        _check_txn_level(operation[1], ops_left, levels_left, version)
+    elif (check := _OPERATION_CHECKS.get(op)) is not None:
+        check(operation[1])
+    else:
         raise Unimplemented(f"coord: this release knows no operation {op} in a txn")
-    check(operation[1])
 
 
 _COMPARE: Final = (Field("target", UINT), Field("result", UINT), Field("key", BYTES), Field("operand", INT))
@@ -292,7 +321,6 @@ _CHECKS: Final[dict[int, Callable[[Any], None]]] = {
     int(Op.IMPORT_PART): _check_import_part,
     int(Op.IMPORT_SPARE): partial(check_request, Op.IMPORT_SPARE),
     int(Op.IMPORT_COMMIT): partial(check_request, Op.IMPORT_COMMIT),
-    int(Op.PUT): _check_put,
     int(Op.DELETE_RANGE): _check_delete,
     int(Op.COMPACT): _check_compact,
     int(Op.LEASE_GRANT): _check_grant,
@@ -302,7 +330,6 @@ _CHECKS: Final[dict[int, Callable[[Any], None]]] = {
     **{int(op): partial(_check_auth, int(op)) for op in sorted(AUTH_CHANGES)},
 }
 _OPERATION_CHECKS: Final[dict[int, Callable[[Any], None]]] = {
-    int(Op.PUT): _check_put,
     int(Op.DELETE_RANGE): _check_delete,
     int(Op.RANGE): _check_range,
 }

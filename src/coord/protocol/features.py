@@ -13,9 +13,9 @@ from typing import Final
 from attrs import frozen
 
 OLDEST: Final = 1
-NEWEST: Final = 6
+NEWEST: Final = 7
 
-RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5", 5: "0.6", 6: "0.7"}
+RELEASES: Final[Mapping[int, str]] = {1: "0.1", 2: "0.2", 3: "0.3", 4: "0.5", 5: "0.6", 6: "0.7", 7: "0.10"}
 """For each cluster version, the first release that knows it. A release without new formats, such as 0.4, has no row."""
 
 
@@ -59,6 +59,7 @@ SPARED_LEASES: Final = Feature("imports-spare-leases", 5)
 RESTORE_TIMES: Final = Feature("times-of-restores", 6)
 KEPT_LEASES: Final = Feature("contenders-keep-their-leases", 6)
 SPILLED_KINDS: Final = Feature("spilled-kinds-of-locks", 6)
+ADDS: Final = Feature("puts-that-add", 7)
 
 
 def why_unreadable(needs: int, release: str, oldest: int = OLDEST, newest: int = NEWEST) -> str:

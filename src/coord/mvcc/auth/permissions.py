@@ -127,8 +127,8 @@ class MergedPermissions:
         if op == _PUT:
             if count > 2 and arguments[2] and not self.may_write_lease(arguments[2]):
                 return False
-            # `prev_kv` and `ignore_value` reveal the old value, so they need read permission too.
-            if count > 3 and any(arguments[3:5]) and not self.may_get(arguments[0]):
+            # `prev_kv`, `ignore_value` and `add` reveal the old value, so they need read permission too.
+            if count > 3 and (any(arguments[3:5]) or any(arguments[6:])) and not self.may_get(arguments[0]):
                 return False
             return self.may_put(arguments[0], arguments[0])
         if op == _RANGE:

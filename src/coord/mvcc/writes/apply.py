@@ -56,7 +56,7 @@ from coord.mvcc.writes.notable import (
 from coord.mvcc.writes.revert import revert
 from coord.mvcc.writes.txn import ResultBuffer, TooLarge, Transaction, delete_one, delete_range, is_single_key, put
 from coord.mvcc.writes.writer import Writer
-from coord.protocol.check import check_write
+from coord.protocol.check import check_write, is_too_new
 from coord.protocol.entries import Frame
 from coord.protocol.features import LEASE_HOLDERS, SESSION_OWNERS, SPILLED_KINDS
 from coord.protocol.ops import AUTH_CHANGES, Op, Resolved
@@ -364,7 +364,7 @@ class WriteApplier:
         writer = self.writer
         resolved = context.resolved
         try:
-            _check_again(context, write)
+            _check_again(context, write, self.cluster.version)
             context.number, op, guard, arguments = write
             if self.cluster.corrupt and op != _ALARM:
                 raise errors.corrupt()
@@ -596,13 +596,15 @@ class WriteApplier:
         return encode([list(alarm) for alarm in changed])
 
 
-def _check_again(context: EntryContext, write: list[Any]) -> None:
+def _check_again(context: EntryContext, write: list[Any], version: int) -> None:
     """Raise `ApiError` if the proposing member marked this write as refused, or if it fails validation now (S15)."""
     if context.resolved is not None and context.resolved[0] == Resolved.REFUSED:
         raise ApiError.from_wire(context.resolved[1])
     # Validate the write, unless this member has already done so, as when it proposed the write. Validation gives the
-    # same result on every member.
-    if not context.is_checked and (refusal := check_write(write, context.max_txn_ops)) is not None:
+    # same result on every member, but only at the same cluster version, which may have been lowered since the proposal.
+    if context.is_checked and not is_too_new(write, version):
+        return
+    if (refusal := check_write(write, context.max_txn_ops, version)) is not None:
         raise refusal
 
 

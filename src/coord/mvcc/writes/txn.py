@@ -17,9 +17,10 @@ from coord import errors
 from coord.codec import NULL, array_head, uint
 from coord.limits import ANSWER_BYTES_MAX, RANGE_SLICE_KEYS, REPLY_BYTES_MAX
 from coord.mvcc.reads.ranges import RangeReader
-from coord.mvcc.records import Fields, decode_record
+from coord.mvcc.records import Fields, decode_record, encode_record
 from coord.mvcc.slicing import WRITE_WORK, SliceBudget, Steps, T
 from coord.mvcc.writes.writer import Writer
+from coord.protocol.counters import COUNTER_BYTES_MAX, counter_of, fits
 from coord.protocol.intervals import interval
 from coord.protocol.ops import Op
 from coord.protocol.ranges import RangeRequest
@@ -390,6 +391,8 @@ def put(writer: Writer, arguments: list[Any]) -> bytes:
     if count <= 3:
         writer.put(arguments[0], arguments[1], lease)
         return NULL
+    if count > 6 and arguments[6]:
+        return _add(writer, arguments[0], int(arguments[1]))
     key, value, _, want_previous, ignore_value, ignore_lease, *_ = *arguments, False, False
     if (ignore_value or ignore_lease) and writer.index.state(key) is None:
         raise errors.key_not_found()
@@ -400,6 +403,26 @@ def put(writer: Writer, arguments: list[Any]) -> bytes:
         value = old_value if ignore_value else value
     (writer.put_copy if ignore_value else writer.put)(key, value, lease)
     return previous if want_previous and previous is not None else NULL
+
+
+def _add(writer: Writer, key: bytes, amount: int) -> bytes:
+    """Add `amount` to the counter at `key`, which keeps its lease, and return the encoded result. Raises `ApiError`."""
+    # S39: look at the size first, so that a request of a few bytes cannot make every member read a large value.
+    if writer.index.size(key) > len(key) + COUNTER_BYTES_MAX:
+        raise errors.not_a_counter()
+    record = writer.get(key)
+    *_, lease, old_value = (0, b"0") if record is None else decode_record(record)
+    if (number := counter_of(old_value)) is None:
+        raise errors.not_a_counter()
+    if not fits(number + amount):
+        raise errors.sum_out_of_range()
+    value = b"%d" % (number + amount)
+    writer.put(key, value, lease)
+    state = writer.index.state(key)
+    assert state is not None
+    mod, _, create, version, _ = state
+    # S18: leave the key out. With a long key the answer would be too large to record, and a retry would lose its number.
+    return encode_record(b"", create, mod, version, lease, value)
 
 
 def is_single_key(arguments: list[Any]) -> bool:

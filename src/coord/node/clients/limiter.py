@@ -293,8 +293,9 @@ class Limiter(Part):
         passed = list[_Request]()
         writes = writes_of(decoded)
         is_checked = is_run(decoded)
+        version = self.machine.version
         for (request_id, timeout_ms), write in zip(ids, writes, strict=True):
-            if not is_checked and (error := check_write(write, self.options.max_txn_ops)) is not None:
+            if not is_checked and (error := check_write(write, self.options.max_txn_ops, version)) is not None:
                 self.outbox.refuse(sink, [(request_id, 0)], error)
                 self.wake()
                 continue

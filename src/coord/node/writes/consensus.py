@@ -392,8 +392,9 @@ class Consensus(Part):
             if has_space:
                 return NOTHING, None
         resolved: dict[int, tuple[Any, ...]] = {}
+        version = self.machine.version
         for position, write in enumerate(writes_of(decoded)):
-            error = check_write(write, max_txn_ops)
+            error = check_write(write, max_txn_ops, version)
             if is_measured:
                 error = self._check_size(sink, write) or error
             if error is None and write[1] in REQUIRED_FEATURE:
