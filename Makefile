@@ -139,7 +139,7 @@ frameworks: $(VENV)/.dev build/frameworks/.installed ## run the manual's recipes
 	@$(BIN)/python -m tests.frameworks.run $(STEPS)
 
 .PHONY: old-manuals
-old-manuals: $(VENV)/.dev build/frameworks/.installed ## run the example programs of earlier releases' manuals on today's code; RELEASES="0.8" (a quarter of an hour)
+old-manuals: $(VENV)/.dev build/frameworks/.installed ## run the example programs of earlier releases' manuals on today's code; RELEASES="0.9" (a quarter of an hour)
 	@$(BIN)/python -m tests.docs.old_manuals $(RELEASES) </dev/null
 
 systemd: $(VENV)/.dev ## run three hosts under a real systemd, in qemu; needs root on x86-64 Debian (up to an hour); STEPS="…"

@@ -30,6 +30,8 @@ SEVENTH: Final = "1c5117a613378684b7e4ebfc0a73d7965aee8b5e"
 """Release 0.7.0."""
 EIGHTH: Final = "8195ae918b491938ea483259064b1d612ac6ae16"
 """Release 0.8.0."""
+NINTH: Final = "3b8fa8f130c1af285f58a05dfaae6552e2f4dafe"
+"""Release 0.9.0."""
 EARLIER: Final = {
     "0.1": FIRST,
     "0.2": SECOND,
@@ -39,6 +41,7 @@ EARLIER: Final = {
     "0.6": SIXTH,
     "0.7": SEVENTH,
     "0.8": EIGHTH,
+    "0.9": NINTH,
 }
 EACH_EARLIER: Final = [
     pytest.param(name, marks=[] if name == list(EARLIER)[-1] else pytest.mark.nightly) for name in EARLIER

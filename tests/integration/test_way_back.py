@@ -19,7 +19,7 @@ from coord.tools.setup.layout import Layout, render_settings
 from tests.docs.hosts import ROOT
 from tests.docs.test_runbooks import Page
 
-from .releases import EACH_EARLIER, EARLIER, EIGHTH, FIFTH, FOURTH, SEVENTH, SIXTH, THIRD, TODAY, Release, unpack
+from .releases import EACH_EARLIER, EARLIER, EIGHTH, FIFTH, FOURTH, NINTH, SEVENTH, SIXTH, THIRD, TODAY, Release, unpack
 from .test_init_and_join import WAIT_S, Host, hosts  # noqa: F401
 from .test_leave import application, form, leave, secrets_of
 from .test_registered_keys import certificate, put
@@ -61,7 +61,7 @@ def install(cluster: list[Host], release: Release, name: str, block: str = "", *
             start(host, release, "serve", f"--config-file={host.dir}/coord.toml")
             host.wait_for("node.service.ready")
     with cluster[0].client() as client:
-        assert login or {client.status(str(host.url)).version[:3] for host in cluster} == {name}
+        assert login or {client.status(str(host.url)).version.rpartition(".")[0] for host in cluster} == {name}
 
 
 def end_unregistered_certificates(cluster: list[Host]) -> None:
@@ -97,7 +97,7 @@ def test_the_page_names_the_first_release_of_each_setting(tmp_path: Path) -> Non
 
 
 @pytest.mark.nightly
-def test_back_to_the_last_six_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
+def test_back_to_the_last_seven_releases_and_up_again(hosts: list[Host], tmp_path: Path) -> None:  # noqa: F811
     cluster = hosts[:3]
     first = hosts[0]
     login = "--user=root:secret"
@@ -105,6 +105,8 @@ def test_back_to_the_last_six_releases_and_up_again(hosts: list[Host], tmp_path:
     third = unpack(THIRD, tmp_path / "0.3")
     form(*cluster)
     with application(first):
+        assert first.run("upgrade", "lower", "--to=0.9") == 0
+        install(cluster, unpack(NINTH, tmp_path / "0.9"), "0.9")
         install(cluster, unpack(EIGHTH, tmp_path / "0.8"), "0.8")
         install(cluster, unpack(SEVENTH, tmp_path / "0.7"), "0.7")
         assert first.run("upgrade", "lower", "--to=0.6") == 0

@@ -9,9 +9,9 @@ from coord.protocol.features import NEWEST, OLDEST, RELEASES, Feature
 from tests.protocol.features import FEATURES
 from tests.protocol.formats import changed, fingerprints, written_down
 
-RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("seen-revisions") + 1]
-"""The features of release 0.8."""
-RELEASED_SHA256 = "789401fda301980bf918b819b3fa048eca970bd162e0d66f5eb327ecc7a38fa6"
+RELEASED = FEATURES[: [feature.name for feature in FEATURES].index("backup-reports") + 1]
+"""The features of release 0.9."""
+RELEASED_SHA256 = "f9bdd2b3d985d0fc4f1301ad871303f2904b464b1f4837938201b90fb747f9c5"
 
 
 def test_every_change_of_a_format_is_a_feature_with_the_cluster_version_that_it_needs() -> None:
