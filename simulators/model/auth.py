@@ -163,7 +163,7 @@ def _needs(op: int, arguments: list[Any], attached: Attached) -> Iterator[tuple[
         yield from ((_WRITE, key, b"") for key in attached(first))
     elif op == Op.PUT:
         yield from ((_WRITE, key, b"") for key in (first, *(attached(third) if third else ())))
-        if fourth or fifth:
+        if fourth or fifth or any(arguments[6:]):
             yield _READ, first, b""
     else:
         yield _READ if op == Op.RANGE else _WRITE, first, second

@@ -6,6 +6,7 @@ error is `(code, text)`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from operator import eq, gt, lt, ne
 from typing import Any, NamedTuple
@@ -58,6 +59,10 @@ def _compacted() -> Refused:
 
 def _full(arguments: list[Any], *defaults: Any) -> list[Any]:
     return [*arguments, *defaults[len(arguments) :]]
+
+
+def _is_counter(text: bytes) -> bool:
+    return re.fullmatch(rb"-?[0-9]{1,19}", text) is not None and -(2**63) <= int(text) < 2**63
 
 
 def _is_in(key: bytes, start: bytes, end: bytes) -> bool:
@@ -217,7 +222,10 @@ class Model:
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
+        add: bool = False,
     ) -> Any:
+        if add:
+            return self._add(key, int(value))
         if lease and lease not in self.leases:
             raise _no_lease()
         before = self._draft.get(key)
@@ -245,6 +253,18 @@ class Model:
         self._draft[key] = pair
         self._change(0, pair)
         return before if prev_kv else None
+
+    def _add(self, key: bytes, amount: int) -> Pair:
+        lease, value = self._draft[key][4:] if key in self._draft else (0, b"0")
+        if not _is_counter(value):
+            text = "coord: cannot add to this key, because its value is not a signed 64-bit number in decimal"
+            raise Refused("OutOfRange", text)
+        total = b"%d" % (int(value) + amount)
+        if not _is_counter(total):
+            text = "coord: cannot add this amount, because the sum would not fit in a signed 64-bit number"
+            raise Refused("OutOfRange", text)
+        self._put(key, total, lease)
+        return [b"", *self._draft[key][1:]]
 
     def keeps_lease(self, key: bytes, lease: int) -> bool:
         """Return whether a key with this lease is a contender that S56 protects."""
@@ -332,7 +352,7 @@ class Model:
     def _may_put(self, op: int, arguments: list[Any]) -> None:
         if op != 1:
             return
-        key, _, lease, _, ignore_value, ignore_lease = _full(arguments, 0, 0, 0, False, False, False)
+        key, _, lease, _, ignore_value, ignore_lease = _full(arguments[:6], 0, 0, 0, False, False, False)
         if (ignore_value or ignore_lease) and key not in self.now:
             raise _no_key()
         if lease and lease not in self.leases:
@@ -361,10 +381,18 @@ class Model:
     # -- checks that look at the request alone
 
     def _check(self, op: int, arguments: list[Any]) -> None:
+        if op == 1 and len(arguments) > 6 and self.version < 7:
+            raise Refused("Unimplemented", "coord: this release knows no item 7 of put")
         if op in (1, 2, 20) and not arguments[0]:
             raise _empty_key()
         if op == 1:
-            _, value, lease, _, ignore_value, ignore_lease = _full(arguments, 0, 0, 0, False, False, False)
+            _, value, lease, _, ignore_value, ignore_lease, add = _full(arguments, 0, 0, 0, False, False, False, False)
+            if add and any(arguments[2:6]):
+                text = "coord: a put with add takes no lease and no other flag: the key keeps its lease"
+                raise Refused("InvalidArgument", text)
+            if add and not _is_counter(value):
+                text = "coord: the value of a put with add must be a signed 64-bit amount in decimal, like -12"
+                raise Refused("InvalidArgument", text)
             if ignore_value and value:
                 raise _etcd("InvalidArgument", "value is provided")
             if ignore_lease and lease:

@@ -236,6 +236,39 @@ MUTANTS: Final = (
         finds="a recount finds",
         setting="quotas restore",
     ),
+    Mutant(
+        "take the lease from a counter",
+        "adds",
+        (
+            Patch(
+                "coord.mvcc.writes.txn",
+                "    writer.put(key, value, lease)\n    state",
+                "    writer.put(key, value)\n    state",
+            ),
+        ),
+        SEEDS_MAX,
+        finds="than the model",
+        setting="counters",
+    ),
+    Mutant(
+        "add for a user who may only write",
+        "adds",
+        (
+            Patch("coord.mvcc.auth.permissions", " or any(arguments[6:])", ""),
+            Patch("coord.protocol.requests", "(3, 4, 6)", "(3, 4)"),
+        ),
+        SEEDS_MAX,
+        finds="than the model",
+        setting="counters users",
+    ),
+    Mutant(
+        "add before all members know the flag",
+        "S15",
+        (Patch("coord.protocol.check", "shape.fields if ADDS.is_on(version) else", "shape.fields if version else"),),
+        SEEDS_MAX,
+        finds="than the model",
+        setting="counters releases",
+    ),
     # All members of a run agree on this, and so does the model. Only the old source knows better.
     Mutant(
         "change a row without a new cluster version",

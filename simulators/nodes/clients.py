@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import count
 from typing import Any, Final
 
 import trio
@@ -59,6 +60,8 @@ class World:
     applying: list[tuple[float, float]] = field(factory=list)
     """The times in which the leader worked on entries, if slices take time."""
     authorship: Authorship = field(factory=Authorship)
+    amounts: count[int] = field(factory=lambda: count(1001))
+    """The numbers that the clients of counters have not used yet."""
     happened: Counter[str] = field(factory=Counter)
     """See `simulators.nodes.coverage`."""
 

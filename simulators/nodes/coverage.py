@@ -14,6 +14,7 @@ from coord.testing.cluster import Cluster
 from simulators.model.replay import Replay
 from simulators.nodes.authors import CHECKED
 from simulators.nodes.copies import RECREATED, REFUSED
+from simulators.nodes.counters import ADDED, OUT_OF_RANGE, TOO_EARLY
 from simulators.nodes.imports import ImportOutcome
 from simulators.nodes.old_release import COMMITS, COMPARED, old_source
 from simulators.nodes.plan import EVERYTHING
@@ -80,6 +81,9 @@ OF_FEATURES: Final = (
     "locks by coord's recipe",
     REFUSED,
     RECREATED,
+    ADDED,
+    OUT_OF_RANGE,
+    TOO_EARLY,
     *(end.value for end in ImportOutcome),
     *RECOUNTS,
     "backups",

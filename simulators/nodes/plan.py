@@ -29,6 +29,7 @@ FEATURES: Final = (
     "quotas",
     "limits",
     "copies",
+    "counters",
 )
 
 
@@ -95,7 +96,7 @@ class Plan:
         """Draw a whole plan. Every fourth seed has all features at once, and the others have about half of them."""
         plan = Plan.plain(seed)
         randomness = random.Random(f"features {seed}")
-        plan.features = tuple(name for name in FEATURES[:-4] if randomness.random() < 0.5 or seed % 4 == 0)
+        plan.features = tuple(name for name in FEATURES[:-5] if randomness.random() < 0.5 or seed % 4 == 0)
         partial = [name for name in PARTIAL_FAULTS if randomness.random() < 0.5]
         plan.faults += tuple(name for name in partial if plan.size > 1 or name in ALONE)
         plan.restore_method = randomness.choice(tuple(RestoreMethod))
@@ -108,7 +109,8 @@ class Plan:
         plan.features += ("quotas",) * (bool(plan.features) and seed % 4 < 2)
         plan.features += ("limits",) * ("users" in plan.features and seed % 4 in (0, 3))
         plan.features += ("copies",) * (seed % 4 in (0, 2) and "locks" in plan.features)
-        if "copies" in plan.features and seed % 8 != 4:
+        plan.features += ("counters",) * (bool(plan.features) and seed % 4 in (0, 3))
+        if ("copies" in plan.features and seed % 8 != 4) or seed % 8 == 3:
             plan.version = NEWEST
         return plan
 
@@ -143,7 +145,7 @@ class Plan:
         plan.slice_s = randomness.choice((0.001, 0.005))
         plan.lock_names = (b"n/1", b"n/1/a")
         # A refusal by a quota or a limit, or a wait for a copy, would look like a lack of progress.
-        plan.features = tuple(name for name in plan.features if name not in ("quotas", "limits", "copies"))
+        plan.features = tuple(name for name in plan.features if name not in ("quotas", "limits", "copies", "counters"))
         # All members stay voters, so that any majority of them is a quorum.
         plan.faults = tuple(name for name in plan.faults if name not in CHANGES)
         plan.options |= {"snapshot_count": randomness.choice((10, 30)), "catch_up_entries": 20}

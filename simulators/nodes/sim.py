@@ -119,7 +119,7 @@ def run_mixed(seed: int, show: Callable[[str], None] | None = None) -> Report:
     """Run a seed with members of several releases."""
     plan = Plan.of(seed)
     # There are few other faults, so that releases change often.
-    plan.features = tuple(dict.fromkeys((*plan.features, "releases")))
+    plan.features = tuple(dict.fromkeys((*plan.features, "releases", "counters")))
     plan.faults = plan.faults[:3]
     return run(seed, show, plan)
 

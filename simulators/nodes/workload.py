@@ -20,6 +20,7 @@ from simulators.nodes.auth import GUESSED, LIMITED, TRUSTED, guess_passwords, ma
 from simulators.nodes.clients import Caller, World
 from simulators.nodes.contenders import contend_by_etcd, contend_by_recipe
 from simulators.nodes.copies import campaign_with_one_lease, hold_any_kind, write_keys_of_locks
+from simulators.nodes.counters import add_to_counters
 from simulators.nodes.etcd_connection import EtcdConnection
 from simulators.nodes.grpc import Channel
 from simulators.nodes.holders import list_and_break
@@ -90,6 +91,9 @@ class Workload:
                 start(hold_any_kind, ROOT, cluster)
             start(campaign_with_one_lease, ROOT, is_etcd=True)
             start(write_keys_of_locks, ROOT)
+        if "counters" in plan.features:
+            start(add_to_counters, TRUSTED)
+            start(add_to_counters, LIMITED)
 
     def caller(self, name: str, user: str, *, is_etcd: bool) -> Caller:
         """Return a new client. It has a user only if the plan has users."""

@@ -19,6 +19,7 @@ Strategy = st.SearchStrategy[Arguments]
 
 keys = st.sampled_from(KEYS)
 values = st.sampled_from((b"", b"1", b"2", b"a longer value"))
+amounts = st.sampled_from((b"1", b"1", b"-3", b"0", b"007", b"%d" % (2**63 - 1), b"%d" % -(2**63), b"%d" % 2**63, b""))
 leases = st.sampled_from((0, 0, *LEASES))
 revisions = st.integers(-1, 40)
 
@@ -41,10 +42,22 @@ def _trim(draw: st.DrawFn, arguments: Arguments, defaults: Arguments) -> Argumen
 
 
 @st.composite
+def adds(draw: st.DrawFn) -> Arguments:
+    """The arguments of a put with a seventh item. Most of them add."""
+    arguments: Arguments = [draw(keys), draw(amounts), 0, False, False, False, True]
+    if not draw(st.integers(0, 7)):
+        place = draw(st.integers(2, 6))
+        arguments[place] = LEASES[0] if place == 2 else not arguments[place]
+    return arguments
+
+
+@st.composite
 def puts(draw: st.DrawFn) -> Arguments:
     """The arguments of a put."""
     if draw(st.booleans()):
         return [draw(keys), draw(values)]
+    if not draw(st.integers(0, 2)):
+        return draw(adds())
     ignore_value = draw(st.booleans())
     ignore_lease = draw(st.booleans())
     value = b"" if ignore_value and draw(st.integers(0, 9)) else draw(values)

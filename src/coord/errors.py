@@ -447,16 +447,6 @@ def lease_provided() -> ApiError:
     return _etcd(InvalidArgument, "lease is provided")
 
 
-def not_a_counter() -> ApiError:
-    """Return the error for a put with `add` on a key whose value is not a number that the cluster can add to."""
-    return OutOfRange("coord: cannot add to this key, because its value is not a signed 64-bit number in decimal")
-
-
-def sum_out_of_range() -> ApiError:
-    """Return the error for a put with `add` whose result would be too large or too small."""
-    return OutOfRange("coord: cannot add this amount, because the sum would not fit in a signed 64-bit number")
-
-
 def too_many_ops() -> ApiError:
     """There are more than `--max-txn-ops` compares or operations."""
     return _etcd(InvalidArgument, "too many operations in txn request")

@@ -11,6 +11,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from coord.codec import decode
 from coord.errors import ApiError
+from coord.protocol.entries import encode_version
+from coord.protocol.features import ADDS, NEWEST
 from simulators.model.store import Answer, Model
 from simulators.stores import operations as ops
 
@@ -27,6 +29,7 @@ class Comparison(RuleBasedStateMachine):
         self.model.max_clients = 2
         self.clients: list[int] = []
         self.sent: list[tuple[int, int, list[Any]]] = []
+        self.change_version(NEWEST)
         for lease in ops.LEASES[:2]:
             self.write([[0, GRANT, None, [60, lease]]])
 
@@ -41,6 +44,15 @@ class Comparison(RuleBasedStateMachine):
     @rule(key=ops.keys, lease=st.sampled_from(ops.LEASES))
     def attach(self, key: bytes, lease: int) -> None:
         self.write([[0, PUT, None, [key, b"", lease]]])
+
+    @rule(arguments=ops.adds())
+    def add(self, arguments: list[Any]) -> None:
+        self.write([[0, PUT, None, arguments]])
+
+    @rule(version=st.sampled_from((NEWEST, NEWEST, ADDS.since - 1, 1)))
+    def change_version(self, version: int) -> None:
+        self.rig.apply(encode_version(version))
+        self.model.version = version
 
     @rule(back=st.integers(0, 6))
     def compact(self, back: int) -> None:

@@ -318,4 +318,5 @@ FEATURES = (
     ),
     Change("revisions-in-evidence", 1, ("coord.cddl evidence",)),
     Change("backup-reports", 1, ("coord.cddl backup-report",)),
+    gated(features.ADDS, ("coord.cddl put", "file store meta")),
 )

@@ -41,7 +41,7 @@ def test_every_request_declares_its_required_permission() -> None:
     ],
 )
 def test_what_etcd_s_clients_send_is_passed_on_as_it_is(code: int, message: str) -> None:
-    ours = [field.name.lower() for field in SHAPES[code].fields if field.name != "min_revision"]
+    ours = [field.name.lower() for field in SHAPES[code].fields if field.name not in ("min_revision", "add")]
     assert ours == [field.name.lower() for field in MESSAGES[message]]
 
 

@@ -176,10 +176,12 @@ def test_unknown_methods_and_items_are_refused_by_name(client: Client) -> None:
     assert client.reply()[3][0] == "Unimplemented"
     client.link.send(encode([1, [[1, 20, 0, [b"k"] + [0] * 20]]]))
     assert client.reply()[3][0] in ("Unimplemented", "InvalidArgument")
-    client.link.send(encode([2, 0, 0, [[1, 0]], encode([[0, 1, None, [b"k", b"v", 0, False, False, False, 1]]])]))
+    client.link.send(
+        encode([2, 0, 0, [[1, 0]], encode([[0, 1, None, [b"k", b"v", 0, False, False, False, False, 1]]])])
+    )
     code, text, _ = client.reply()[3]
     assert code == "Unimplemented"
-    assert "item 7 of put" in text
+    assert "item 8 of put" in text
 
 
 def test_text_message_is_closed_with_its_code(client: Client) -> None:

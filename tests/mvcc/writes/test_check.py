@@ -109,7 +109,7 @@ REFUSED = [
         ("InvalidArgument", "coord: operand of compare must be an integer, not a byte string"),
     ),
     (7, [1], ("Unimplemented", "coord: this release knows no item 1 of register")),
-    (1, [K, V, 0, False, False, False, 1], ("Unimplemented", "coord: this release knows no item 7 of put")),
+    (1, [K, V, 0, False, False, False, False, 1], ("Unimplemented", "coord: this release knows no item 8 of put")),
     (1, [K], ("InvalidArgument", "coord: put lacks value")),
     (1, ["k", V], ("InvalidArgument", "coord: key of put must be a byte string, not a text string")),
     (1, [K, V, 1.0], ("InvalidArgument", "coord: lease of put must be an integer, not a float (1.0): send an integer")),

@@ -48,6 +48,7 @@ _PUT: Final = int(Op.PUT)
 _DELETE: Final = int(Op.DELETE_RANGE)
 _TXN: Final = int(Op.TXN)
 _RANGE: Final = int(Op.RANGE)
+_NOT_A_COUNTER: Final = "coord: cannot add to this key, because its value is not a signed 64-bit number in decimal"
 
 
 def _always_true(_left: Any, _right: Any) -> bool:
@@ -409,19 +410,21 @@ def _add(writer: Writer, key: bytes, amount: int) -> bytes:
     """Add `amount` to the counter at `key`, which keeps its lease, and return the encoded result. Raises `ApiError`."""
     # S39: look at the size first, so that a request of a few bytes cannot make every member read a large value.
     if writer.index.size(key) > len(key) + COUNTER_BYTES_MAX:
-        raise errors.not_a_counter()
+        raise errors.OutOfRange(_NOT_A_COUNTER)
     record = writer.get(key)
     *_, lease, old_value = (0, b"0") if record is None else decode_record(record)
     if (number := counter_of(old_value)) is None:
-        raise errors.not_a_counter()
+        raise errors.OutOfRange(_NOT_A_COUNTER)
     if not fits(number + amount):
-        raise errors.sum_out_of_range()
+        raise errors.OutOfRange(
+            "coord: cannot add this amount, because the sum would not fit in a signed 64-bit number"
+        )
     value = b"%d" % (number + amount)
     writer.put(key, value, lease)
     state = writer.index.state(key)
     assert state is not None
     mod, _, create, version, _ = state
-    # S18: leave the key out. With a long key the answer would be too large to record, and a retry would lose its number.
+    # S18: leave the key out. A long key would make the answer too large to record, so a retry would lose its number.
     return encode_record(b"", create, mod, version, lease, value)
 
 
