@@ -1,6 +1,6 @@
 """The manual's cache loads anew when its generation has changed, and only then."""
 
-from tests.client.recipes.blocking_rig import a_client, served, wait_until
+from tests.client.recipes.blocking_rig import a_client, served
 from tests.docs.test_examples import CONNECTS, examples
 
 
@@ -12,5 +12,5 @@ def test_a_new_generation_clears_the_cache():
         for loads in (1, 2):
             assert [recipe["price"](generations, "tea") for _ in range(3)] == [3] * 3
             assert recipe["load_price"].cache_info().misses == loads
-            revision = client.put("generations/prices", b"%d" % loads)
-            wait_until(lambda revision=revision: generations.revision == revision)
+            recipe["forget_prices"](client, generations)
+            assert generations["generations/prices"] == b"%d" % loads

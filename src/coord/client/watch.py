@@ -13,7 +13,7 @@ from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.program.misuse import EnteredAsync
 from coord.client.responses import Batch, Header
-from coord.errors import ClientClosed
+from coord.errors import ApiError, ClientClosed, CoordError
 from coord.types import Revision
 
 
@@ -59,7 +59,7 @@ class Watch(EnteredAsync):
     ) -> None:
         self.close(ClientClosed("the watch was closed"))
 
-    def close(self, why: ClientClosed) -> None:
+    def close(self, why: CoordError) -> None:
         """End the watch, and wake a task that waits for it."""
         subscription = self._subscription
         self._driver.unsubscribe(subscription)
@@ -117,6 +117,12 @@ class Watch(EnteredAsync):
     def is_live(self) -> bool:
         """True while a node serves the watch. While it is False, the client is reconnecting, and events are delayed."""
         return self._subscription.connection is not None or self._subscription.is_paused
+
+    @property
+    def _refusal(self) -> ApiError | None:
+        """While the client tries to resume the watch, the error with which a node has last refused that."""
+        call = self._subscription.call
+        return None if call is None else call.refusal
 
     @property
     def next_revision(self) -> Revision:

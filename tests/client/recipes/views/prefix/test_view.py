@@ -2,6 +2,8 @@
 
 import os
 import random
+import weakref
+from collections import OrderedDict
 from types import SimpleNamespace
 
 import pytest
@@ -159,6 +161,53 @@ def test_each_iteration_and_each_copy_sees_one_revision(monkeypatch):
         assert view[key] == b"3"
         with pytest.raises(KeyError):
             view["p/b"]
+
+
+def test_a_view_iterates_in_the_order_of_its_keys():
+    randomness = random.Random(1)
+    view = state.PrefixView("", "")
+    view._is_entered = True
+    truth = {}
+    for _ in range(200):
+        written = [(b"%d" % randomness.randrange(12), randomness.choice((None, b"", b"1"))) for _ in range(2)]
+        view._apply(written)
+        truth |= written
+        pairs = sorted(pair for pair in truth.items() if pair[1] is not None)
+        assert list(view.items()) == list(dict(view).items()) == list(zip(view, view.values(), strict=True)) == pairs
+        assert view._order == list(view.keys())
+
+
+def test_the_keys_of_a_blocking_view_are_an_ordered_set():
+    with served() as (_, listener), a_client(listener) as client, client.view("p/") as view:
+        assert dict(view) == {}
+        for key in ("p/b", "p/a"):
+            client.put(key, b"")
+        view.refresh()
+        keys = view.keys()
+        assert (list(keys), list(reversed(keys)), len(keys)) == ([b"p/a", b"p/b"], [b"p/b", b"p/a"], 2)
+        assert keys == {b"p/a", b"p/b"} == dict(view).keys() == keys
+        assert (keys - {b"p/a"}, repr(keys)) == ({b"p/b"}, "dict_keys([b'p/a', b'p/b'])")
+
+
+@pytest.mark.parametrize(
+    "use", [dict, OrderedDict, lambda view: {**view}, lambda view: view.keys(), lambda view: list(view.keys())]
+)
+def test_a_thread_keeps_no_copy_that_it_is_done_with(use, monkeypatch):
+    class Copy(dict):
+        pass
+
+    def tracked(view):
+        made.append(weakref.ref(result := Copy(copy(view))))
+        return result
+
+    made = []
+    copy = state.PrefixView._copy
+    monkeypatch.setattr(state.PrefixView, "_copy", tracked)
+    with served() as (_, listener), a_client(listener) as client:
+        client.put_many({"p/a": b"", "p/b": b""})
+        with client.view("p/") as view:
+            assert len(use(view)) == 2
+            assert [one() for one in made] == [None]
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")

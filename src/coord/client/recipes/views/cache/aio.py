@@ -6,10 +6,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
+from coord.client.core.retry import is_refusal
 from coord.client.core.watch_state import WatchState
 from coord.client.driver import Driver
 from coord.client.methods import Methods
+from coord.client.program.log import LOG, show
 from coord.client.recipes.outages import PAUSE_S, LimitWait, polling_at_limit
+from coord.client.recipes.views.cache.catch_up import CatchUp
 from coord.client.recipes.views.cache.state import RELIST_PAUSE_S, CacheState
 from coord.client.watch import Watch
 from coord.errors import ClientClosed, ResourceExhausted
@@ -26,8 +29,8 @@ class RangeCache:
 
     Entering reads the range, and raises the errors of that read. After that, no error of the cluster is raised. During
     an outage, or when the watch needs compacted revisions, the copy stays as it is, and `is_live` is False until the
-    watch is running again. While a per-user limit rejects the watch, the cache polls with repeated reads. Only one task
-    at a time may wait in `next`.
+    watch is running again. While a per-user limit rejects the watch, the cache polls with repeated reads. A refused
+    permission is logged once, until the cache can read again. Only one task at a time may wait in `next`.
     """
 
     def __init__(
@@ -39,6 +42,8 @@ class RangeCache:
         self._timeout = timeout
         self._state = state or CacheState()
         self._watch: Watch | None = None
+        self._is_denied = False
+        self.catch_up = CatchUp(driver, start, self._state)
 
     async def __aenter__(self) -> Self:
         driver = self._driver
@@ -53,10 +58,12 @@ class RangeCache:
             await driver.loop.sleep(PAUSE_S)
         with polling_at_limit():
             await self._follow(self._timeout)
+        self._note_recovery()
+        self.catch_up.note_news(self._watch)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self.close_watch()
+        self.close()
 
     @property
     def kvs(self) -> dict[bytes, KeyValue]:
@@ -86,6 +93,7 @@ class RangeCache:
     async def next(self) -> None:
         """Wait until the cached pairs or `is_live` may have changed. Raises `ClientClosed`."""
         self._driver.require_own_run()
+        has_read = False
         try:
             if self._watch is not None:
                 self._state.apply(await self._watch.news())
@@ -93,24 +101,54 @@ class RangeCache:
             # Read the range again with the longer of the client's and the view's timeout. A range that needed a long
             # timeout for its first read needs it this time too (S45).
             await self._read(max(self._driver.seconds(None), self._driver.seconds(self._timeout)))
+            has_read = True
             await self._follow(None)
+            self._note_recovery()
         except ClientClosed:
             raise
-        except Exception:
+        except Exception as error:
+            if is_refusal(error) and not isinstance(error, ResourceExhausted):
+                self._note_denial(error)
+            elif has_read:
+                self._note_recovery()
             # Reading or watching the range has failed. Swallow the error, and start over with a new read on the next
             # call. Stale data is better than none, and any error may be transient.
             if self._watch is None:
                 await self._driver.loop.sleep(RELIST_PAUSE_S)
             self.close_watch()
+        finally:
+            self.catch_up.note_news(self._watch)
+
+    def _note_denial(self, error: Exception) -> None:
+        self.catch_up.note_denial(error)
+        if not self._is_denied:
+            self._is_denied = True
+            # Unlike an outage, this does not end by itself, and no call of the program fails.
+            show(f"the local copy of {self._name} is stale until the cluster gives permission to read it: {error}")
+
+    def _note_recovery(self) -> None:
+        if self._is_denied:
+            self._is_denied = False
+            LOG.info("the local copy of %s can be read again", self._name)
+
+    @property
+    def _name(self) -> str:
+        return "all keys" if self._start == b"\0" else repr(self._start.decode(errors="backslashreplace"))
 
     async def _read(self, timeout: float | None) -> None:
         found = await Methods(self._driver).range_response(self._start, range_end=self._end, timeout=timeout)
         self._state.replace(found, self._driver.core.watches.rollbacks)
+        self.catch_up.note_read(found.header)
 
     async def _follow(self, timeout: float | None) -> None:
         # The watch starts right after the revision of the read, so nothing is missed.
         watch = Watch(self._driver, WatchState(0, self._start, self._end, self._state.revision + 1), timeout)
         self._watch = await watch.__aenter__()
+
+    def close(self) -> None:
+        """Close the watch, and end the waits of `catch_up`."""
+        self.close_watch()
+        self.catch_up.close()
 
     def close_watch(self) -> None:
         """Close the watch. The next call of `next` reads the whole range again, and starts a new watch."""
@@ -156,6 +194,11 @@ class Informer:
         self._scope.cancel()
         with self._loop.scope(shield=True):
             await self._stopped.wait()
+
+    @property
+    def is_stopped(self) -> bool:
+        """True once the background task has ended."""
+        return self._stopped.is_set()
 
     async def wait(self, is_changed: Callable[[], bool], closed_text: str) -> None:
         """Wait until `is_changed` returns True. Raises `ClientClosed` if the background task ends first."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from attrs import define, field
 
@@ -18,6 +18,13 @@ CATCH_UP_S: Final = 2.0
 one inherited from its parent, or the one in the settings' cache file."""
 
 
+class Position(NamedTuple):
+    """How far a cache has come. Unlike a revision, a position also rises across a restore or a rollback."""
+
+    reads: int
+    revision: int
+
+
 @define(eq=False)
 class CacheState:
     """The key-value pairs of a range, as they were at `revision`.
@@ -30,9 +37,15 @@ class CacheState:
     revision: Revision = FIRST_REVISION
     cluster_id: int = 0
     _rollbacks: int = 0
+    _reads: int = 0
     _written: list[tuple[bytes, bytes | None]] | None = None
     """The writes that events have made since the last `take_written`. It is None until the first such call, so that the
     list does not grow without bound if nobody consumes it."""
+
+    @property
+    def position(self) -> Position:
+        """The number of reads that have replaced the pairs, and the revision."""
+        return Position(self._reads, self.revision)
 
     def take_written(self) -> list[tuple[bytes, bytes | None]]:
         """Return each key that an event has written since the last call, with its value, or None for a delete."""
@@ -49,6 +62,7 @@ class CacheState:
         is_other_history = response.header.cluster_id != self.cluster_id or rollbacks != self._rollbacks
         if response.header.revision >= self.revision or is_other_history:
             self._rollbacks = rollbacks
+            self._reads += 1
             self.kvs = {kv.key: kv for kv in response.kvs}
             self.revision = response.header.revision
             self.cluster_id = response.header.cluster_id

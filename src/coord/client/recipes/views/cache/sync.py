@@ -13,7 +13,8 @@ from typing import Self
 from coord.client.clock import ends_at
 from coord.client.driver import Driver
 from coord.client.recipes.views.cache.aio import RangeCache
-from coord.client.recipes.views.cache.state import CATCH_UP_S, CacheState
+from coord.client.recipes.views.cache.catch_up import CLOSED, not_caught_up
+from coord.client.recipes.views.cache.state import CATCH_UP_S, CacheState, Position
 from coord.client.responses import Header
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
@@ -44,8 +45,9 @@ class BlockingRangeCache:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if (inner := self._own()) is not None:
-            self._driver.post(inner.close_watch)
+        # A forked child that has not used the client has nothing to close, and `_own` would start the client.
+        if self._driver._started_portal is not None and (inner := self._own()) is not None:
+            self._driver.post(inner.close)
 
     def _own(self) -> RangeCache | None:
         """Return the underlying `RangeCache`, or None if there is none or it was inherited through a fork.
@@ -176,13 +178,42 @@ class BlockingInformer:
             changed.wait(min(left_s, POLL_S))
             changed = self._changed
 
+    def catch_up(self, position: Callable[[], Position], timeout: float | None) -> None:
+        """Wait until the program's view includes every write that has finished by now.
+
+        `position` returns how much of the cache the view shows. Raises the errors of a read, and `ClientClosed`.
+        """
+        seconds = self._driver.seconds(timeout)
+        deadline = self._driver.now() + seconds
+
+        async def wait(driver: Driver) -> Position:
+            if driver.core is not self._driver.core:
+                raise RuntimeError("a view cannot be refreshed on the client's own thread, or while the program ends")
+            # Check again on the client's thread, because `stop` only ends the waits that have begun there.
+            self._require_open()
+            return await self.cache._on(driver).catch_up.wait(seconds, deadline)
+
+        self._require_open()
+        self.start()
+        needed = self._driver.run_call(wait, seconds)
+        # The cache is current now, but the update thread may not have passed that on to the view yet.
+        try:
+            self.wait(lambda: position() >= needed, deadline - self._driver.now(), "", CLOSED)
+        except TimeoutError:
+            raise not_caught_up(seconds) from None
+
+    def _require_open(self) -> None:
+        if self._is_stopped:
+            raise ClientClosed(CLOSED)
+
     def stop(self) -> None:
-        """Stop updating the view, and wake all threads that are waiting for a change."""
+        """Stop updating the view, close its watch, and wake all threads that are waiting for it."""
         forks.count()
         with self.lock:
             self._is_stopped = True
             self._on_stop()
             self._changed.set()
+        self.cache.__exit__()
 
     def _refresh_unless_stopped(self) -> bool:
         return not self._is_stopped and self._refresh()

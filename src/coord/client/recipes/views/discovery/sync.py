@@ -53,7 +53,10 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         return self.open()
 
     def open(self) -> Self:
-        """Enter the view without a block, as at the top of a module. It follows the cluster until the client closes."""
+        """Enter the view without a block, as at the top of a module.
+
+        It follows the cluster until you call `close`, or the client closes.
+        """
         if not self._how_to_enter:
             raise ValueError(
                 "a view serves all threads, and is entered only once: make another one with client.discover()"
@@ -64,10 +67,16 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
         self._informer.start()
         return self
 
+    def close(self) -> None:
+        """Stop following the cluster, as the end of a `with` block does. The view keeps its last instances.
+
+        It does nothing if the view is not open.
+        """
+        if not self._how_to_enter:
+            self._informer.stop()
+
     def __exit__(self, *_: object) -> None:
-        # The instances are kept, so a program that uses the view after its block sees the last known list, as in an
-        # outage.
-        self._informer.stop()
+        self.close()
 
     def pick(self, policy: Policy = "round_robin", *, where: Callable[[Instance], bool] | None = None) -> Instance:
         """Return one of the instances; with `where`, one for which it returns True. Raises `NoInstance`.

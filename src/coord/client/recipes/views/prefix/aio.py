@@ -8,9 +8,11 @@ from typing import Self
 
 from coord.client.driver import Driver
 from coord.client.recipes.views.cache.aio import Informer
+from coord.client.recipes.views.cache.catch_up import CLOSED, not_caught_up
 from coord.client.recipes.views.prefix.changes import Unread, ViewChange
 from coord.client.recipes.views.prefix.state import PrefixView
 from coord.client.txn import Key
+from coord.errors import ClientClosed
 from coord.runtime.loop import Nursery
 
 
@@ -22,7 +24,8 @@ class View(PrefixView, AbstractAsyncContextManager["View"]):
             async for key, old, new in flags.changes(): ...
 
     Entering reads the whole prefix into memory, and raises what a read raises. After that, the view follows the cluster
-    by itself, and reading it never waits. During an outage it keeps its last state, and `is_stale` is True.
+    by itself, and reading it never waits. During an outage it keeps its last state, and `is_stale` is True. It
+    iterates in the order of its keys.
 
     Any number of tasks may use the view, but it can be entered only once.
     """
@@ -47,6 +50,30 @@ class View(PrefixView, AbstractAsyncContextManager["View"]):
     async def __aexit__(self, *_: object) -> None:
         self._driver.require_own_run()
         await self._informer.stop()
+
+    async def refresh(self, *, timeout: float | None = None) -> None:
+        """Wait until the view includes every write that had finished before this call, by any client.
+
+        Use it to read your own write from the view. `revision` is then at least the cluster's revision at the call,
+        even if no key of the view has changed. `timeout` limits the whole call; None means the client's timeout.
+
+        Raises what a read raises, such as `DeadlineExceeded` or `PermissionDenied`, and `ClientClosed` if the view is
+        closed. A call that fails does the view no harm.
+        """
+        self._before_read()
+        driver = self._driver
+        informer = self._informer
+        driver.require_own_run()
+        seconds = driver.seconds(timeout)
+        if informer.is_stopped:
+            raise ClientClosed(CLOSED)
+        deadline = driver.now() + seconds
+        needed = await informer.cache.catch_up.wait(seconds, deadline)
+        # The cache is current now. The view can still be behind it, while the cache is creating its next watch.
+        with driver.loop.scope(deadline=deadline):
+            await informer.wait(lambda: self._position >= needed, CLOSED)
+        if self._position < needed:
+            raise not_caught_up(seconds)
 
     def changes(self) -> AsyncIterator[ViewChange]:
         """Yield every key that exists now as a put, and then each change, with the old and the new value.
@@ -76,6 +103,6 @@ class _Changes(AsyncIterator[ViewChange]):
     async def __anext__(self) -> ViewChange:
         self._view._driver.require_own_run()
         while True:
-            await self._view._informer.wait(self._unread.__bool__, "the view was closed")
+            await self._view._informer.wait(self._unread.__bool__, CLOSED)
             if (change := self._unread.take()) is not None:
                 return change

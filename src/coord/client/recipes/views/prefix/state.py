@@ -6,7 +6,7 @@ from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, Va
 from typing import TypeVar, overload
 from weakref import WeakSet
 
-from coord.client.recipes.views.cache.state import CacheState
+from coord.client.recipes.views.cache.state import CacheState, Position
 from coord.client.recipes.views.prefix.changes import Unread, ViewChange
 from coord.client.txn import Key, key_bytes
 from coord.types import KeyValue, Revision
@@ -15,7 +15,7 @@ Default = TypeVar("Default")
 
 
 class PrefixView(Mapping[bytes, bytes]):
-    """The last known keys below a prefix, with their values.
+    """The last known keys below a prefix, with their values, in the order of the keys.
 
     In the blocking client, one thread changes the view while others read it without a lock. That is safe because a
     whole revision goes into the dict by a single `update`, and a reader makes a single lookup or a single `copy`.
@@ -28,7 +28,10 @@ class PrefixView(Mapping[bytes, bytes]):
         self._values: dict[bytes, bytes | None] = {}
         """The current value of each key. A deleted key is briefly mapped to None, because a revision must be applied by
         one atomic `dict.update`, which cannot remove keys."""
+        self._order: list[bytes] = []
+        """The sorted keys of the last copy. The next copy follows them, so that only new keys have to be sorted."""
         self._count = 0
+        self._position = Position(0, 0)
         self._revision = Revision(0)
         self._is_live = False
         self._source: dict[bytes, KeyValue] | None = None
@@ -61,15 +64,15 @@ class PrefixView(Mapping[bytes, bytes]):
         return self._count
 
     def keys(self) -> KeysView[bytes]:
-        """Return the keys as they are now, at one revision."""
+        """Return the keys as they are now, in their order and at one revision."""
         return self._copy().keys()
 
     def values(self) -> ValuesView[bytes]:
-        """Return the values as they are now, at one revision."""
+        """Return the values as they are now, in the order of their keys and at one revision."""
         return self._copy().values()
 
     def items(self) -> ItemsView[bytes, bytes]:
-        """Return the keys and their values as they are now, at one revision."""
+        """Return the keys and their values as they are now, in the order of the keys and at one revision."""
         return self._copy().items()
 
     def __repr__(self) -> str:
@@ -106,7 +109,16 @@ class PrefixView(Mapping[bytes, bytes]):
         return self._living()
 
     def _living(self) -> dict[bytes, bytes]:
-        return {key: value for key, value in self._values.copy().items() if value is not None}
+        # `_order` is only a hint, and is replaced but never changed. So threads need no lock to share it.
+        order = self._order
+        rest = self._values.copy()
+        living = {key: value for key in order if (value := rest.pop(key, None)) is not None}
+        if added := {key: value for key, value in rest.items() if value is not None}:
+            living |= added
+            living = {key: living[key] for key in sorted(living)}
+        if added or len(living) != len(order):
+            self._order = list(living)
+        return living
 
     def _new_reader(self) -> Unread:
         reader = Unread(self._living())
@@ -117,8 +129,9 @@ class PrefixView(Mapping[bytes, bytes]):
         self._is_live = False
 
     def _follow(self, cache: CacheState, *, is_live: bool) -> bool:
-        """Apply the cache's changes since the last call to this view, and return whether any key has changed."""
+        """Apply the cache's changes since the last call to this view, and return whether the view has moved on."""
         has_changed = False
+        position = self._position
         is_read_again = cache.kvs is not self._source
         # Apply events only while the cache is live. A process that was forked in the middle of a revision has only some
         # of that revision's events, and its cache is not live until it has read the prefix again.
@@ -130,7 +143,11 @@ class PrefixView(Mapping[bytes, bytes]):
             has_changed = self._apply(written)
             self._source = cache.kvs
             self._revision = cache.revision
+            position = cache.position
         self._is_live = is_live
+        has_changed |= position != self._position
+        # Set the position last, because a thread in `refresh` returns as soon as it sees it.
+        self._position = position
         return has_changed
 
     def _apply(self, written: Iterable[tuple[bytes, bytes | None]]) -> bool:

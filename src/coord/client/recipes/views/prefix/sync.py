@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager
 from types import CodeType
 from typing import Self
 
+from coord.client.recipes.views.cache.catch_up import CLOSED
 from coord.client.recipes.views.cache.sync import BlockingInformer
 from coord.client.recipes.views.prefix.changes import Unread, ViewChange
 from coord.client.recipes.views.prefix.state import PrefixView
@@ -24,7 +25,8 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
             for key, old, new in flags.changes(): ...
 
     Entering reads the whole prefix into memory, and raises what a read raises. After that, the view follows the cluster
-    by itself, and reading it never waits. During an outage it keeps its last state, and `is_stale` is True.
+    by itself, and reading it never waits. During an outage it keeps its last state, and `is_stale` is True. It
+    iterates in the order of its keys.
 
     Any number of threads may use the view, but it can be entered only once. In a forked process, the first read waits
     up to 2 s for the view to catch up.
@@ -40,7 +42,10 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
         return self.open()
 
     def open(self) -> Self:
-        """Enter the view without a block, as at the top of a module. It follows the cluster until the client closes."""
+        """Enter the view without a block, as at the top of a module.
+
+        It follows the cluster until you call `close`, or the client closes.
+        """
         self._require_new()
         self._informer.cache.__enter__()
         self._is_entered = True
@@ -48,25 +53,43 @@ class BlockingView(PrefixView, AbstractContextManager["BlockingView"]):
         self._informer.start()
         return self
 
+    def close(self) -> None:
+        """Stop following the cluster, as the end of a `with` block does. The view keeps its last state.
+
+        It does nothing if the view is not open.
+        """
+        if self._is_entered:
+            self._informer.stop()
+
     def __exit__(self, *_: object) -> None:
-        self._informer.stop()
+        self.close()
+
+    def refresh(self, *, timeout: float | None = None) -> None:
+        """Wait until the view includes every write that had finished before this call, by any client.
+
+        Use it to read your own write from the view. `revision` is then at least the cluster's revision at the call,
+        even if no key of the view has changed. `timeout` limits the whole call; None means the client's timeout.
+
+        Raises what a read raises, such as `DeadlineExceeded` or `PermissionDenied`, and `ClientClosed` if the view is
+        closed. A call that fails does the view no harm.
+        """
+        # Skip this class's `_before_read`, whose wait after a fork would ignore `timeout`.
+        super()._before_read()
+        self._informer.catch_up(lambda: self._position, timeout)
 
     def keys(self) -> KeysView[bytes]:
-        """Return the keys as they are now, at one revision."""
-        # `dict(view)` and `{**view}` call `keys()` and then look up each key, all within one bytecode instruction of
-        # the caller. The view may change in between. So remember this snapshot, and let `__getitem__` use it for
-        # lookups that come from that same instruction.
-        copy = self._copy()
-        self._this_thread.copying = _instruction_of_caller(), copy
-        return copy.keys()
+        """Return the keys as they are now, in their order and at one revision."""
+        return _Keys(self._copy(), _instruction_of_caller(), self._this_thread)
 
     def __getitem__(self, key: Key) -> bytes:
         if (copying := vars(self._this_thread).get("copying")) is not None:
-            instruction, copy = copying
-            if instruction == _instruction_of_caller() and key in copy:
+            instruction, copy, last_key = copying
+            is_copying = instruction == _instruction_of_caller() and key in copy
+            if not is_copying or key == last_key:
+                vars(self._this_thread).pop("copying", None)
+            if is_copying:
                 value: bytes = copy[key]
                 return value
-            del self._this_thread.copying
         return super().__getitem__(key)
 
     def changes(self, *, timeout: float | None = None) -> Iterator[ViewChange]:
@@ -100,6 +123,35 @@ def _instruction_of_caller() -> tuple[CodeType, int] | None:
     return None if frame is None else (frame.f_code, frame.f_lasti)
 
 
+class _Keys(KeysView[bytes]):
+    """The keys of a copy of a view, as `BlockingView.keys` returns them.
+
+    `dict(view)` and `{**view}` call `keys()`, iterate over the result, and look up each key in the view, all within one
+    bytecode instruction of the caller. The view may change in between. So an iteration that begins in the instruction
+    that called `keys()` lends the copy to `BlockingView.__getitem__`, which drops it at the last key. Any other
+    iteration lends nothing, because no lookups may follow, and the thread would then keep the copy alive.
+    """
+
+    def __init__(
+        self, copy: dict[bytes, bytes], instruction: tuple[CodeType, int] | None, this_thread: threading.local
+    ) -> None:
+        super().__init__(copy)
+        self._copy = copy
+        self._instruction = instruction
+        self._this_thread = this_thread
+
+    def __iter__(self) -> Iterator[bytes]:
+        if self._copy and self._instruction == _instruction_of_caller():
+            self._this_thread.copying = self._instruction, self._copy, next(reversed(self._copy))
+        return iter(self._copy)
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return reversed(self._copy)
+
+    def __repr__(self) -> str:
+        return repr(self._copy.keys())
+
+
 class _Changes(Iterator[ViewChange]):
     """The iterator that `BlockingView.changes` returns.
 
@@ -115,7 +167,7 @@ class _Changes(Iterator[ViewChange]):
         informer = self._informer
         while True:
             informer.start()
-            informer.wait(self._unread.__bool__, self._timeout, "the view has not changed", "the view was closed")
+            informer.wait(self._unread.__bool__, self._timeout, "the view has not changed", CLOSED)
             with informer.lock:
                 if (change := self._unread.take()) is not None:
                     return change

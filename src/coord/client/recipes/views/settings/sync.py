@@ -48,7 +48,10 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         return self.open()
 
     def open(self) -> Self:
-        """Enter the settings without a block, as at the top of a module. They are followed until the client closes."""
+        """Enter the settings without a block, as at the top of a module.
+
+        They follow the cluster until you call `close`, or the client closes.
+        """
         self._require_new()
         cache = self._informer.cache
         try:
@@ -60,8 +63,16 @@ class BlockingSettings(SettingsView[Model], AbstractContextManager["BlockingSett
         self._informer.start()
         return self
 
+    def close(self) -> None:
+        """Stop following the cluster, as the end of a `with` block does. `current` keeps the last settings.
+
+        It does nothing if the settings are not open.
+        """
+        if not self._how_to_enter:
+            self._informer.stop()
+
     def __exit__(self, *_: object) -> None:
-        self._informer.stop()
+        self.close()
 
     def changed(self, known: Model | None = None, *, timeout: float | None = None) -> Model:
         """Wait until the settings have changed, and return them; several changes may come as one.
