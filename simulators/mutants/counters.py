@@ -15,18 +15,33 @@ MUTANTS: Final = (
     _mutant(
         "give out the numbers of a write in doubt",
         "S19",
-        "coord.client.updates.aio",
-        "with suppress(AnswerGone):",
-        "for increment, number in numbers.items():\n"
-        "            increment.outcome = number\n"
-        "        with suppress(AnswerGone):",
+        "coord.client.updates.increments",
+        "        turn.tries += 1\n        try:",
+        "        for increment in self.sharing:\n"
+        "            increment.outcome = int(value)\n"
+        "        turn.tries += 1\n"
+        "        try:",
     ),
     _mutant(
         "call a shared write refused when its caller times out",
         "S19",
-        "coord.client.updates.aio",
+        "coord.client.updates.increments",
         "increment.may_be_applied = True",
         "increment.may_be_applied = False",
+    ),
+    _mutant(
+        "fall back to a compare-and-set after an add in doubt",
+        "S19",
+        "coord.client.updates.increments",
+        "        except OutOfRange:",
+        "        except (OutOfRange, OutcomeUnknown):",
+    ),
+    _mutant(
+        "let an add create a counter that should have a lease",
+        "S19",
+        "coord.client.updates.increments",
+        "total, self.ttl is not None, self.fences",
+        "total, False, self.fences",
     ),
     _mutant(
         "revoke the lease of a put in doubt",

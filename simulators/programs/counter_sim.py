@@ -4,15 +4,19 @@
     python -m simulators.programs.counter_sim --seeds 0:100
 
 No two increments may get the same number, and the counter must end between the sum of the increments that succeeded and
-that sum plus those in doubt. In a second counter each call adds a bit of its own, which shows whether it was applied.
+that sum plus those in doubt. In other counters each call adds a bit of its own, which shows whether it was applied.
+Some of those outgrow 64 bits, and some are created with a TTL. Meanwhile an operator raises and lowers the cluster
+version around the one from which the cluster adds, and the first program never lets it add, like a client of 0.9.
 Nobody deletes the keys of `put_if_absent`, and their TTL outlasts the run. So at most one
 call may create each, and the key must end with that call's value. Each program also has a view of all keys,
 and applies its changes to a dict, while other keys come and go and the history is compacted. Both must end equal to the
-store. The plans and the faults are those of `exactly_once_sim`.
+store. After a `refresh`, the view must have the revision that any program had seen before the call.
+The plans and the faults are those of `exactly_once_sim`.
 """
 
 from __future__ import annotations
 
+import math
 import random
 import sys
 from collections import Counter
@@ -25,13 +29,18 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.recipes.views.prefix.aio import View
+from coord.client.updates.aio import Updates
 from coord.errors import Compacted, ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, Unavailable
+from coord.protocol.features import ADDS
+from coord.protocol.ops import Method
 from coord.testing.checks.history import History
 from coord.testing.cluster import Cluster, open_cluster
 from coord.testing.deterministic import Trace, fork, run_traced
+from coord.types import KeyValue
 from simulators.nodes.clients import World
 from simulators.nodes.convergence import converge
 from simulators.nodes.faults import Nemesis
+from simulators.nodes.operator import Operator
 from simulators.programs.exactly_once_sim import ALL_FAULTS, DONE_MIN, DURATION_S_MAX, VACUOUS, Outcome, Plan, Report
 from simulators.seeds import play
 
@@ -40,14 +49,21 @@ MUST_HAPPEN: Final = (
     "increments unknown",
     "increments cancelled",
     "increments that shared a write",
+    "increments by the cluster",
+    "increments by compare-and-set",
+    "counters with a lease",
     "keys created",
     "keys created by a call in doubt",
     "keys found",
     "views compared",
+    "views refreshed",
 )
 COVERAGE_SEEDS: Final = 20
 _COUNTER: Final = b"counter"
-_BITS: Final = b"bits"
+_BITS: Final = b"bits/"
+_BITS_PER_KEY: Final = 70
+_EXPIRING: Final = b"expiring"
+"""A counter with the shortest TTL, which must be gone at the end."""
 _KEYS_PER_S: Final = 10
 """All programs race for the same key, which changes this often."""
 _CATCH_UP_S: Final = 15.0
@@ -79,6 +95,10 @@ class Programs:
     views: dict[str, tuple[View, dict[bytes, bytes]]] = field(factory=dict)
     """By the name of the program, each with the dict that its changes have built."""
     found: list[str] = field(factory=list)
+    revision: int = 0
+    """The highest revision that a program had seen at the end of one of its writes."""
+    refreshes: int = 0
+    done_by: Counter[str] = field(factory=Counter)
 
     async def supervise(self, name: str, randomness: random.Random) -> None:
         """Run a program, and start it again after it was killed."""
@@ -87,13 +107,23 @@ class Programs:
             self.views.pop(name, None)
             await trio.sleep(0.2)
 
+    async def change_versions(self, randomness: random.Random) -> None:
+        """Upgrade the cluster to the version from which it adds, and sometimes roll that back."""
+        operator = Operator(self.cluster, randomness, gives_up=lambda: False)
+        while trio.current_time() < self.ends_at:
+            await operator.request(Method.CLUSTER_VERSION, ADDS.since - (randomness.random() < 0.3))
+            await trio.sleep(randomness.uniform(0.2, 1.5))
+
     async def _work(self, name: str, randomness: random.Random) -> None:
         try:
             async with self.cluster.client(timeout=self.plan.timeout) as client, trio.open_nursery() as nursery:
+                if name == "p0":
+                    Updates.of(client._driver).ask_again_at = math.inf
                 for _ in range(self.plan.tasks):
                     nursery.start_soon(self._make_calls, client, fork(randomness))
                 nursery.start_soon(self._churn, client, fork(randomness))
                 nursery.start_soon(self._follow, name, client, fork(randomness))
+                nursery.start_soon(self._refresh, name, fork(randomness))
         except ConnectionFailed:
             return
 
@@ -103,6 +133,7 @@ class Programs:
             key = b"churn/%d" % randomness.randrange(4)
             with suppress(CoordError):
                 await (client.put(key, randomness.randbytes(1)) if randomness.random() < 0.6 else client.delete(key))
+                self.revision = max(self.revision, client.revision)
                 if randomness.random() < 0.3:
                     await client.compact(client.revision)
 
@@ -120,21 +151,47 @@ class Programs:
                         await trio.sleep(randomness.choice((0, 0, 0.02)))
             await trio.sleep(0.1)
 
+    async def _refresh(self, name: str, randomness: random.Random) -> None:
+        while trio.current_time() < self.ends_at:
+            await trio.sleep(randomness.uniform(0.05, 0.5))
+            if name not in self.views:
+                continue
+            view, _ = self.views[name]
+            revision = self.revision
+            count = max((call.result for call in self.increments), default=0)
+            with suppress(Unavailable, DeadlineExceeded, ConnectionFailed):
+                await view.refresh()
+                self.refreshes += 1
+                if view.revision < revision or int(view.get(_COUNTER, b"0")) < count:
+                    self.found.append(f"after a refresh, {view!r} lacks revision {revision} or the number {count}")
+
     async def _make_calls(self, client: Client, randomness: random.Random) -> None:
         while trio.current_time() < self.ends_at:
             # Tasks wake at the same moments, so that their increments share writes.
             await trio.sleep(randomness.randint(1, 3) / _KEYS_PER_S - trio.current_time() % (1 / _KEYS_PER_S))
             timeout = randomness.choice((None, None, randomness.uniform(0.002, 0.03), 0.3))
             if (choice := randomness.random()) < 0.7:
-                call = Call(_COUNTER, randomness.randint(1, 3)) if choice < 0.4 else Call(_BITS, 1 << len(self.bits))
-                (self.bits if call.key == _BITS else self.increments).append(call)
-                await self._note(call, client.increment(call.key, call.amount, timeout=timeout), randomness)
+                call, ttl = self._next_increment(choice, randomness)
+                await self._note(call, client.increment(call.key, call.amount, ttl=ttl, timeout=timeout), randomness)
+                if call.outcome is Outcome.DONE:
+                    self.done_by["the cluster" if Updates.of(client._driver).cluster_adds else "compare-and-set"] += 1
             else:
                 call = Call(b"first/%d" % (trio.current_time() * _KEYS_PER_S), len(self.puts))
                 self.puts.append(call)
                 ttl = randomness.choice((None, 3600, 3600))
                 put = client.put_if_absent(call.key, b"%d" % call.amount, ttl=ttl, timeout=timeout)
                 await self._note(call, put, randomness)
+
+    def _next_increment(self, choice: float, randomness: random.Random) -> tuple[Call, int | None]:
+        """Return a new increment, and its `ttl`."""
+        if choice < 0.05:
+            return Call(_EXPIRING, 1), 1
+        if choice < 0.35:
+            self.increments.append(Call(_COUNTER, randomness.randint(1, 3)))
+            return self.increments[-1], None
+        number, place = divmod(len(self.bits), _BITS_PER_KEY)
+        self.bits.append(Call(b"%s%d" % (_BITS, number), 1 << place))
+        return self.bits[-1], _ttl_of(number)
 
     async def _note(self, call: Call, result: Awaitable[int], randomness: random.Random) -> None:
         with trio.move_on_after(randomness.choice((0.003, 0.1)) if randomness.random() < 0.15 else 60.0) as limit:
@@ -148,6 +205,11 @@ class Programs:
         if limit.cancelled_caught:
             call.outcome = Outcome.CANCELLED
         self.trace("ended", key=call.key, amount=call.amount, outcome=call.outcome.value, result=call.result)
+
+
+def _ttl_of(number: int) -> int | None:
+    """Return the `ttl` with which all programs increment the counter of bits with this number."""
+    return None if number % 2 else 3600
 
 
 def run(seed: int, show: Callable[[str], None] | None = None, plan: Plan | None = None) -> Report:
@@ -181,6 +243,7 @@ async def _play(report: Report, trace: Trace) -> None:
         async with trio.open_nursery() as nursery:
             for index in range(plan.programs):
                 nursery.start_soon(programs.supervise, f"p{index}", fork(randomness))
+            nursery.start_soon(programs.change_versions, fork(randomness))
             await nemesis.run(plan.tracks)
             await trio.sleep_until(programs.ends_at)
             await trio.sleep(0.01)  # a program that was just killed leaves `views`
@@ -192,11 +255,14 @@ async def _play(report: Report, trace: Trace) -> None:
             return
         async with cluster.client("checker") as client:
             counter = await client.get(_COUNTER)
-            bits = await client.get(_BITS)
+            bits = {pair.key: pair async for pair in client.range(_BITS, prefix=True)}
+            if (expiring := await client.get(_EXPIRING)) is not None:
+                report.found.append(f"a counter with a TTL has not expired: {expiring}")
             stored = {pair.key: int(pair.value) async for pair in client.range("first/", prefix=True)}
             _check_views(report, programs, {pair.key: pair.value async for pair in client.range("", prefix=True)})
         _check_counter(report, programs.increments, int(counter.value) if counter else 0)
-        _check_bits(report, programs.bits, int(bits.value) if bits else 0)
+        _check_bits(report, programs.bits, bits)
+        report.happened.update({f"increments by {means}": count for means, count in programs.done_by.items()})
         _check_puts(report, programs.puts, stored)
         done = report.happened["increments done"]
         report.happened["increments that shared a write"] = max(done - (counter.version if counter else 0), 0)
@@ -206,6 +272,7 @@ async def _play(report: Report, trace: Trace) -> None:
 
 def _check_views(report: Report, programs: Programs, stored: dict[bytes, bytes]) -> None:
     report.found += programs.found
+    report.happened["views refreshed"] = programs.refreshes
     for view, copy in programs.views.values():
         report.happened["views compared"] += 1
         if view.is_stale or not view == copy == stored:
@@ -226,9 +293,14 @@ def _check_counter(report: Report, increments: list[Call], count: int) -> None:
     report.happened.update(f"increments {call.outcome.value}" for call in increments)
 
 
-def _check_bits(report: Report, increments: list[Call], bits: int) -> None:
+def _check_bits(report: Report, increments: list[Call], stored: dict[bytes, KeyValue]) -> None:
+    for key, pair in stored.items():
+        report.happened["counters with a lease"] += bool(pair.lease)
+        if bool(pair.lease) != bool(_ttl_of(int(key.removeprefix(_BITS)))):
+            report.found.append(f"the counter {key!r} has the wrong lease {pair.lease}")
     for place, call in enumerate(increments):
-        is_applied = bool(bits & call.amount)
+        # An increment that is applied twice clears its own bit, and carries into that of the next one.
+        is_applied = call.key in stored and bool(int(stored[call.key].value) & call.amount)
         if call.outcome not in _IN_DOUBT and is_applied != (call.outcome is Outcome.DONE):
             report.found.append(f"the increment by bit {place} is {call.outcome.value}, but its bit is {is_applied:d}")
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final, Unpack
 
 from coord.client import fence_txn, op, requests
@@ -16,7 +15,7 @@ from coord.client import responses as r
 from coord.client.core.counters import Counters
 from coord.client.core.retry import closed_before_answer
 from coord.client.driver import Driver
-from coord.client.fence import Fence, Fences, all_fences
+from coord.client.fence import Fence, all_fences
 from coord.client.pages import is_too_large, read_all, read_async
 from coord.client.program.arguments import checked
 from coord.client.program.lazy import LazyModule
@@ -50,11 +49,9 @@ if TYPE_CHECKING:
     from coord.client.admin import locks as held
     from coord.client.admin import overview as overviews
     from coord.client.updates import aio as updates
-    from coord.client.updates import counter_values, turns
+    from coord.client.updates import increments, turns
 else:
-    updates, counter_values, turns = (
-        LazyModule(f"coord.client.updates.{name}") for name in ("aio", "counter_values", "turns")
-    )
+    updates, increments, turns = (LazyModule(f"coord.client.updates.{name}") for name in ("aio", "increments", "turns"))
     authorship = LazyModule("coord.client.admin.authors")
     logged, past, explained, listings, quotas, user_limits, held, overviews = (
         LazyModule(f"coord.client.admin.{name}")
@@ -334,30 +331,29 @@ class Methods:
         Concurrent updates of one key through this client take turns, each for at most a second. No write begins after
         the timeout: the call raises `DeadlineExceeded`, or `OutcomeUnknown` if its last write may have been applied.
         """
-        return Revision((await self._update(key_bytes(key), change, fence, timeout)).revision)
-
-    async def _update(
-        self, key: bytes, change: Callable[[bytes | None], bytes | None], fence: Fences | None, timeout: float | None
-    ) -> turns.Turn:
-        turn = turns.Turn(key, self._driver.seconds(timeout))
+        name = key_bytes(key)
+        turn = turns.Turn(name, self._driver.seconds(timeout))
         update = updates.Update(turn)
         try:
             seen = await self._driver.run_call(update.begin, turn.timeout)
             while True:
+                # If `change` raises, `declined` stays set, and the waiting updates need not read the key again.
+                turn.declined = seen
                 value = change(seen.value)
+                turn.declined = None
                 left_s = self._time_left(update.deadline, turn.timeout)
                 turn.tries += 1
                 try:
-                    request = requests.compare_and_set(key, seen.mod_revision, value, fence)
+                    request = requests.compare_and_set(name, seen.mod_revision, value, fence)
                     response = await self._driver.send(request, left_s)
                 except AnswerGone:
                     # S18: the compare-and-set failed, and its first answer was lost. The key's current value was too
                     # large for the cluster to store for the retry's answer, so read the key again.
-                    seen = turns.Seen.of(await self.get(key, timeout=self._time_left(update.deadline, turn.timeout)))
+                    seen = turns.Seen.of(await self.get(name, timeout=self._time_left(update.deadline, turn.timeout)))
                     continue
                 if response.succeeded:
                     turn.note_success(value, response.header.revision)
-                    return turn
+                    return response.header.revision
                 seen = turns.Seen.of(requests.current_of(response))
         finally:
             self._driver.call_on_loop(update.end)
@@ -368,6 +364,7 @@ class Methods:
         key: Key,
         by: int = 1,
         *,
+        ttl: int | None = None,
         fence: Fence | str | Sequence[Fence | str] | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -376,23 +373,31 @@ class Methods:
         The value is decimal text, such as `b"42"`, and an absent key counts as 0. Any other value raises `ValueError`
         and stays unchanged. The key keeps its lease. `fence` is as for `put`.
 
-        Concurrent increments without a fence share one write. While a counter is only increased, no two calls return
-        the same number. A call that fails or is cancelled may leave a gap.
+        If the call creates the key, `ttl` makes it expire after this many seconds, by giving it a lease of its own. If
+        the key exists, `ttl` changes nothing.
+
+        Concurrent increments with equal `ttl` and without a fence share one write. While a counter is only increased,
+        no two calls return the same number. A call that fails or is cancelled may leave a gap.
         """
         name = key_bytes(key)
-        if fence is not None:
-            turn = await self._update(name, partial(counter_values.added, name, by), fence, timeout)
-            assert turn.written is not None
-            return int(turn.written.value or b"0")
-        increment = updates.Increment(name, by, self._driver.seconds(timeout))
+        if ttl is not None:
+            requests.check_ttl(ttl, False)
+        seconds = self._driver.seconds(timeout)
+        fences = None if fence is None else all_fences(fence)
+        # A job's run counts its fenced writes and their acknowledgements. An increment may take several requests, but
+        # must count as one write, so the requests get the fences without the counters.
+        increment = increments.Increment(name, by, seconds, ttl, fences and fences._replace(counters=()))
         try:
-            return await self._driver.run_call(increment.run, increment.timeout)
+            number = await self._driver.run_call(increment.run, seconds)
         except ClientClosed as error:
             # Concurrent increments share one write, and the blocking client's background thread may end before it has
             # told each caller the result. If that write was sent, report the outcome as unknown.
             if increment.may_be_applied and not isinstance(error, OutcomeUnknown):
                 raise closed_before_answer() from None
             raise
+        if fences is not None:
+            fences.note_acknowledged()
+        return number
 
     @checked
     async def compact(

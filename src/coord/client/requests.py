@@ -325,6 +325,22 @@ def compare_and_set(key: Key, seen: int, value: bytes | None, fence: Fences | No
     return txn([is_same], change, [Operation(Op.RANGE, [start])], fence=fence)
 
 
+def add(key: bytes, amount: int, must_exist: bool, fence: Fences | None) -> Request[KeyValue | None]:
+    """Have the cluster add to a counter. The answer is the new pair, without its key.
+
+    With `must_exist`, an absent key is not created, and the answer is None.
+    """
+    put = [key, b"%d" % amount, 0, False, False, False, True]
+    if not must_exist:
+        return fenced(Request(True, Op.PUT, put, lambda header, wire: r.key_value(wire)), fence)
+    exists = Compare(CompareTarget.CREATE, CompareResult.GREATER, key, 0)
+    return fenced(Request(True, Op.TXN, txn_arguments([exists], [Operation(Op.PUT, put)], []), _added), fence)
+
+
+def _added(header: r.Header, wire: Any) -> KeyValue | None:
+    return r.key_value(wire[1][0][2]) if wire[0] else None
+
+
 def if_absent(key: Key, operation: Operation, fence: Fences | None) -> Request[r.TxnResponse]:
     """Run an operation if `key` does not exist."""
     return txn([Compare(CompareTarget.CREATE, CompareResult.EQUAL, key_bytes(key), 0)], [operation], [], fence=fence)

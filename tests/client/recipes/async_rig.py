@@ -17,9 +17,11 @@ TWO = "n2:2"
 
 
 @asynccontextmanager
-async def clients(nursery: trio.Nursery, count: int = 1) -> AsyncIterator[tuple[MachineNode, Network, list[Client]]]:
+async def clients(
+    nursery: trio.Nursery, count: int = 1, **options: object
+) -> AsyncIterator[tuple[MachineNode, Network, list[Client]]]:
     """Yield `count` clients of one node."""
-    node = MachineNode()
+    node = MachineNode(**options)
     network = Network(nursery, {ONE: node})
     async with trio.open_nursery() as opening:
         opened: list[Client] = []
@@ -39,11 +41,11 @@ async def clients(nursery: trio.Nursery, count: int = 1) -> AsyncIterator[tuple[
 Scenario = Callable[[MachineNode, Network, list[Client]], Awaitable[None]]
 
 
-def run_scenario(scenario: Scenario, count: int = 1) -> None:
-    """Run a scenario in virtual time."""
+def run_scenario(scenario: Scenario, count: int = 1, **options: object) -> None:
+    """Run a scenario in virtual time. `options` are those of the node."""
 
     async def test(nursery: trio.Nursery) -> None:
-        async with clients(nursery, count) as (node, network, opened):
+        async with clients(nursery, count, **options) as (node, network, opened):
             await scenario(node, network, opened)
 
     run(test)

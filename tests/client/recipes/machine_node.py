@@ -11,7 +11,7 @@ from coord.client.steps import AwaitChange, CallCluster, Reply
 from coord.codec import decode, encode
 from coord.errors import ApiError, ResourceExhausted, Unimplemented
 from coord.mvcc.slicing import run
-from coord.protocol.entries import Frame, WritesHeader, encode_writes
+from coord.protocol.entries import Frame, WritesHeader, encode_version, encode_writes
 from coord.protocol.ops import Method, Op
 from coord.protocol.write_batches import encode_body
 from tests.client.fake_node import FakeNode, is_in
@@ -55,6 +55,9 @@ class MachineNode(FakeNode):
             for session in list(self.sessions):
                 session.notify(revision, wire)
 
+    def set_cluster_version(self, version: int) -> None:
+        self.rig.apply(encode_version(version))
+
     def expire(self, lease: int) -> None:
         self.publish(self.rig.expire(lease))
 
@@ -71,6 +74,9 @@ class MachineNode(FakeNode):
         if method == Method.LEASE_KEEP_ALIVE:
             self.renewals.append(arguments[0])
             return [[lease, machine.lease_ttl(lease)] for lease in arguments[0]]
+        if method == Method.STATUS:
+            status = super().ask(method, arguments)
+            return [*status[:10], machine.version, *status[11:]]
         if method == Method.LOCKS:
             raise Unimplemented(f"unknown method {method}")
         return super().ask(method, arguments)

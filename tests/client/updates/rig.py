@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import trio
 
+from coord import __version__
 from coord.client.updates.aio import Updates
+from coord.protocol.ops import Method, Op
 from tests.client.recipes.async_rig import run_scenario
 
 
-def scenario(count=1):
-    """Run a test in virtual time, with a node, its network and `count` clients."""
+def scenario(count=1, *, versions=(6, 7)):
+    """Run a test in virtual time, with a node, its network and `count` clients, once at each cluster version."""
 
     def decorate(test):
+        async def play(version, node, network, clients):
+            node.set_cluster_version(version)
+            await test(node, network, *clients)
+
         def played():
-            run_scenario(lambda node, network, clients: test(node, network, *clients), count)
+            for version in versions:
+                run_scenario(partial(play, version), count, release=__version__, leader_id=7)
 
         played.__name__ = test.__name__
         return played
@@ -47,6 +56,23 @@ def before_write(client, number, work):
         return await send(request, timeout)
 
     client._driver.send = after_work
+
+
+def requests_of(client):
+    """Return a list that gets a word for each request that a client makes from now on."""
+    send = client._driver.send
+    words = []
+
+    def noted(request, timeout):
+        code = Op(request.code) if request.is_write else Method(request.code)
+        puts = [request.arguments] if code is Op.PUT else []
+        if code is Op.TXN:
+            puts = [arguments for _, arguments in request.arguments[1]]
+        words.append("add" if any(len(put) == 7 for put in puts) else code.name.lower())
+        return send(request, timeout)
+
+    client._driver.send = noted
+    return words
 
 
 async def gather(*calls):

@@ -64,16 +64,17 @@ async def test_concurrent_increments_share_writes_and_get_distinct_numbers(node,
 
 @scenario()
 async def test_the_timeout_or_cancellation_of_the_first_caller_fails_no_other(node, network, client):
+    await client.increment("n", 0)
     delay(client, 0.1)
 
     async def cancelled():
-        with trio.move_on_after(0.25):
+        with trio.move_on_after(0.15):
             await client.increment("n")
 
     outcomes = await gather(
         cancelled,
-        partial(client.increment, "n", 10, timeout=0.25),
-        partial(client.increment, "n", 100, timeout=0.05),
+        partial(client.increment, "n", 10, timeout=0.15),
+        partial(client.increment, "n", 100, timeout=0),
         partial(client.increment, "n", 1000),
     )
     assert [type(one) for one in outcomes] == [type(None), OutcomeUnknown, DeadlineExceeded, int]
@@ -124,6 +125,36 @@ async def test_without_a_connection_nothing_is_in_doubt(node, network, client):
     await trio.sleep(0.1)
     outcomes = await gather(partial(client.increment, "n", timeout=1), partial(client.increment, "n"))
     assert [type(one) for one in outcomes] == [ConnectionFailed] * 2
+
+
+@scenario()
+async def test_after_a_write_without_an_answer_the_next_increments_are_not_in_doubt(node, network, client):
+    await client.increment("n")
+    node.is_silent = True
+    with pytest.raises(OutcomeUnknown):
+        await client.increment("n", timeout=0.2)
+    outcomes = await gather(*(partial(client.increment, "n", timeout=timeout) for timeout in (0.1, 0.2)))
+    assert [type(one) for one in outcomes] == [DeadlineExceeded] * 2
+
+
+@scenario()
+async def test_the_shortest_timeout_decides_when_another_node_is_asked(node, network, client):
+    await client.increment("n")
+    send = client._driver.send
+    waits = []
+    client._driver.send = lambda request, timeout: waits.append(request.attempt_timeout_s) or send(request, timeout)
+    await gather(partial(client.increment, "n", timeout=60), partial(client.increment, "n", timeout=2))
+    assert waits == [0.5]
+
+
+@scenario()
+async def test_fenced_increments_begin_no_write_at_the_last_moment(node, network, client):
+    fence = KeyFence(b"lock", await client.put("lock", b""))
+    await client.increment("n", 0)
+    delay(client, 0.01)
+    outcomes = await gather(*[partial(client.increment, "n", fence=fence, timeout=0.495)] * 40)
+    assert {type(one) for one in outcomes} == {int, DeadlineExceeded}
+    assert is_tidy(client)
 
 
 @scenario(2)

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from coord.client.updates.aio import Updates
-from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Turn
+from coord.client.updates.turns import IDLE_LINES_MAX, TURN_S, Lines, Seen, Turn
 from coord.errors import AnswerGone, DeadlineExceeded, OutcomeUnknown
-from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, scenario
+from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
 
 
 @scenario()
@@ -30,6 +30,40 @@ async def test_change_never_gets_a_value_from_before_its_call(node, network, cli
     seen = []
     await client.update("n", lambda value: seen.append(value))
     assert seen == [b"7"]
+
+
+def decline(value):
+    raise LookupError(value)
+
+
+@scenario(2)
+async def test_waiting_updates_share_a_read_when_change_raises(node, network, client, other):
+    for has_lost_a_race in (False, True):
+        if has_lost_a_race:
+            before_write(client, 1, partial(other.put, "n", b"5"))
+            await client.update("n", add_one)
+        made = requests_of(client)
+        outcomes = await gather(*[partial(client.update, "n", decline)] * 50)
+        assert {type(one) for one in outcomes} == {LookupError}
+        assert made == ["range"] * 2
+        assert is_tidy(client)
+
+
+def test_a_declined_value_is_given_only_to_callers_that_began_before_it_was_read():
+    lines = Lines()
+    reader, early, late = (Turn(b"n", 5.0) for _ in range(3))
+    line = lines.join(reader, 0.0)
+    lines.join(early, 0.0)
+    line.take(reader, 0.0)
+    lines.join(late, 0.0)
+    reader.declined = Seen(b"old", 1)
+    lines.leave(reader, 0.0)
+    line.take(early, 0.0)
+    early.declined = line.known_to(early, 0.0)
+    assert early.declined == Seen(b"old", 1)
+    lines.leave(early, 0.0)
+    line.take(late, 0.0)
+    assert line.known_to(late, 0.0) is None
 
 
 @scenario()
@@ -100,7 +134,7 @@ async def test_an_overloaded_line_begins_no_write_at_the_last_moment(node, netwo
     assert min(timeouts) > 0.04
 
 
-@scenario(2)
+@scenario(2, versions=[6])
 async def test_a_lost_race_whose_answer_is_gone_is_tried_again(node, network, client, other):
     async def lose():
         await other.increment("n", 10)

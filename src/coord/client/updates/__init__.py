@@ -1,6 +1,6 @@
 """The machinery behind `update` and `increment`, which lets many callers change one key efficiently and fairly.
 
-Both calls are compare-and-set loops. Read `turns.py` first: the callers within one client queue up for a key instead of
-racing each other. `aio.py` does the waiting, and merges concurrent increments into one write. `pace.py` makes a busy
-client pause now and then, so that slower clients do not starve.
+Read `turns.py` first: the callers within one client queue up for a key instead of racing each other. `aio.py` does the
+waiting. `increments.py` merges concurrent increments into one write, in which the cluster does the adding if it can.
+`update` is a compare-and-set loop, so `pace.py` makes competing clients pause now and then for the slower ones.
 """

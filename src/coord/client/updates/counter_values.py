@@ -6,6 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from coord.protocol.counters import counter_of, fits
+
 DIGITS_MAX: Final = 4300
 """The most digits in a counter. This is Python's own limit for converting text to `int`, which takes quadratic time."""
 _TOO_LARGE: Final[int] = 10**DIGITS_MAX
@@ -30,9 +32,8 @@ def running(key: bytes, value: bytes | None, amounts: Sequence[int]) -> list[int
     return outcomes
 
 
-def added(key: bytes, amount: int, value: bytes | None) -> bytes:
-    """Return a counter's next value. Raises `ValueError`."""
-    (outcome,) = running(key, value, [amount])
-    if isinstance(outcome, ValueError):
-        raise outcome
-    return b"%d" % outcome
+def is_addable(value: bytes | None, amounts: Sequence[int]) -> bool:
+    """Return whether the cluster can add all amounts to `value` in one write, which it can only within 64 bits."""
+    number = 0 if value is None else counter_of(value)
+    total = sum(amounts)
+    return number is not None and fits(total) and fits(number + total) and all(map(fits, amounts))

@@ -1,4 +1,4 @@
-"""Decides when a client that updates a key nonstop must pause ("rest"), so that slower clients can write. Pure.
+"""Decides when a client that competes for a key nonstop must pause ("rest"), so that slower clients can write. Pure.
 
 A compare-and-set succeeds only if nobody writes between its read and its write. A client that is far away, or whose
 `change` is slow, therefore needs a moment in which *all* busy clients are quiet. Random pauses hardly ever give it one,
@@ -8,6 +8,9 @@ So busy clients synchronize their pauses through the one thing that they all see
 a multiple of a power of two, and they choose the smallest power whose multiples are at least `BUSY_S` apart. Clients
 that choose different powers still meet at the multiples of the larger one. A client rests only between two calls, so
 every call in progress, however long it has been losing, soon has the key to itself.
+
+A client rests only if it has recently lost a race for the key, because most busy clients have no rival at all. The
+price is that a single nonstop writer, which never loses, can starve a slower one.
 """
 
 from __future__ import annotations
@@ -23,13 +26,11 @@ can write.
 
 A slow client's update with the default timeout therefore gets at least two such chances."""
 REST_S: Final = 0.2
-"""A client that updates one key nonstop pauses regularly, so that slower clients can write. It pauses at least this
-long, but never for more than a quarter of the call's timeout. That leaves another client time for a failed
-compare-and-set and its retry, if each takes at most half as long."""
+"""A pause that lets slower clients write takes at least this long, but never more than a quarter of the call's timeout.
+That leaves another client time for a failed compare-and-set and its retry, if each takes at most half as long."""
 _REST_S_MAX: Final = 0.7
 _RIVALS: Final = 8
-"""If several clients compete for a key, the pause that lets slower clients write is extended by the time of this many
-compare-and-set attempts.
+"""The pause that lets slower clients write is extended by the time of this many compare-and-set attempts.
 
 At the start of a pause, each of the other busy clients still finishes its current update, which takes one attempt
 each."""
@@ -80,8 +81,7 @@ class Pace:
             self._lost_at = now
         powers = (self._revision ^ revision).bit_length() if self._revision else 0
         self._revision = revision
-        if powers and now - self._passed_at[powers - 1] >= BUSY_S:
-            rivals = _RIVALS if self.is_contended(now) else 0
+        if powers and now - self._passed_at[powers - 1] >= BUSY_S and self.is_contended(now):
             self.rest_from = now
-            self.rest_s = min(REST_S + rivals * self.round_s, _REST_S_MAX)
+            self.rest_s = min(REST_S + _RIVALS * self.round_s, _REST_S_MAX)
         self._passed_at[:powers] = [max(now, self.rest_from + self.rest_s)] * powers

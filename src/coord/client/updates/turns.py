@@ -46,6 +46,8 @@ class Turn:
 
     key: bytes
     timeout: float
+    is_add: bool = False
+    """True if the caller expects the cluster to do the adding. An add cannot lose a race, so it never rests."""
     wake: Callable[[], object] = lambda: None
     """A callback that wakes the waiting caller, so that it tries `Line.take` again."""
     line: Line | None = None
@@ -53,12 +55,23 @@ class Turn:
     """This turn's ticket number, counting all turns that have ever joined the key's queue."""
     joined_before: int = 0
     """The `number` of the last caller that had joined the key's queue when this caller's turn began. The calls up to
-    that one started before this caller's write, so they may use the written value instead of reading the key."""
+    that one started before this caller's requests, so they may use what those have shown instead of reading the key."""
     began: float = math.inf
     tries: int = 0
     revision: int = 0
     """The revision at which this caller's write succeeded."""
     written: Seen | None = None
+    declined: Seen | None = None
+    """The value for which this caller's `change` function has raised an error, so that nothing was written."""
+
+    def has_time(self, left_s: float) -> bool:
+        """Return whether `left_s` seconds are enough to begin a write.
+
+        Under overload, every caller would otherwise get its turn at the last moment, and every write would time out
+        with an unknown outcome.
+        """
+        assert self.line is not None
+        return left_s > min(4 * self.line.pace.round_s, self.timeout / 4)
 
     def note_success(self, value: bytes | None, revision: int) -> None:
         """Record the caller's successful write: the new value (None for a delete) and its revision."""
@@ -74,12 +87,14 @@ class Line:
     holder: Turn | None = None
     waiting: OrderedDict[Turn, None] = field(factory=OrderedDict)
     joined: int = 0
-    written: Seen | None = None
-    """The value and revision that the previous caller in this queue wrote, cached to save the next caller a read. It is
-    None if that caller wrote nothing, or the cached value was discarded."""
-    written_for: int = 0
-    """The callers whose queue `number` is at most this were already waiting when the cached write, `written`, was sent.
-    For them, its value is as good as a fresh read of the key."""
+    cached: Seen | None = None
+    """The value and revision that the previous caller in this queue wrote, or that its `change` function declined to
+    change. They save the next caller a read. None if that caller failed in another way, or the value was discarded."""
+    cached_for: int = 0
+    """The callers whose queue `number` is at most this were already waiting when the request that showed `cached` was
+    sent. For them, that value is as good as a fresh read of the key."""
+    is_declined: bool = False
+    """True if `cached` is a value that the previous caller declined to change, and not one that it wrote."""
 
     @property
     def first(self) -> Turn | None:
@@ -93,7 +108,8 @@ class Line:
         """
         if turn is not self.first:
             return math.inf
-        rested = self.pace.rest_from + min(self.pace.rest_s, turn.timeout * _WAIT_SHARE_MAX)
+        rest_s = 0.0 if turn.is_add else min(self.pace.rest_s, turn.timeout * _WAIT_SHARE_MAX)
+        rested = self.pace.rest_from + rest_s
         if self.holder is None:
             return rested
         # A waiting update may go ahead if the one that has the turn at the key (`holder`) takes too long. Limit that
@@ -119,19 +135,19 @@ class Line:
             first.wake()
 
     def guess(self, now: float) -> Seen | None:
-        """Return what the key probably holds, which is this client's last write, or None if it should be read.
+        """Return what the key probably holds, which is the cached value, or None if it should be read.
 
-        While other clients compete for the key, this returns None. The last winner then has to read first, which gives
-        the losers a head start.
+        While other clients compete for the key, this returns None after a write. The last winner then has to read
+        first, which gives the losers a head start.
         """
-        return None if self.pace.is_contended(now) else self.written
+        return self.cached if self.is_declined or not self.pace.is_contended(now) else None
 
     def known_to(self, turn: Turn, now: float) -> Seen | None:
-        """Return this client's last write to the key if the caller `turn` can use it instead of a read, or else None.
+        """Return the cached value if the caller `turn` can use it instead of a read, or else None.
 
-        It is as good as a fresh read if the write was sent after that caller's `update` had started.
+        The value is as good as a fresh read if its request was sent after that caller's `update` had started.
         """
-        return self.guess(now) if turn.number <= self.written_for else None
+        return self.guess(now) if turn.number <= self.cached_for else None
 
 
 @define
@@ -140,6 +156,11 @@ class Lines:
 
     active: OrderedDict[bytes, Line] = field(factory=OrderedDict)
     idle: OrderedDict[bytes, Line] = field(factory=OrderedDict)
+
+    def cached(self, key: bytes) -> Seen | None:
+        """Return the last value that this client has seen in a key, however old, or None if it remembers none."""
+        line = self.active.get(key) or self.idle.get(key)
+        return None if line is None else line.cached
 
     def join(self, turn: Turn, now: float) -> Line:
         """Add an update call to the end of the queue for its key, and return that queue."""
@@ -165,8 +186,12 @@ class Lines:
             line.pace.note_write(turn.revision, turn.tries, now - turn.began, now)
         if line.holder is turn:
             line.holder = None
-            line.written = turn.written
-            line.written_for = turn.joined_before
+            # A caller may have declined the cached value itself, without making any request. That value is then as old
+            # as before, and must not be given to the callers that have joined since.
+            if turn.declined is None or turn.declined is not line.cached:
+                line.cached = turn.written or turn.declined
+                line.cached_for = turn.joined_before
+            line.is_declined = turn.declined is not None
         line.waiting.pop(turn, None)
         line.wake_first()
         self._retire_if_empty(turn.key, line, now)
@@ -175,8 +200,8 @@ class Lines:
         if line.holder is not None or line.waiting or self.active.get(key) is not line:
             return
         line.pace.pause(now)
-        if line.written is not None and len(line.written.value or b"") > _IDLE_VALUE_BYTES_MAX:
-            line.written = None
+        if line.cached is not None and len(line.cached.value or b"") > _IDLE_VALUE_BYTES_MAX:
+            line.cached = None
         self.idle[key] = self.active.pop(key)
         if len(self.idle) > IDLE_LINES_MAX:
             self.idle.popitem(last=False)
@@ -192,5 +217,5 @@ class Lines:
             self.active.move_to_end(key)
             if line.holder is not None and now >= line.holder.began + TURN_S:
                 line.holder = None
-                line.written = None
+                line.cached = None
                 self._retire_if_empty(key, line, now)
