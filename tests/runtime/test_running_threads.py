@@ -59,7 +59,8 @@ def test_the_exit_waits_for_a_thread_that_runs(program):
 def pauses(monkeypatch, tmp_path):
     """Give the module a virtual clock, and `tmp_path` as the kernel's list of threads."""
     made = []
-    monkeypatch.setattr(running_threads, "time", SimpleNamespace(sleep=made.append, monotonic=lambda: sum(made)))
+    monkeypatch.setattr(running_threads, "time", SimpleNamespace(sleep=made.append))
+    monkeypatch.setattr(running_threads, "real_time", SimpleNamespace(monotonic=lambda: sum(made)))
     monkeypatch.setattr(running_threads, "_THREADS", str(tmp_path))
     return made
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from coord.protocol.client_protocol import bad_timeout
+from coord.runtime import real_time
 
 Clock = Callable[[], float]
 """A function that returns the seconds since an arbitrary moment, so only differences are meaningful."""
@@ -22,12 +23,12 @@ def boot_time() -> float:
     and Trio stop during that time. macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC goes on.
     Windows has neither. There, Python's monotonic clock is GetTickCount64 or QueryPerformanceCounter, and both go on.
     """
-    return time.monotonic() if BOOT_TIME is None else time.clock_gettime(BOOT_TIME)
+    return real_time.monotonic() if BOOT_TIME is None else time.clock_gettime(BOOT_TIME)
 
 
 def ends_at(timeout: float | None) -> float:
     """Return when a wait of `timeout` seconds ends, on the monotonic clock; None waits forever. Raises `TypeError`."""
     try:
-        return math.inf if timeout is None else time.monotonic() + timeout
+        return math.inf if timeout is None else real_time.monotonic() + timeout
     except TypeError:
         raise bad_timeout(timeout) from None

@@ -34,9 +34,9 @@ def current_loop() -> Loop:
         return loop
     # Avoid importing Trio or asyncio in programs that do not use them. If Trio is not loaded, it cannot be running.
     if (trio := sys.modules.get("trio")) is not None and trio.lowlevel.in_trio_run():
-        from coord.runtime.on_trio import TRIO
+        from coord.runtime.on_trio import current as on_trio
 
-        return TRIO
+        return on_trio()
     from coord.runtime.on_asyncio.loop import current
 
     return current()

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 import trio
 from trio.lowlevel import Abort
 
+from coord.runtime import real_time
 from coord.runtime.loop import Loop
 from coord.runtime.poller import current_poller
+from coord.runtime.real_timers import with_real_timers
 from coord.runtime.resumes import reporting_resumes
 from coord.runtime.shared_tasks import spawn
 
@@ -101,3 +103,20 @@ TRIO: Final = Loop(
     finish=_finish,
     closed_check=lambda: partial(_is_closed, trio.lowlevel.current_trio_token()),
 )
+
+
+def _real_clock() -> Callable[[], float]:
+    """Return a clock that shows what Trio's default clock shows while the time is not faked."""
+    offset_s: float = trio.lowlevel.current_clock().offset  # type: ignore[attr-defined]  # see `current`
+    return lambda: offset_s + real_time.perf_counter()
+
+
+_WITH_REAL_TIMERS: Final = with_real_timers(TRIO, _real_clock)
+
+
+def current() -> Loop:
+    """Return the `Loop` for the running Trio."""
+    # Only Trio's default clock has an `offset`. Any other clock, such as a `MockClock`, is the program's own choice.
+    if real_time.may_be_faked() and hasattr(trio.lowlevel.current_clock(), "offset"):
+        return _WITH_REAL_TIMERS
+    return TRIO

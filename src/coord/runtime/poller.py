@@ -12,13 +12,13 @@ import select
 import threading
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
 from typing import Final
 
 import trio
 from attrs import define
 
 from coord.runtime.busy_poll import BUSY_POLL_S, DISPLACED_S, SHARED_POLLS, SHARED_S, BusyPoll
+from coord.runtime.real_time import monotonic
 from coord.runtime.shared_tasks import spawn
 
 SOCKETS_PER_PASS: Final = 128

@@ -17,6 +17,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from coord.runtime import real_time
+
 _WAIT_S_MAX: Final = 1.0
 _THREADS: Final = "/proc/self/task"
 _RUNNING_STATES: Final = (b"R", b"D")
@@ -24,9 +26,9 @@ _RUNNING_STATES: Final = (b"R", b"D")
 
 def await_threads(native_ids: Iterable[int]) -> None:
     """Wait a short time until each of these threads sleeps or has ended. Without Linux's `/proc`, this does nothing."""
-    deadline = time.monotonic() + _WAIT_S_MAX
+    deadline = real_time.monotonic() + _WAIT_S_MAX
     for native_id in set(native_ids) - {_thread.get_native_id()}:
-        while _is_running(native_id) and time.monotonic() < deadline:
+        while _is_running(native_id) and real_time.monotonic() < deadline:
             time.sleep(0.001)
 
 

@@ -22,6 +22,7 @@ from typing import Final
 from coord.client.sync.client import connect_sync
 from coord.errors import NotFound
 from coord.helpers.windows import refuse_windows
+from coord.runtime import real_time
 
 _URL: Final = "http://127.0.0.1:0"
 _POLL_S: Final = 0.01
@@ -49,8 +50,8 @@ def local_node() -> Iterator[str]:
 
 def _endpoint(process: subprocess.Popen[bytes], log: Path) -> str:
     """Wait until the node serves, and return the address that it has logged."""
-    deadline = time.monotonic() + START_WITHIN_S
-    while process.poll() is None and time.monotonic() < deadline:
+    deadline = real_time.monotonic() + START_WITHIN_S
+    while process.poll() is None and real_time.monotonic() < deadline:
         for line in log.read_bytes().splitlines():
             if b'"node.service.ready"' in line:
                 (url,) = json.loads(line)["client_urls"]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from coord.client.program.log import LOG
+from coord.runtime import real_time
 from coord.runtime.loop import Loop
 from coord.transport.tls.context import Tls, read_pem
 from coord.transport.tls.der import blocks
@@ -22,8 +22,9 @@ async def warn_of_expiry(loop: Loop, settings: Callable[[], object]) -> None:
     """
     while True:
         tls = settings()
-        if isinstance(tls, Tls) and (expiry := _read(tls)) is not None and time.time() >= expiry.warn_at:
-            LOG.warning("this program's certificate (%s) %s: renew it", tls.cert_file, expiry.describe(time.time()))
+        now_s = real_time.unix_time()
+        if isinstance(tls, Tls) and (expiry := _read(tls)) is not None and now_s >= expiry.warn_at:
+            LOG.warning("this program's certificate (%s) %s: renew it", tls.cert_file, expiry.describe(now_s))
         await loop.sleep(DAY_S)
 
 

@@ -5,7 +5,6 @@ Its plain calls, such as `put`, are generated from `client/methods.py`.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -33,6 +32,7 @@ from coord.client.sync.watch import BlockingWatch
 from coord.client.txn import Key, integer, interval
 from coord.errors import CoordError, PermissionDenied
 from coord.limits import SESSION_TTL_S_DEFAULT
+from coord.runtime import real_time
 from coord.types import KeyValue
 
 if TYPE_CHECKING:
@@ -240,7 +240,7 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
     @checked
     def health(self, endpoint: str, *, timeout: float | None = None) -> r.Health:
         """Check one endpoint: make a linearizable read, look for alarms, and ask whether the member keeps up."""
-        started = time.monotonic()
+        started = real_time.monotonic()
         error = ""
         probe = self._probe(endpoint, timeout)
         try:
@@ -252,7 +252,7 @@ class BlockingClient(ClientLocks["AcquirableLock[BlockingLock]"], BlockingMethod
                 error = r.describe_alarms(probe.alarms().alarms) or r.why_unhealthy(probe.status())
         except CoordError as failure:
             error = str(failure)
-        return r.Health(endpoint, not error, time.monotonic() - started, error, probe._driver.core.cluster_id)
+        return r.Health(endpoint, not error, real_time.monotonic() - started, error, probe._driver.core.cluster_id)
 
     # -- recipes
 

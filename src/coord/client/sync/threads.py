@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, cast
 
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 
 _context: ContextVar[object] = ContextVar("context")
 _START_S_MAX: Final = 5.0
@@ -87,8 +87,8 @@ def await_starts() -> None:
     3. The new thread is scheduled, and reads its freed state.
     """
     forks.count()
-    deadline = time.monotonic() + _START_S_MAX
-    while _starting and time.monotonic() < deadline:
+    deadline = real_time.monotonic() + _START_S_MAX
+    while _starting and real_time.monotonic() < deadline:
         time.sleep(0.001)
 
 

@@ -8,6 +8,7 @@ from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
+from coord.runtime import real_time
 from coord.runtime.loop import Loop
 from coord.runtime.on_asyncio.files import AsyncioPoller, notify_closing, wait_readable, wait_writable
 from coord.runtime.on_asyncio.nursery import Nursery, is_cancelled
@@ -22,6 +23,7 @@ from coord.runtime.primitives import (
     ParkingLot,
     abort_at_once,
 )
+from coord.runtime.real_timers import with_real_timers
 from coord.runtime.resumes import reporting_resumes
 
 _spawned: Final[set[Task[Any]]] = set()
@@ -158,15 +160,21 @@ ASYNCIO: Final[Loop] = Loop(
     forget=forget,
     check_sockets=check_sockets,
 )
+_WITH_REAL_TIMERS: Final = with_real_timers(ASYNCIO, lambda: real_time.monotonic)
+_DEFAULT_CLOCKS: Final = ("asyncio.base_events", "freezegun.api")
+"""The modules that define `time` for asyncio's own event loops. freezegun replaces that method for `real_asyncio`."""
 
 
 def current() -> Loop:
     """Return the `Loop` for asyncio. Raises `RuntimeError` if no event loop is running."""
     try:
-        asyncio.get_running_loop()
+        running = asyncio.get_running_loop()
     except RuntimeError:
         raise RuntimeError(
             "coord.connect needs an event loop, and none runs here: start the program with trio.run(main) or "
             "asyncio.run(main()), or use coord.connect_sync, whose calls block"
         ) from None
+    # An event loop with a clock of its own, such as a virtual one, keeps that clock.
+    if real_time.may_be_faked() and getattr(running.time, "__module__", None) in _DEFAULT_CLOCKS:
+        return _WITH_REAL_TIMERS
     return ASYNCIO

@@ -6,7 +6,6 @@ import heapq
 import itertools
 import math
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
@@ -14,6 +13,7 @@ from contextvars import copy_context
 from types import coroutine
 from typing import Any, Final
 
+from coord.runtime import real_time
 from coord.runtime.on_threads.files import Files
 from coord.runtime.primitives import ABORT_SUCCEEDED
 
@@ -128,7 +128,7 @@ class Scheduler:
 
     def now(self) -> float:
         """Return the current time on the monotonic clock that the timers use."""
-        return time.monotonic()
+        return real_time.monotonic()
 
     # ---- for other threads
 

@@ -6,7 +6,6 @@ import errno
 import os
 import re
 import ssl
-import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from pathlib import Path
@@ -16,6 +15,7 @@ from attrs import define, field, frozen
 
 from coord.helpers.redaction import redacted_repr, refuse_secret
 from coord.limits import MIB
+from coord.runtime import real_time
 from coord.transport.tls.pem import pem_flaw
 from coord.transport.tls.revocation import revoked_serials
 
@@ -183,7 +183,7 @@ class ReloadingContext:
     make: Callable[[], ssl.SSLContext]
     files: Sequence[str]
     on_error: Callable[[str], object]
-    clock: Callable[[], float] = time.monotonic
+    clock: Callable[[], float] = real_time.monotonic
     _retry_at: float = field(default=0.0, init=False)
     _context: ssl.SSLContext = field(init=False)
     _seen: list[object] = field(init=False)

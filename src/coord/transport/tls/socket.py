@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import socket
 import ssl
-import time
 from contextlib import suppress
 from typing import Any, Final
 
 from coord.errors import ConnectionCause
 from coord.reasons import Reason, ReasonCode
+from coord.runtime import real_time
 from coord.runtime.current import current_loop
 from coord.transport.link import TlsFailed
 from coord.transport.tls.der import key_of
@@ -182,7 +182,7 @@ class TlsSocket(socket.socket):
     def _check_expiry(self) -> None:
         """Refuse an expired certificate. OpenSSL does not check it again when a client resumes its session."""
         certificate: Any = self._tls.getpeercert()
-        if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < time.time():
+        if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < real_time.unix_time():
             raise _refuse_certificate(_VERIFY_ERRORS[10])
 
     def _check_serials(self) -> None:

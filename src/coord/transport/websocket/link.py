@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import socket
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +20,7 @@ from coord.limits import (
     SEND_BUFFER_HARD_BYTES,
     SEND_BUFFER_HIGH_BYTES,
 )
+from coord.runtime import real_time
 from coord.transport.link import (
     CLIENT_PING_TIMEOUTS,
     CLOSE_ABNORMAL,
@@ -295,13 +295,13 @@ class WebSocketLink(SocketStream):
 
     def _send_timed_ping(self) -> None:
         if self.closed is None and self._timed_ping_at is None:
-            self._timed_ping_at = time.perf_counter()
+            self._timed_ping_at = real_time.perf_counter()
             self._protocol.send_ping(_TIMED_PING)
             self._push_protocol()
 
     def _on_timed_pong(self) -> None:
         if self._observe_round_trip is not None and self._timed_ping_at is not None:
-            self._observe_round_trip(time.perf_counter() - self._timed_ping_at)
+            self._observe_round_trip(real_time.perf_counter() - self._timed_ping_at)
             self._timed_ping_at = None
 
     # ---- closing

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import sys
-import time
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -26,7 +25,7 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed, CoordError
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 from coord.runtime.current import current_loop, from_any_thread, weak_task
 from coord.runtime.loop import Scope
 
@@ -276,7 +275,7 @@ def run_steps(driver: BlockingDriver, steps: Steps[Outcome], until: float = math
 
     Raises what the recipe raises, or `StepsTimeout` at `until` on the monotonic clock.
     """
-    if time.monotonic() >= until:
+    if real_time.monotonic() >= until:
         raise StepsTimeout
 
     async def run_in_time(on_loop: Driver) -> Outcome:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import math
 import threading
-import time
 from collections import deque
 from functools import partial
 from typing import Any, Final, Protocol, runtime_checkable
@@ -21,7 +20,7 @@ from coord.client.recipes.locks.lease.deadline import LeaseDeadline
 from coord.errors import ApiError
 from coord.protocol.lost_sessions import REASON_CHARACTERS_MAX, bounded_keys
 from coord.protocol.ops import Method
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 from coord.runtime.loop import Nursery
 
 REPORTS_MAX: Final = 256
@@ -40,10 +39,10 @@ reports."""
 def _await_backlogs() -> None:
     # A program often exits on `LockLost` without closing its client. Delay the exit briefly so that the reports of why
     # its sessions were lost reach the cluster, because the client may have to reconnect first.
-    deadline = time.monotonic() + CLEANUP_TIMEOUT_S_MIN
+    deadline = real_time.monotonic() + CLEANUP_TIMEOUT_S_MIN
     for is_empty, fork_count in _BACKLOGS.copy().items():
         if fork_count == forks.count():
-            is_empty.wait(max(deadline - time.monotonic(), 0.0))
+            is_empty.wait(max(deadline - real_time.monotonic(), 0.0))
 
 
 @runtime_checkable

@@ -7,12 +7,12 @@ written out and not generated at run time, so that another process can unpickle 
 from __future__ import annotations
 
 import math
-from time import monotonic
 from typing import Final
 
 from coord import errors
 from coord.client.program.log import show
 from coord.errors import CoordError, LockUnreachable
+from coord.runtime.real_time import monotonic
 
 _WARNING_PAUSE_S: Final = 60.0
 _next_warning_at = -math.inf

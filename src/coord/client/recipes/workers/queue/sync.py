@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 
@@ -22,7 +21,7 @@ from coord.client.steps import StepsTimeout
 from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, key_bytes, value_bytes
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 
 
 class BlockingItem(HeldItem, BlockingLock):
@@ -150,7 +149,7 @@ class BlockingQueue:
             for item in run_steps(self._driver, steps.first_items(self._state, self._prefix), until):
                 # Give the delete time to complete, even past the deadline. Without its response, the item could be
                 # removed from the queue and never returned.
-                left_s = max(until - time.monotonic(), self._driver.cleanup_timeout_s)
+                left_s = max(until - real_time.monotonic(), self._driver.cleanup_timeout_s)
                 is_taken = run_steps(self._driver, steps.take(self._prefix, item, min(left_s, self._driver.timeout)))
                 if is_taken:
                     return item.value

@@ -35,6 +35,7 @@ from coord.client.recipes.workers.supervisor.slots import Routine, Slot
 from coord.client.recipes.workers.supervisor.timer import Durations
 from coord.client.txn import Key, integer, key_bytes
 from coord.errors import CoordError, LockLost, LockTimeout, QuotaExceeded, RunFailed, SessionLost
+from coord.runtime import real_time
 from coord.types import LeaseId
 
 CONCURRENCY_MAX: Final = 1000
@@ -47,6 +48,8 @@ _LATE_RECORD_S_MIN: Final = 10.0
 _SLEEP_S_MAX: Final = 10.0
 """A job's loop checks the wall clock at least this often. One long sleep could miss a period if the clock is set, or
 the host is suspended."""
+_FAKED_SLEEP_S_MAX: Final = 0.25
+"""The same while freezegun fakes the time. The sleep is real, and a test that moves the clock waits for the job."""
 _LATE_S: Final = 0.01
 """Sleeps are extended by this much, so that they do not end just before the target time. The event loop's clock may run
 slightly faster than the wall clock."""
@@ -235,7 +238,8 @@ def caller(
             ends_at = schedule.next_start(began_at)
             while began_at <= (now := time.time()) < ends_at:
                 if now < due_at:
-                    await slot.driver.loop.sleep(min(min(due_at, ends_at) - now + _LATE_S, _SLEEP_S_MAX))
+                    longest_s = _FAKED_SLEEP_S_MAX if real_time.is_faked() else _SLEEP_S_MAX
+                    await slot.driver.loop.sleep(min(min(due_at, ends_at) - now + _LATE_S, longest_s))
                 else:
                     is_done = await slot.attempt(partial(call, slot))
                     ends_at = schedule.next_start(began_at)
