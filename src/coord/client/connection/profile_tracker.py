@@ -36,6 +36,9 @@ _PASSWORD_PAUSES_S: Final = (5.0, 20.0, 80.0, 300.0)
 
 They are long because after five wrong passwords, a node throttles even logins with the right one."""
 _THROTTLED_PAUSE_S: Final = 1.0
+_OWN: Final = 0
+"""Stands for the id of the cluster that has let the client in, and for those of its successors."""
+_REFUSING_CLUSTERS_MAX: Final = 16
 _SPARE_PAUSE_S_MIN: Final = 1.0
 """The least delay before a newly learned endpoint is test-dialed, so that short-lived programs do not dial one. There
 is no delay while the client has no working connection."""
@@ -72,7 +75,8 @@ class ProfileTracker:
     _read_at: float = -inf
     _writes_at_outage: int | None = None
     _is_login_due: bool = False
-    _refusal: _Refusal | None = None
+    _refusals: dict[int, _Refusal] = field(factory=dict)
+    """The rejections of the password, by `_key_of` their cluster."""
 
     def start(self) -> None:
         """Hook into the client's core, and start the task that polls the profile."""
@@ -95,7 +99,8 @@ class ProfileTracker:
             self._writes_at_outage = file.writes
         self._is_login_due |= login != (core.credentials.user, core.credentials.password)
         if file.writes != writes or login != (core.credentials.user, core.credentials.password):
-            self._refusal = core.refusal = None
+            self._refusals.clear()
+            core.refusal = None
         self._update_endpoints()
 
     def is_chosen(self, endpoint: Endpoint) -> bool:
@@ -223,7 +228,16 @@ class ProfileTracker:
         # After a rejected password, calls wait for a new one to appear in the profile file. Without a file, they do not
         # wait.
         grace_s = LOGIN_GRACE_S if self.file.profile.path else 0.0
-        return self._refusal is None or self.driver.now() < self._refusal.since + grace_s
+        refusal = self._refusals.get(_OWN)
+        return refusal is None or self.driver.now() < refusal.since + grace_s
+
+    def _key_of(self, cluster_id: int) -> int:
+        """Return under which key to keep the rejections of a cluster.
+
+        A client that no cluster has let in may meet several. The pause after one has rejected the password must not
+        delay the login at another, and must still hold when the client returns to the first.
+        """
+        return _OWN if self.driver.core.own_cluster_id else cluster_id
 
     def log_in(self, connection: Connection) -> bool:
         """Log in again on a connection whose login is no longer valid.
@@ -246,20 +260,22 @@ class ProfileTracker:
         """
         if self.file.credentials.token:
             self.file.credentials.token = ""
-            self._refusal = None
+            self._refusals.clear()
 
-    def why_not_log_in(self) -> ApiError | None:
+    def why_not_log_in(self, cluster_id: int = _OWN) -> ApiError | None:
         """Return the last login error if it is too early to retry the rejected password, or None to allow a login.
 
         The profile file is reread first, because it may have a new password. After a rejection, that happens at most
         once per `_RELOAD_PAUSE_S`.
         """
         now = self.driver.now()
-        if self._refusal is None or now >= self._read_at + _RELOAD_PAUSE_S:
+        key = self._key_of(cluster_id)
+        if key not in self._refusals or now >= self._read_at + _RELOAD_PAUSE_S:
             self.reload()
-        return self._refusal.error if self._refusal is not None and now < self._refusal.retry_at else None
+        refusal = self._refusals.get(key)
+        return refusal.error if refusal is not None and now < refusal.retry_at else None
 
-    def note_login(self, arguments: Sequence[str], error: ApiError | None) -> None:
+    def note_login(self, arguments: Sequence[str], error: ApiError | None, cluster_id: int = _OWN) -> None:
         """Record the result of a login, for the backoff.
 
         It is ignored unless the login used the profile's current password.
@@ -269,9 +285,11 @@ class ProfileTracker:
         if list(arguments) != [credentials.user, credentials.password]:
             return
         if error is None or isinstance(error, Unimplemented):
-            self._refusal = None
+            self._refusals.clear()
         elif not is_clear_refusal(error):
-            refusal = self._refusal = self._refusal or _Refusal(error, now)
+            refusal = self._refusals.setdefault(self._key_of(cluster_id), _Refusal(error, now))
+            if len(self._refusals) > _REFUSING_CLUSTERS_MAX:
+                del self._refusals[next(iter(self._refusals))]
             if now >= refusal.retry_at:
                 is_wrong = error.kind is Kind.WRONG_PASSWORD
                 pause_s = _PASSWORD_PAUSES_S[min(refusal.count, len(_PASSWORD_PAUSES_S) - 1)]

@@ -18,7 +18,6 @@ from coord.client.core.retry import (
     EndpointUnusable,
     error_of,
     is_clear_refusal,
-    knows,
     other_cluster,
 )
 from coord.client.driver import Driver
@@ -444,7 +443,7 @@ class Reconnector:
         core = self.driver.core
         tracker = self._tracker
         sent_at = self.driver.now()
-        link.send(protocol.hello(client_name(self.name), core.cluster_id, RECEIVING_VERSION))
+        link.send(protocol.hello(client_name(self.name), core.own_cluster_id, RECEIVING_VERSION))
         messages: list[bytes] = []
         with self.driver.loop.within(timeout):
             messages = await link.recv_many()
@@ -454,18 +453,9 @@ class Reconnector:
         hello = protocol.decode_message(messages[0])
         if not isinstance(hello, protocol.ServerHello):
             raise ProtocolViolation("the first message is not a hello")
-        if self._follow(hello, connection.endpoint):
-            # The client has just switched to a cluster that replaces its old one, as after a restore. Our handshake
-            # carried the old cluster id, so the node has refused this connection and we must dial again. On the next
-            # connection, writes under the old client id are refused, which makes the client register again (S17, S38).
-            self.driver.abort_links()  # S49: no further write may reach the replaced cluster
-            raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
-        if core.cluster_id and hello.cluster_id != core.cluster_id:
-            raise other_cluster(core.cluster_id, hello.cluster_id)
-        core.cluster_id = hello.cluster_id  # 0 while the node has no cluster yet
+        self._check_cluster(hello, connection.endpoint)
         connection.member_id = hello.member_id
         connection.hello = hello
-        core.has_pages = knows(hello, Method.RANGE_PAGE)
         if not self.connected.is_set():
             # Halve the elapsed time for a first estimate of the round trip: the TCP and WebSocket handshakes take one
             # round trip each.
@@ -475,6 +465,7 @@ class Reconnector:
             messages += await self._log_in_in_turn(connection.endpoint, link, hello, timeout)
             if not self.connected.is_set():
                 self.driver.note_handshake(self.driver.now() - began)
+        core.admitted(hello)
         core.rotation.reached(connection.endpoint, hello.member_id)
         channel = self.driver.opened(connection, link)
         self.nursery.start_soon(self.driver.read, channel, messages[1:])
@@ -487,6 +478,21 @@ class Reconnector:
             link.close()
         return True
 
+    def _check_cluster(self, hello: protocol.ServerHello, endpoint: Endpoint) -> None:
+        """Raise `ProtocolViolation` unless the client may go on with the cluster of the node that sent `hello`.
+
+        Until some cluster has let the client in, it may go on with any.
+        """
+        core = self.driver.core
+        if self._follow(hello, endpoint):
+            # The client has just switched to a cluster that replaces its old one, as after a restore. Our handshake
+            # carried the old cluster id, so the node has refused this connection and we must dial again. On the next
+            # connection, writes under the old client id are refused, which makes the client register again (S17, S38).
+            self.driver.abort_links()  # S49: no further write may reach the replaced cluster
+            raise ProtocolViolation("another cluster has taken the place of this client's: connect again")
+        if core.own_cluster_id not in (0, hello.cluster_id):
+            raise other_cluster(core.cluster_id, hello.cluster_id)
+
     def _follow(self, hello: protocol.ServerHello, endpoint: Endpoint) -> bool:
         """Switch to the node's cluster if it replaces this client's cluster, as after a restore (S49).
 
@@ -494,7 +500,7 @@ class Reconnector:
         """
         core = self.driver.core
         tracker = self._tracker
-        known = core.cluster_id
+        known = core.own_cluster_id
         if tracker is not None and known not in (0, hello.cluster_id):
             tracker.reload()
             if not tracker.file.endpoints.may_have_successor(endpoint.given):
@@ -519,7 +525,7 @@ class Reconnector:
         if not self.driver.core.credentials.token:
             self._checking_password.add(endpoint)
         try:
-            return await self._log_in(link, hello, timeout)
+            return await self._log_in(endpoint, link, hello, timeout)
         finally:
             self._checking_password.discard(endpoint)
 
@@ -534,7 +540,7 @@ class Reconnector:
             return False
         return connection.endpoint in rotation.same_member(active.endpoint, active.member_id)
 
-    async def _log_in(self, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
+    async def _log_in(self, endpoint: Endpoint, link: Link, hello: protocol.ServerHello, timeout: float) -> list[bytes]:
         """Authenticate, and return any other messages that arrived while waiting for the answer.
 
         Raises `LoginRefused`, `LinkClosed`, `ProtocolViolation`.
@@ -544,7 +550,8 @@ class Reconnector:
         tracker = self._tracker
         others: list[bytes] = []
         while True:
-            if tracker is not None and not credentials.token and (refusal := tracker.why_not_log_in()):
+            self._check_cluster(hello, endpoint)
+            if tracker is not None and not credentials.token and (refusal := tracker.why_not_log_in(hello.cluster_id)):
                 raise LoginRefused(refusal)
             token = credentials.token
             arguments = credentials.arguments()
@@ -559,6 +566,9 @@ class Reconnector:
                             answer = message
                         else:
                             others.append(data)
+            # Another cluster may have let the client in during this login. The answer must then have no effect: a
+            # refusal would fail the calls to that cluster, and a token would replace that cluster's.
+            self._check_cluster(hello, endpoint)
             if answer is None:
                 raise EndpointUnusable(f"no answer to the login within {timeout:g} s", ConnectionCause.TIMED_OUT)
             if not isinstance(answer, protocol.Frame):
@@ -566,7 +576,7 @@ class Reconnector:
             reply = answer.items[0]
             error = error_of(reply, hello) if len(reply) > 3 and reply[3] is not None else None
             if tracker is not None:
-                tracker.note_login(arguments, error)
+                tracker.note_login(arguments, error, hello.cluster_id)
             if token and isinstance(error, Unauthenticated):
                 if tracker is not None:
                     tracker.token_refused()

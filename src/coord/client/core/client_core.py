@@ -115,6 +115,8 @@ class ClientCore:
 
     Each maps to the number of that decision, and the highest number wins. See `cluster_ids.replaces`."""
     first_revision: int = 0
+    is_provisional: bool = field(init=False, default=False)
+    """True while `cluster_id` is only that of a hello, because no cluster has let this client in yet."""
     watches: Subscriptions = field(init=False)
     sequencer: Sequencer = field(init=False)
     next_id: Callable[[], int] = field(factory=lambda: count(1).__next__)
@@ -653,7 +655,7 @@ class ClientCore:
         try:
             if type(message) is protocol.Frame:
                 connection.raft_term = message.raft_term
-                if message.cluster_id != self.cluster_id:
+                if message.cluster_id != self.cluster_id or self.is_provisional:
                     self._note_cluster(message.cluster_id)
                 if message.leader_id not in (0, self.rotation.leader_id):
                     self._note_leader(message.leader_id, message.raft_term, now)
@@ -679,17 +681,45 @@ class ClientCore:
         except (TypeError, ValueError, IndexError, KeyError, AttributeError) as error:
             raise ProtocolViolation(f"not a message of coord.v1: {error}") from error
 
+    @property
+    def own_cluster_id(self) -> int:
+        """The id of the cluster that has let this client in, or of its successor. While it is 0, any will do."""
+        return 0 if self.is_provisional else self.cluster_id
+
+    def note_hello(self, hello: protocol.ServerHello) -> None:
+        """Record the cluster of a node that has not let this client in yet. That does not tie the client to it."""
+        if hello.cluster_id and not self.own_cluster_id:
+            self._change_cluster(hello.cluster_id)
+            self.is_provisional = True
+        if hello.cluster_id == self.cluster_id:
+            self.choices |= {other: number for other, number in hello.choices if number > self.choices.get(other, 0)}
+            self.first_revision = max(self.first_revision, hello.first_revision)
+
+    def admitted(self, hello: protocol.ServerHello) -> None:
+        """Record that the node which sent `hello` has let this client in. From now on, only a successor is followed."""
+        # Note the hello again, because another cluster's hello may have arrived during the login.
+        self.note_hello(hello)
+        if hello.cluster_id:  # 0 while the node has no cluster yet
+            self.is_provisional = False
+        self.has_pages = knows(hello, Method.RANGE_PAGE)
+
+    def _change_cluster(self, cluster_id: int) -> None:
+        """Forget what the hellos of any other cluster have said, in a client that no cluster has let in yet."""
+        if cluster_id != self.cluster_id:
+            self.cluster_id = cluster_id
+            self.choices = {}
+            self.first_revision = 0
+
     def follow(self, hello: protocol.ServerHello, *, is_chosen: bool = False) -> bool:
         """Switch to the cluster in a node's hello if it replaces this client's cluster, as after a restore (S38, S49).
 
         Returns whether the client switched. Of two clusters that were restored from the same older backup, the client
         cannot always tell which is newer. `is_chosen` means that an operator has picked the cluster in the hello.
         """
-        choices = dict(hello.choices)
-        if hello.cluster_id == self.cluster_id or not self.cluster_id:
-            self.choices |= {other: number for other, number in choices.items() if number > self.choices.get(other, 0)}
-            self.first_revision = max(self.first_revision, hello.first_revision)
+        if self.own_cluster_id in (0, hello.cluster_id):
+            self.note_hello(hello)
             return False
+        choices = dict(hello.choices)
         if is_chosen and is_related(hello.cluster_id, self.cluster_id):
             choices.setdefault(self.cluster_id, 1)
         firsts = {"found_first": hello.first_revision, "known_first": self.first_revision}
@@ -713,9 +743,10 @@ class ClientCore:
             # Cluster id 0 means that the node has not joined a cluster yet. That is safe to ignore, because such a node
             # refuses all requests that need a cluster.
             return
-        if self.cluster_id:
+        if self.own_cluster_id:
             raise other_cluster(self.cluster_id, found)
-        self.cluster_id = found
+        self._change_cluster(found)
+        self.is_provisional = False
 
     def _note_leader(self, leader_id: int, term: int, now: float, *, is_news: bool = False) -> None:
         # Ignore a node's report of who leads if another connection has seen a higher Raft term, because it may name a

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sys
 import threading
-import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -36,7 +35,7 @@ from coord.client.sync import threads
 from coord.client.sync.portal import Portal
 from coord.errors import ClientClosed, CoordError
 from coord.protocol.client_protocol import bad_timeout
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 
 if TYPE_CHECKING:
     from coord.transport.tls.context import Tls
@@ -131,6 +130,7 @@ class BlockingDriver(Unpicklable):
         # to a cluster that its parent has left.
         core.choices = dict(self.core.choices)
         core.first_revision = self.core.first_revision
+        core.is_provisional = self.core.is_provisional
         dial = dial_websocket if self.tls is None else partial(dial_websocket, tls=self.tls)
         return Portal(core, self.timeout, self.name, dial, self.clock, self.profile, has_thread=has_thread)
 
@@ -157,7 +157,7 @@ class BlockingDriver(Unpicklable):
 
     # ---- methods that the program's threads call to make requests
 
-    now = staticmethod(time.monotonic)
+    now = staticmethod(real_time.monotonic)
 
     def seconds(self, timeout: float | None) -> float:
         """Return the timeout for a call that was given `timeout`; None means the client's."""
