@@ -282,6 +282,13 @@ MUTANTS: Final = (
         setting="an_instance_outlives_its_session",
         seeds_max=5,
     ),
+    _mutant(
+        "forget the lease of a session that is closed in an outage",
+        "S26",
+        ("coord.client.recipes.locks.lease.aio", "self._keepalive.revocations.add(lease)", "pass"),
+        setting="a_session_is_closed_in_an_outage",
+        seeds_max=5,
+    ),
     # The node of a program is paused, and its renewals wait for it.
     _mutant(
         "never send a renewal to another node",

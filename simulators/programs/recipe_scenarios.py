@@ -227,6 +227,31 @@ async def an_instance_outlives_its_session(cluster: Cluster) -> None:
     assert not ended
 
 
+async def a_session_is_closed_in_an_outage(cluster: Cluster) -> None:
+    """The only candidate of an election loses its session in an outage. It does not wait behind its own dead key."""
+    ttl_s = 4 * TTL_S
+    terms: list[float] = []
+
+    @coord.elected(LOCK, ttl=ttl_s)
+    async def lead(_client: Client, _leadership: object) -> None:
+        terms.append(trio.current_time())
+        await trio.sleep_forever()
+
+    async with cluster.client(HOLDER) as client, trio.open_nursery() as nursery:
+        nursery.start_soon(lead, client)
+        await cluster.advance(TTL_S)
+        assert len(terms) == 1
+        for name in cluster.names:
+            await cluster.kill(name)
+        await cluster.advance(2 * ttl_s)
+        for name in cluster.names:
+            await cluster.start(name)
+        await cluster.leader()
+        await cluster.advance(ttl_s / 2)
+        assert len(terms) > 1, "the candidate waits behind its own dead key"
+        nursery.cancel_scope.cancel()
+
+
 async def a_program_is_cancelled_from_outside(cluster: Cluster) -> None:
     """S26: a scope around the client cancels the program first.
 
@@ -267,6 +292,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         a_late_put_is_fenced,
         a_late_transaction_is_fenced,
         an_instance_outlives_its_session,
+        a_session_is_closed_in_an_outage,
         a_program_is_cancelled_from_outside,
     )
 }

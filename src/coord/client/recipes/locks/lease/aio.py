@@ -72,6 +72,10 @@ class LeaseHolder(LeaseState):
         self._holders: Holders = {}
         self._registrars: dict[Holder, None] = {}
         self._is_reported = False
+        self._is_replacement = False
+        """True if a registration has opened this session, in place of one that was lost."""
+        self._is_replaced = False
+        """True once a registration has moved on from this session to a replacement."""
         self._report_end: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Self:
@@ -113,7 +117,8 @@ class LeaseHolder(LeaseState):
     async def close(self) -> None:
         """Revoke the lease: its locks are released, and its registrations are removed.
 
-        This takes at most a second, or three round trips. Without an answer by then, the lease expires by itself.
+        This takes at most a second, or three round trips. In an outage, the client then revokes the lease when the
+        cluster is back. If the client is closed before that, the lease expires by itself.
 
         It also works in a task that was cancelled.
         """
@@ -121,8 +126,18 @@ class LeaseHolder(LeaseState):
             return
         self.driver.require_own_run()
         self._is_closed = True
+        # S28: the key under a lost lease keeps a running instance listed, until the instance has registered again. If
+        # the lease were revoked as soon as the cluster is back, the instance would be missing from the list in between.
+        is_left_to_expire = self._is_replacement and self._ended.is_set()
+        may_list_instance = self._is_replaced
         self._give_up("it was closed")
-        await self._revoke(self.lease_deadline.lease)
+        lease = self.lease  # 0 if the grant has failed
+        if await self._revoke(lease) or not lease or is_left_to_expire:
+            return
+        if may_list_instance and self._claims:
+            self._claims.on_empty = partial(self._keepalive.revocations.add, lease)
+        else:
+            self._keepalive.revocations.add(lease)
 
     def _give_up(self, why: str) -> None:
         """Stop renewing the lease, mark the session as lost, and notify its locks and waits.
@@ -168,9 +183,15 @@ class LeaseHolder(LeaseState):
                     continue
             return
 
-    async def _revoke(self, lease: LeaseId) -> None:
-        with self._loop.within(self.driver.cleanup_timeout_s, shield=True), suppress(CoordError):
-            await run(self.driver, call(requests.lease_revoke(lease)))
+    async def _revoke(self, lease: LeaseId) -> bool:
+        """Try briefly to revoke a lease. Return False if an outage is in the way, so that a later attempt may work."""
+        with self._loop.within(self.driver.cleanup_timeout_s, shield=True):
+            try:
+                await run(self.driver, call(requests.lease_revoke(lease)))
+            except CoordError as error:
+                return not is_outage(error)
+            return True
+        return False
 
     async def wait_lost(self) -> None:
         """Return once the session is lost or closed."""
@@ -185,8 +206,11 @@ class LeaseHolder(LeaseState):
         return self._is_closed
 
     def clone(self) -> LeaseHolder:
-        """Return a new session with the same TTL. It gets a lease of its own when it is entered."""
-        return LeaseHolder(self.driver, self.nursery, self._keepalive, self._clock, self._requested_ttl_s)
+        """Return a session with the same TTL, which replaces this one for a registration once it is entered."""
+        self._is_replaced = True
+        replacement = LeaseHolder(self.driver, self.nursery, self._keepalive, self._clock, self._requested_ttl_s)
+        replacement._is_replacement = True
+        return replacement
 
     def end(self) -> None:
         """Notify the session's locks and waits that its lease is lost or closed, which cancels them."""

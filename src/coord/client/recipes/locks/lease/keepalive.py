@@ -19,6 +19,7 @@ from coord.client.driver import Driver
 from coord.client.program.log import LOG
 from coord.client.recipes.locks.lease.deadline import RENEWALS
 from coord.client.recipes.locks.lease.reports import LossReports
+from coord.client.recipes.locks.lease.revocations import Revocations
 from coord.client.recipes.locks.lease.stalls import Stalls
 from coord.client.recipes.locks.lease.state import LeaseState
 from coord.client.recipes.locks.lease.watchdog import Watchdog
@@ -170,6 +171,7 @@ class KeepAlive:
         self.is_closed = False
         """True once the client has begun to close its sessions. No new session may be opened then."""
         self.reports = LossReports(driver, nursery, has_thread=not shares_loop)
+        self.revocations = Revocations(driver, nursery)
         self._stalls = Stalls(clock)
         # The watchdog is needed only if the program can block this event loop. It is a real thread that sleeps in real
         # time, so it is also left out under a simulated clock.

@@ -66,7 +66,8 @@ class BlockingLeaseHolder(LeaseState, Bridged[LeaseHolder]):
     def close(self) -> None:
         """Revoke the lease: its locks are released, and its registrations are removed.
 
-        This takes at most a second, or three round trips. Without an answer by then, the lease expires by itself.
+        This takes at most a second, or three round trips. In an outage, the client then revokes the lease when the
+        cluster is back. If the client is closed before that, the lease expires by itself.
         """
         self.__exit__()
 
