@@ -26,12 +26,14 @@ def check_calls(function, old):
     """Raise if a call that fitted the `old` parameters does not fit `function`, by position or by keyword."""
     parameters = [one for one in inspect.signature(function).parameters.values() if one.name not in {"self", "cls"}]
     signature = inspect.Signature(parameters)
-    words = [word for word in old.split(",") if word]
+    before_slash, _, rest = old.rpartition("/")
+    by_position = [None] * before_slash.count(",")
+    words = [word for word in rest.split(",") if word]
     named = [word.rstrip("=") for word in words if not word.startswith("*")]
     positional = named[: next((at for at, word in enumerate(words) if word.startswith("*")), len(words))]
     assert [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD][: len(positional)] == positional
-    signature.bind(**dict.fromkeys(named))
-    signature.bind(**{word: None for word in named if word in words})
+    signature.bind(*by_position, **dict.fromkeys(named))
+    signature.bind(*by_position, **{word: None for word in named if word in words})
     if any(word.startswith("**") for word in words):
         assert parameters[-1].kind is inspect.Parameter.VAR_KEYWORD
 

@@ -110,7 +110,7 @@ def test_one_command_ends_the_unregistered_certificates_of_an_older_cluster(
     assert "upgrade finish" in capsys.readouterr().err
     until(lambda: one.run("upgrade", "finish") == 0, WAIT_S)
     said = capsys.readouterr()
-    assert "releases before coord 0.7 start on no member" in said.out
+    assert "releases before coord 0.10 start on no member" in said.out
     assert "'coord cert require' ends that" in said.err
     until(lambda: one.run("member", "remove", "n3") == 0, WAIT_S)
     assert "'coord cert require' ends that" in capsys.readouterr().err

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from coord.protocol.release import known_by, numbers_of
@@ -9,7 +11,7 @@ from coord.protocol.release import known_by, numbers_of
 
 def test_releases_sort_by_their_numbers() -> None:
     names = ["0.1.0", "0.2", "0.9.0", "0.9.12", "0.10", "0.10.0", "0.10.1", "1.0"]
-    assert sorted(names[::-1], key=numbers_of) == names
+    assert all(numbers_of(older) < numbers_of(newer) for older, newer in pairwise(names))
 
 
 @pytest.mark.parametrize(("name", "version"), [("0.1", 1), ("0.9.0", 6), ("0.10", 7), ("0.10.3", 7), ("0.100", 0)])

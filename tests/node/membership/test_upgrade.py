@@ -237,7 +237,7 @@ def test_a_downgrade_works_until_the_upgrade_is_finished_and_is_then_refused() -
         await cluster.kill("n1")
         host = cluster.hosts["n1"]
         host.release = FIRST
-        with pytest.raises(DataDirError, match=r"it needs coord 0.7 or later"):
+        with pytest.raises(DataDirError, match=r"it needs coord 0.10 or later"):
             host.open_directory()
 
     play_on_cluster(scenario)
@@ -364,9 +364,9 @@ def test_a_blank_member_of_an_old_release_is_refused_and_both_sides_name_the_rel
         host.release = FIRST
         with pytest.raises(BaseExceptionGroup) as error:
             await cluster.start("n4")
-        assert error.group_contains(DataDirError, match="needs coord 0.7 or later")
+        assert error.group_contains(DataDirError, match="needs coord 0.10 or later")
         refused = [event for name in NAMES for event in cluster.hosts[name].log.of("peer.hello.refused")]
-        assert any("needs coord 0.7 or later" in event["reason"] for event in refused)
+        assert any("needs coord 0.10 or later" in event["reason"] for event in refused)
 
     play_on_cluster(scenario)
 

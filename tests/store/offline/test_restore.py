@@ -203,7 +203,7 @@ def test_a_backup_of_a_later_version_is_refused(made: tuple[Path, Rig], monkeypa
     monkeypatch.setattr("coord.store.snapshot.contents.NEWEST", 1)
     with (
         made[0].open("rb") as file,
-        pytest.raises(DataDirError, match=r"coord [0-9.]+ only knows 1: use coord 0\.7 or later"),
+        pytest.raises(DataDirError, match=r"coord [0-9.]+ only knows 1: use coord 0\.10 or later"),
     ):
         inspect(file.read, "file")
 
