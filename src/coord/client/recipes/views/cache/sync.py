@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -20,7 +19,7 @@ from coord.client.sync import threads
 from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import POLL_S
 from coord.errors import ClientClosed
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 from coord.types import KeyValue, prefix_end
 
 
@@ -172,7 +171,7 @@ class BlockingInformer:
         while not is_changed():
             if self._is_stopped or self._driver.is_closed:
                 raise ClientClosed(closed_text)
-            if (left_s := until - time.monotonic()) <= 0:
+            if (left_s := until - real_time.monotonic()) <= 0:
                 raise TimeoutError(f"{timeout_text} within {timeout:g} s")
             threads.require_threads()
             changed.wait(min(left_s, POLL_S))

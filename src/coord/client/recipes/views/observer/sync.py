@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import AbstractContextManager
 from typing import Self
 
@@ -14,6 +13,7 @@ from coord.client.sync.driver import BlockingDriver
 from coord.client.sync.portal import POLL_S
 from coord.client.txn import Key, key_bytes
 from coord.protocol.locks import interval_of
+from coord.runtime import real_time
 
 
 class BlockingObservation(AbstractContextManager["BlockingObservation"]):
@@ -81,7 +81,7 @@ class BlockingObservation(AbstractContextManager["BlockingObservation"]):
                 self._last = owner
                 self._has_yielded = True
                 return owner
-            left_s = until - time.monotonic()
+            left_s = until - real_time.monotonic()
             if left_s <= 0:
                 raise TimeoutError(f"no other owner within {timeout:g} s")
             self._cache.next(min(left_s, POLL_S), until)
