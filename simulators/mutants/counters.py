@@ -64,6 +64,13 @@ MUTANTS: Final = (
         "sorted(self._values.keys() - cache.kvs.keys())",
         "()",
     ),
+    _mutant(
+        "end a refresh before the view has the cluster's revision",
+        "S30",
+        "coord.client.recipes.views.cache.catch_up",
+        "return self._state.revision >= revision",
+        "return True",
+    ),
 )
 
 

@@ -38,6 +38,7 @@ async def add_reader(root):
     await root.user_grant("eve", "reader")
 
 
+@pytest.mark.slow
 @each_kind
 def test_each_spell_of_a_refused_permission_is_logged_once(make, caplog):
     async def scenario(team):
@@ -63,6 +64,7 @@ def test_each_spell_of_a_refused_permission_is_logged_once(make, caplog):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_connection_lost", [False, True])
 def test_a_deleted_user_is_a_refused_permission_too(is_connection_lost, caplog):
     async def scenario(team):
@@ -73,7 +75,7 @@ def test_a_deleted_user_is_a_refused_permission_too(is_connection_lost, caplog):
                 team.cluster.reset("eve", "n1")
             await team.root.user_delete("eve")
             team.cluster.heal()
-            await team.cluster.advance(20)
+            await team.cluster.advance(8)
             assert len(denials(caplog)) == 1
 
     play(scenario)

@@ -1,10 +1,12 @@
 """`view.refresh` returns once the view includes every write that had finished before the call."""
 
+import asyncio
 import os
 
 import pytest
 import trio
 
+import coord
 from coord.client.recipes.views.cache.state import RELIST_PAUSE_S
 from coord.errors import ClientClosed, DeadlineExceeded, PermissionDenied, request_timed_out
 from coord.protocol.cluster_ids import restored_id
@@ -117,9 +119,12 @@ def test_a_view_without_a_watch_is_current_after_its_next_read():
     async def scenario(team):
         await team.root.user_limit("ann", watches=1)
         async with team.ann.watch("k"), team.ann.view("p/") as view:
-            await team.root.put("p/a", b"1")
-            await view.refresh()
-            assert (view, view.is_stale) == ({b"p/a": b"1"}, True)
+            # After some of these pauses, the cache has read the write, but has not yet passed it on to the view.
+            for tenths in (0, 10, 15, 20):
+                await team.root.put("p/a", b"%d" % tenths)
+                await trio.sleep(tenths / 10)
+                await view.refresh()
+                assert (view, view.is_stale) == ({b"p/a": b"%d" % tenths}, True)
 
     test_limiter.play(scenario)
 
@@ -233,6 +238,18 @@ def test_leaving_the_view_ends_a_call_at_once(waits_for, monkeypatch):
             await refresh()
 
     run_scenario(scenario)
+
+
+def test_a_view_under_asyncio_has_each_finished_write():
+    async def main(endpoint):
+        async with coord.connect([endpoint]) as client, client.view("p/") as view:
+            for key in ("p/a", "outside"):
+                revision = await client.put(key, b"")
+                await asyncio.gather(view.refresh(), view.refresh())
+                assert (list(view), view.revision) == ([b"p/a"], revision)
+
+    with served() as (_, listener):
+        asyncio.run(main(listener.endpoint))
 
 
 def test_threads_read_their_own_writes():
