@@ -42,6 +42,9 @@ class Revocations:
 
     async def _run(self) -> None:
         while self._leases:
+            # Notice the closing of the client here. A nursery of the blocking client ends without an error if only its
+            # child tasks were cancelled, and this loop would start them again forever.
+            await self._driver.loop.checkpoint()
             async with self._driver.loop.nursery() as nursery:
                 for lease in tuple(islice(self._leases, CALLS_MAX)):
                     nursery.start_soon(self._revoke, lease)
