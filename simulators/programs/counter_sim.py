@@ -29,7 +29,7 @@ from attrs import define, field
 
 from coord.client.client import Client
 from coord.client.recipes.views.prefix.aio import View
-from coord.client.updates.aio import Updates
+from coord.client.updates.increments import IncrementState
 from coord.errors import Compacted, ConnectionFailed, CoordError, DeadlineExceeded, OutcomeUnknown, Unavailable
 from coord.protocol.features import ADDS
 from coord.protocol.ops import Method
@@ -118,7 +118,7 @@ class Programs:
         try:
             async with self.cluster.client(timeout=self.plan.timeout) as client, trio.open_nursery() as nursery:
                 if name == "p0":
-                    Updates.of(client._driver).ask_again_at = math.inf
+                    IncrementState.of(client._driver).ask_again_at = math.inf
                 for _ in range(self.plan.tasks):
                     nursery.start_soon(self._make_calls, client, fork(randomness))
                 nursery.start_soon(self._churn, client, fork(randomness))
@@ -174,7 +174,9 @@ class Programs:
                 call, ttl = self._next_increment(choice, randomness)
                 await self._note(call, client.increment(call.key, call.amount, ttl=ttl, timeout=timeout), randomness)
                 if call.outcome is Outcome.DONE:
-                    self.done_by["the cluster" if Updates.of(client._driver).cluster_adds else "compare-and-set"] += 1
+                    self.done_by[
+                        "the cluster" if IncrementState.of(client._driver).cluster_adds else "compare-and-set"
+                    ] += 1
             else:
                 call = Call(b"first/%d" % (trio.current_time() * _KEYS_PER_S), len(self.puts))
                 self.puts.append(call)

@@ -7,7 +7,7 @@ import pytest
 
 import coord
 from bench.launcher import until
-from coord.client.updates.aio import Updates
+from coord.client.updates.increments import IncrementState
 from tests.cli.runners import clean_environ, run_here
 
 from .releases import NINTH, TODAY, unpack
@@ -32,7 +32,7 @@ def test_each_number_is_given_once_and_none_is_skipped(make_cluster, tmp_path):
         return client._driver.run(cluster_adds)
 
     async def cluster_adds(driver):
-        return Updates.of(driver).cluster_adds
+        return IncrementState.of(driver).cluster_adds
 
     with coord.connect_sync(cluster.endpoints, timeout=TIMEOUT_S) as client:
         with earlier.living(cluster.endpoints, PROGRAM), TODAY.living(cluster.endpoints, PROGRAM):

@@ -7,7 +7,7 @@ from functools import partial
 import trio
 
 from coord import __version__
-from coord.client.updates.aio import Updates
+from coord.client.updates.increments import IncrementState
 from coord.protocol.ops import Method, Op
 from tests.client.recipes.async_rig import run_scenario
 
@@ -97,5 +97,5 @@ def add_one(value):
 
 def is_tidy(client):
     """Return whether no caller is left in the client's tables."""
-    updates = Updates.of(client._driver)
-    return not (updates.lines.active or updates.batches)
+    state = IncrementState.of(client._driver)
+    return not (state.updates.lines.active or state.batches)

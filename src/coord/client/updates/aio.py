@@ -7,7 +7,6 @@ locks, Ctrl-C cannot interrupt it, and a forked process begins without any of it
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from attrs import define, field
 
@@ -18,22 +17,13 @@ from coord.client.updates.turns import Lines, Seen, Turn
 from coord.errors import CoordError
 from coord.runtime import forks
 
-if TYPE_CHECKING:
-    from coord.client.updates.increments import Batch
-
 
 @define(eq=False)
 class Updates:
-    """The updates and increments of one client that are under way."""
+    """The queues in which the updates and increments of one client wait for their turn."""
 
     forks: int
     lines: Lines = field(factory=Lines)
-    batches: dict[tuple[bytes, int | None], Batch] = field(factory=dict)
-    """The waiting increments without a fence, by their key and `ttl`."""
-    cluster_adds: bool | None = None
-    """Whether the cluster knows the put flag `add`, or None if the client has not asked yet."""
-    ask_again_at: float = -math.inf
-    """When to ask a cluster that does not know the flag whether it has been upgraded."""
 
     @staticmethod
     def of(driver: Driver) -> Updates:

@@ -40,6 +40,29 @@ _ABSENT: Final = Seen(None, 0)
 
 
 @define(eq=False)
+class IncrementState:
+    """What the increments of one client share."""
+
+    updates: Updates
+    batches: dict[tuple[bytes, int | None], Batch] = field(factory=dict)
+    """The waiting increments without a fence, by their key and `ttl`."""
+    cluster_adds: bool | None = None
+    """Whether the cluster knows the put flag `add`, or None if the client has not asked yet."""
+    ask_again_at: float = -math.inf
+    """When to ask a cluster that does not know the flag whether it has been upgraded."""
+
+    @staticmethod
+    def of(driver: Driver) -> IncrementState:
+        """Return the client's state, creating a new one at first use and after a fork."""
+        updates = Updates.of(driver)
+        state: IncrementState | None = driver.recipe_states.get(IncrementState)
+        if state is None or state.updates is not updates:
+            state = IncrementState(updates)
+            driver.recipe_states[IncrementState] = state
+        return state
+
+
+@define(eq=False)
 class Increment:
     """One call of `increment`."""
 
@@ -57,15 +80,15 @@ class Increment:
     async def run(self, driver: Driver) -> int:
         """Join the shared write for this key, wait for it, and return the counter's value after this increment."""
         await driver.loop.checkpoint_if_cancelled()
-        updates = Updates.of(driver)
+        state = IncrementState.of(driver)
         self.deadline = call_time(driver) + self.timeout
         self.has_ended = driver.loop.event()
         # An increment with a fence gets a batch of its own, because a lost fence must not fail the other increments.
-        batch = updates.batches.get((self.key, self.ttl)) if self.fences is None else None
+        batch = state.batches.get((self.key, self.ttl)) if self.fences is None else None
         if batch is None:
-            batch = Batch(driver, updates, self.key, self.ttl, self.fences, driver.loop.scope())
+            batch = Batch(driver, state, self.key, self.ttl, self.fences, driver.loop.scope())
             if self.fences is None:
-                updates.batches[self.key, self.ttl] = batch
+                state.batches[self.key, self.ttl] = batch
             driver.loop.spawn(batch.serve, name="coord increments")
         batch.join(self)
         try:
@@ -98,7 +121,7 @@ class Batch:
     """
 
     driver: Driver
-    updates: Updates
+    state: IncrementState
     key: bytes
     ttl: int | None
     fences: AllFences | None
@@ -130,7 +153,7 @@ class Batch:
         del self.waiting[increment]
         if not self.waiting:
             if self.fences is None:
-                del self.updates.batches[self.key, self.ttl]
+                del self.state.batches[self.key, self.ttl]
             self.scope.cancel()
 
     def _end(self, increment: Increment, outcome: int | Exception) -> None:
@@ -155,7 +178,7 @@ class Batch:
 
     async def _take_turn(self) -> None:
         driver = self.driver
-        lines = self.updates.lines
+        lines = self.state.updates.lines
         self.sharing = list(self.waiting)
         first = self.sharing[0]
         turn = Turn(self.key, min(one.timeout for one in self.sharing), self._may_add(lines.cached(self.key)))
@@ -183,9 +206,9 @@ class Batch:
         while self.waiting and turn.written is None:
             self.sharing = list(self.waiting)
             try:
-                if not self.updates.cluster_adds:
+                if not self.state.cluster_adds:
                     await self._ask_whether_cluster_adds()
-                if self.updates.cluster_adds and self._may_add(hint):
+                if self.state.cluster_adds and self._may_add(hint):
                     seen = await self._try_add(turn)
                 else:
                     seen = await self._try_compare_and_set(turn, seen)
@@ -205,7 +228,7 @@ class Batch:
         """Return whether the cluster is likely to accept an add. `hint` is the key's last known state, if any."""
         amounts = [increment.by for increment in self.sharing]
         value = None if hint is None else hint.value
-        return self.updates.cluster_adds is not False and counter_values.is_addable(value, amounts)
+        return self.state.cluster_adds is not False and counter_values.is_addable(value, amounts)
 
     async def _ask_whether_cluster_adds(self) -> None:
         """Find out whether the cluster knows the flag `add`, unless the client has asked recently.
@@ -214,7 +237,7 @@ class Batch:
         before its refusal arrives. The client sends the add again, and is refused. By S19, that refusal says nothing
         about the first attempt, so the call would end in `OutcomeUnknown`, where a compare-and-set would have worked.
         """
-        if self.driver.now() < self.updates.ask_again_at:
+        if self.driver.now() < self.state.ask_again_at:
             return
         active = self.driver.core.active
         hello = None if active is None else active.hello
@@ -224,8 +247,8 @@ class Batch:
             self._note_whether_cluster_adds(ADDS.is_on((await self._ask(requests.status())).cluster_version))
 
     def _note_whether_cluster_adds(self, cluster_adds: bool) -> None:
-        self.updates.cluster_adds = cluster_adds
-        self.updates.ask_again_at = self.driver.now() + ASK_AGAIN_S
+        self.state.cluster_adds = cluster_adds
+        self.state.ask_again_at = self.driver.now() + ASK_AGAIN_S
 
     # -- attempts. Each returns the key's state for the next attempt, or None if that is unknown or the write succeeded.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from random import Random
@@ -13,7 +12,7 @@ from coord.client.recipes.views.discovery.instances import Instance
 from coord.client.recipes.views.discovery.state import Picker, Policy, ServiceView
 from coord.client.sync.driver import BlockingDriver
 from coord.client.txn import Key, integer
-from coord.runtime import forks
+from coord.runtime import forks, real_time
 
 
 class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):
@@ -32,7 +31,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
     """
 
     def __init__(self, driver: BlockingDriver, service: Key, random: Random, timeout: float | None) -> None:
-        super().__init__(service, random, time.monotonic)
+        super().__init__(service, random, real_time.monotonic)
         self._how_to_enter = "with client.discover(…) as view:"
         name = f"coord discover {self.service}"
         self._informer = BlockingInformer(
