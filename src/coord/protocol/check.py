@@ -107,7 +107,8 @@ def _check_put(arguments: Any, version: int) -> None:
     shape = SHAPES[_CODE_PUT]
     fields = shape.fields if ADDS.is_on(version) else shape.fields[:_ITEMS_WITHOUT_ADD]
     check_fields(shape.name, arguments, fields, shape.required)
-    key, value, lease, prev_kv, ignore_value, ignore_lease, add = [*arguments, 0, False, False, False, False][:7]
+    key, value = arguments[:2]
+    lease, prev_kv, ignore_value, ignore_lease, add = [*arguments[2:], 0, False, False, False, False][:5]
     if not key:
         raise errors.empty_key()
     if add and (lease or prev_kv or ignore_value or ignore_lease):
