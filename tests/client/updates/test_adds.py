@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from coord.client.fence import KeyFence
-from coord.client.updates.counter_values import DIGITS_MAX
+from coord.client.updates.counter_values import DIGITS_MAX, is_addable
 from coord.client.updates.increments import ASK_AGAIN_S
 from coord.errors import AnswerGone, OutcomeUnknown
 from tests.client.recipes.async_rig import run_scenario
@@ -117,3 +117,23 @@ async def test_a_client_that_knows_no_leader_reads_before_it_adds(node, network,
     made = requests_of(client)
     assert [await client.increment("n") for _ in range(2)] == [2, 3]
     assert made == ["range", "add", "add"]
+
+
+@scenario(versions=[7])
+async def test_an_add_creates_a_counter_that_has_no_ttl(node, network, client):
+    made = requests_of(client)
+    assert (await client.increment("n", 5), made) == (5, ["status", "add"])
+
+
+@pytest.mark.parametrize(
+    ("value", "amounts", "is_right"),
+    [
+        (None, [LARGEST], True),
+        (b"1", [LARGEST], False),
+        (b"-5", [LARGEST, 1], False),
+        (b"0", [LARGEST + 1, -1], False),
+        (b"x", [1], False),
+    ],
+)
+def test_the_value_each_amount_their_sum_and_the_result_must_fit(value, amounts, is_right):
+    assert is_addable(value, amounts) is is_right

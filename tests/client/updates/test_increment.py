@@ -11,7 +11,7 @@ from coord.client.fence import KeyFence
 from coord.client.updates.counter_values import DIGITS_MAX
 from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown
 from tests.client.recipes.async_rig import ONE
-from tests.client.updates.rig import before_write, delay, gather, is_tidy, scenario
+from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, scenario
 
 
 @scenario()
@@ -164,3 +164,46 @@ async def test_a_lost_fence_fails_only_its_own_increment(node, network, client, 
     before_write(client, 1, partial(other.delete, "lock"))
     outcomes = await gather(partial(client.increment, "n", 10, fence=fence), partial(client.increment, "n"))
     assert (type(outcomes[0]), outcomes[1]) == (FenceLost, 3)
+
+
+@scenario(2)
+async def test_a_cached_value_that_is_no_counter_is_read_again(node, network, client, other):
+    await client.update("n", lambda _: b"text")
+    await other.put("n", b"5")
+    assert await client.increment("n") == 6
+
+
+@scenario(2)
+async def test_an_increment_whose_write_was_refused_is_not_in_doubt_at_its_timeout(node, network, client, other):
+    await client.increment("n")
+    # The next write meets a value that it cannot use, and its answer takes longer than the short timeout.
+    await other.put("n", b"text")
+    delay(client, 0.1)
+    outcomes = await gather(partial(client.increment, "n", timeout=0.3), partial(client.increment, "n"))
+    assert [type(one) for one in outcomes] == [DeadlineExceeded, ValueError]
+
+
+@scenario()
+async def test_a_late_increment_with_a_short_timeout_shortens_the_wait_for_a_turn(node, network, client):
+    await client.increment("n", 0)
+    before_write(client, 1, partial(trio.sleep, 3))
+
+    async def after(delay_s, timeout):
+        await trio.sleep(delay_s)
+        return await client.increment("n", timeout=timeout)
+
+    outcomes = await gather(partial(client.update, "n", add_one), partial(after, 0.01, 5), partial(after, 0.02, 0.4))
+    assert outcomes[1:] == [1, 2]
+
+
+@scenario()
+async def test_a_shared_write_begins_however_little_time_its_first_caller_has_left(node, network, client):
+    await client.increment("n", 0)
+    delay(client, 0.045)
+
+    async def after(delay_s, timeout):
+        await trio.sleep(delay_s)
+        return await client.increment("n", timeout=timeout)
+
+    calls = partial(client.increment, "n"), partial(after, 0.001, 0.1), partial(after, 0.002, 5)
+    assert [type(one) for one in await gather(*calls)] == [int, OutcomeUnknown, int]

@@ -158,3 +158,19 @@ def test_a_turn_that_is_never_ended_leaves_the_table():
     assert lines.join(forgotten, 0.0).take(forgotten, 0.0)
     lines.join(Turn(b"b", 5.0), TURN_S)
     assert list(lines.active) == [b"b"]
+
+
+@scenario(2)
+async def test_after_a_lost_race_the_winner_reads_before_its_next_write(node, network, client, other):
+    before_write(client, 1, partial(other.put, "n", b"5"))
+    await client.update("n", add_one)
+    made = requests_of(client)
+    await gather(*[partial(client.update, "n", add_one)] * 3)
+    assert made == ["range", "txn"] * 3
+
+
+@scenario()
+async def test_a_large_value_is_not_kept_for_an_idle_key(node, network, client):
+    for size, is_kept in ((64, True), (65, False)):
+        await client.update("n", lambda _, size=size: bytes(size))
+        assert (Updates.of(client._driver).lines.cached(b"n") is not None) == is_kept
