@@ -10,8 +10,8 @@ import trio
 from coord.client.fence import KeyFence
 from coord.client.updates.counter_values import DIGITS_MAX, is_addable
 from coord.client.updates.increments import ASK_AGAIN_S
-from coord.errors import AnswerGone, OutcomeUnknown
-from tests.client.recipes.async_rig import run_scenario
+from coord.errors import AnswerGone, OutcomeUnknown, Unimplemented
+from tests.client.recipes.async_rig import ONE, run_scenario
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, requests_of, scenario
 
 LARGEST = 2**63 - 1
@@ -137,3 +137,21 @@ async def test_an_add_creates_a_counter_that_has_no_ttl(node, network, client):
 )
 def test_the_value_each_amount_their_sum_and_the_result_must_fit(value, amounts, is_right):
     assert is_addable(value, amounts) is is_right
+
+
+@scenario(versions=[7])
+async def test_an_add_in_doubt_that_the_cluster_no_longer_knows_holds_up_no_other_increment(node, network, client):
+    await client.increment("n")
+    node.is_silent = True
+
+    async def lower_and_increment():
+        await trio.sleep(0.1)
+        node.is_silent = False
+        node.set_cluster_version(6)
+        # The node refuses the retries before they reach the log, where their answer is stored.
+        node.refusals = [Unimplemented("coord: a put has at most 6 items")] * 9
+        network.cut(ONE, is_down=False)
+        return await client.increment("n")
+
+    outcomes = await gather(partial(client.increment, "n", timeout=60), lower_and_increment)
+    assert (isinstance(outcomes[0], OutcomeUnknown), outcomes[1]) == (True, 3)

@@ -47,7 +47,7 @@ from coord.client.core.spreading import Spreading, may_spread
 from coord.client.core.subscriptions import Subscriptions
 from coord.client.program.log import LOG, SENT_AGAIN, show
 from coord.client.requests import KEEP_ALIVE_ATTEMPTS_PER_TTL
-from coord.errors import Behind, OutcomeUnknown, ProtocolViolation
+from coord.errors import Behind, OutcomeUnknown, ProtocolViolation, Unimplemented
 from coord.limits import (
     PING_IDLE_S,
     PING_TIMEOUT_S,
@@ -75,6 +75,11 @@ _REPLIES: Final = int(ServerMessage.REPLIES)
 _TERM_GRACE_S: Final = 0.04
 """A healthy member is expected to learn of a new Raft term within this time plus two round trips."""
 _REST_AFTER_ERROR_S: Final = 1.0
+_UNKNOWN_WRITE_TRIES: Final = 8
+"""How often a write in doubt is sent again to nodes that do not know it, as after the cluster version was lowered.
+
+Another node may still have its answer. But if none accepts it, waiting for the timeout would not tell more, and would
+hold up the increments that wait for this write."""
 
 
 @define(eq=False)
@@ -927,6 +932,8 @@ class ClientCore:
             self._finish(call, error)
         elif verdict is Verdict.CLIENT_EXPIRED:
             self._handle_expired(call)
+        elif isinstance(error, Unimplemented) and call.attempts >= _UNKNOWN_WRITE_TRIES:
+            self._finish(call, refused_in_doubt(error))
         else:
             connection.refusals += 1
             if has_no_leader(error):
