@@ -24,7 +24,7 @@ RESULTS: Final = sides.BENCH / "results.json"
 _ALONE: Final = [row.name for row in ROWS if row.clients == 1 and row.unit == "/s"]
 _OTHERS: Final = [row.name for row in ROWS if row.name not in _ALONE]
 COMMANDS: Final = {
-    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier 8195ae91 "
+    "side_by_side": f"side_by_side.py --rows {','.join(_OTHERS)} --seconds 0.7 --pairs 5 --earlier 3b8fa8f1 "
     "--no-context",
     "one_caller": f"side_by_side.py --rows {','.join(_ALONE)} --seconds 5 --pairs 6 --no-context",
     "neighbour": "neighbour.py",
@@ -34,9 +34,9 @@ COMMANDS: Final = {
     "sizing": "sizing.py",
     "rolling": "failover.py --rolling 2 --clients 10",
     "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7 --rows put-1000,get-1000",
-    "counters": "clients.py --sides threads,kazoo,redis-threads --rows count-100,count-8x1 --rounds 3 --seconds 4",
-    "one_thread": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows put-1,get-1,lock,count-1 "
-    "--rounds 6 --seconds 5",
+    "counters": "clients.py --sides threads,kazoo,redis-threads --rows put-1,count-1,count-100,count-8x1 "
+    "--rounds 3 --seconds 3",
+    "one_thread": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows put-1,get-1,lock --rounds 6 --seconds 5",
 }
 REPEATED: Final = "one_caller", "one_thread"
 """A lone caller waits for each response, so its rate follows every change of the host's latency. These benchmarks

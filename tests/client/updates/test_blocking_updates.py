@@ -57,6 +57,20 @@ def test_a_forked_child_starts_with_no_turn_taken(monkeypatch):
         assert (reports, client.get("n").value) == (["2"], b"3")
 
 
+def test_a_forked_child_shares_no_write_with_its_parent():
+    with served() as (node, listener), a_client(listener) as client:
+        client.increment("n")
+        revision = node.revision
+        node.is_silent = True
+        thread, raised = in_thread(lambda: client.increment("n", timeout=60))
+        wait_until(lambda: node.revision > revision)
+        node.is_silent = False
+        assert in_child(lambda: client.increment("n")) == "3"
+        client.close()
+        ended(thread)
+        assert {type(error) for error in raised} <= {ClosedBeforeAnswer}
+
+
 def test_closing_the_client_leaves_a_sent_increment_in_doubt():
     with served() as (node, listener), a_client(listener) as client:
         client.increment("n")

@@ -9,7 +9,7 @@ import trio
 
 from coord.client.fence import KeyFence
 from coord.client.updates.counter_values import DIGITS_MAX
-from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown
+from coord.errors import ConnectionFailed, DeadlineExceeded, FenceLost, OutcomeUnknown, PermissionDenied
 from tests.client.recipes.async_rig import ONE
 from tests.client.updates.rig import add_one, before_write, delay, gather, is_tidy, scenario
 
@@ -151,9 +151,14 @@ async def test_the_shortest_timeout_decides_when_another_node_is_asked(node, net
 async def test_fenced_increments_begin_no_write_at_the_last_moment(node, network, client):
     fence = KeyFence(b"lock", await client.put("lock", b""))
     await client.increment("n", 0)
+    await trio.sleep(10)
+    timeouts = []
+    send = client._driver.send
+    client._driver.send = lambda request, timeout: timeouts.append(timeout) or send(request, timeout)
     delay(client, 0.01)
-    outcomes = await gather(*[partial(client.increment, "n", fence=fence, timeout=0.495)] * 40)
+    outcomes = await gather(*[partial(client.increment, "n", fence=fence, timeout=0.5)] * 40)
     assert {type(one) for one in outcomes} == {int, DeadlineExceeded}
+    assert 0.04 < min(timeouts) <= max(timeouts) < 0.51
     assert is_tidy(client)
 
 
@@ -207,3 +212,11 @@ async def test_a_shared_write_begins_however_little_time_its_first_caller_has_le
 
     calls = partial(client.increment, "n"), partial(after, 0.001, 0.1), partial(after, 0.002, 5)
     assert [type(one) for one in await gather(*calls)] == [int, OutcomeUnknown, int]
+
+
+@scenario()
+async def test_each_caller_of_a_failed_write_gets_an_error_of_its_own(node, network, client):
+    await client.increment("n")
+    node.refusals = [PermissionDenied("etcdserver: permission denied")]
+    first, second = await gather(*[partial(client.increment, "n")] * 2)
+    assert (type(first), type(second), first is second) == (PermissionDenied, PermissionDenied, False)
