@@ -310,7 +310,7 @@ class Dispatcher(Part):
         if not ids or not all(type(lease) is int for lease in ids):
             raise InvalidArgument("lease-keep-alive needs a list of lease ids")
         if isinstance(sink, ClientSink):
-            sink.activity.note_leases(filter(self.machine.lease_ttl, ids))
+            sink.activity.note_leases(filter(self.machine.lease_ttl, ids), renewals=1)
         # Only the leader tracks lease deadlines, so a follower forwards the renewal.
         if self.leader_proxy.is_leader:
             request.size_bytes = size_of(ids)

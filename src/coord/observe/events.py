@@ -40,6 +40,7 @@ TAKEN_FIELDS: Final[dict[str, Any]] = {
     "holder": TEXT,
     "holder_user": TEXT,
     "holder_peer": TEXT,
+    "ids_differ": BOOL,
 } | LOSS_FIELDS
 """The log fields for locks or service instances that another client took away: `LOSS_FIELDS`, plus the lease and the
 identity of the client that held them."""
@@ -499,6 +500,11 @@ _info("lease.holder.expired",
 _warn("lease.mass.expired", "More leases expired than are logged one by one. `holders` of them held locks.",
       leases=INT, holders=INT, **LOSS_FIELDS, clients=TEXTS, silent_ms=FLOAT, counted_from=TEXT)
 _info("lease.batch.expired", "Leases expired. The leader proposes to delete their keys.", leases=INT)
+_info("lease.connection.closed",
+      "A connection closed while the node was not stopping. It had renewed these `leases`, or was granted them and "
+      "they have a lock or an instance. They still live, and the client may have reconnected. `user` is given if the "
+      "leases are those of a user of that connection.",
+      client=TEXT, user=TEXT, peer=TEXT, leases=IDS)
 _warn("lease.clock.delayed", "The node did not run for a while. That time does not count against any lease.",
       ms=FLOAT)
 _info("watch.stream.denied",
@@ -546,7 +552,9 @@ _info("client.keys.deleted",
       lease=ID)
 _info("client.lease.revoked",
       "A client of this member has revoked the lease of another client, the `holder`. The lease held or awaited the "
-      "`locks`, and only awaited those in `awaited`. The other lists are those of `lease.holder.expired`.",
+      "`locks`, and only awaited those in `awaited`. The other lists are those of `lease.holder.expired`. "
+      "`ids_differ` means that the node knows the id of the client that was granted the lease, and that this client "
+      "has another id, or none.",
       client=TEXT, user=TEXT, peer=TEXT, **TAKEN_FIELDS)
 _info("client.lock.deleted",
       "A client of this member has deleted keys of locks or instances that belong to another client, or has deleted "

@@ -27,8 +27,9 @@ class Activity:
     sent_bytes: int = 0
     before: Traffic = NO_TRAFFIC
     """The traffic of the previous measuring period."""
-    leases: dict[int, None] = field(factory=dict)
-    """The ids of the leases that this connection has requested or renewed. Some may have ended since."""
+    leases: dict[int, int] = field(factory=dict)
+    """The leases that this connection has requested or renewed, each with the number of its renewals. The one that was
+    used last comes last. Some may have ended since."""
     watches: int = 0
     is_open: bool = False
     """True while the connection is open, and registered with the client listener."""
@@ -57,14 +58,21 @@ class Activity:
         self.before = self.requests, self.received_bytes, self.sent_bytes
         self.requests = self.received_bytes = self.sent_bytes = 0
         if len(self.leases) > self._leases_max:
-            leases = list(self.leases)
-            self.leases = {lease: None for lease in leases[:-_NEWEST_LEASES] if lease_exists(lease)}
-            self.note_leases(leases[-_NEWEST_LEASES:])
+            leases = list(self.leases.items())
+            self.leases = {lease: renewals for lease, renewals in leases[:-_NEWEST_LEASES] if lease_exists(lease)}
+            self.leases.update(leases[-_NEWEST_LEASES:])
             self._leases_max = 2 * len(self.leases)
 
-    def note_leases(self, leases: Iterable[int]) -> None:
-        """Record that this connection has requested or renewed these leases."""
-        self.leases.update(dict.fromkeys(leases))
+    def note_leases(self, leases: Iterable[int], renewals: int = 0) -> None:
+        """Record that this connection has requested these leases, or has renewed them if `renewals` is 1."""
+        known = self.leases
+        for lease in leases:
+            known[lease] = known.pop(lease, 0) + renewals
+
+    def note_denied(self, leases: Iterable[int]) -> None:
+        """Take back the last renewal of these leases, which was noted before its permissions were checked."""
+        for lease in filter(self.leases.get, leases):
+            self.leases[lease] -= 1
 
     def add_traffic(self, other: Activity) -> None:
         """Add another connection's counters to these, for both the current and the previous measuring period."""

@@ -22,6 +22,7 @@ from coord.mvcc.writes.exactly_once import GONE_TEXT
 from coord.mvcc.writes.notable import LIMIT_REFUSED
 from coord.node.core.context import Part
 from coord.node.core.ports import Sink
+from coord.node.core.sink import ClientSink
 from coord.node.core.slow_requests import client_of
 from coord.node.leases.losses import Losses
 from coord.node.writes.admin_audit import DONE, Orders
@@ -170,7 +171,7 @@ class Audit(Part):
             self._log_action(writer, lines.range_line())
         lock = format_interval(*interval(guard[0], b""))
         rates = self.context.line_rates
-        for number, lost in enumerate(lines.fields_of(deletion.revoked)):
+        for number, lost in enumerate(lines.fields_of(writer, deletion.revoked)):
             if not (self.is_full or rates.admits(_CHANGE, writer.user, writer.name, writer.address, (lease, number))):
                 continue
             yield from self._log_change(
@@ -257,6 +258,8 @@ class Audit(Part):
             # The arguments may be malformed, because the login is checked before they are validated.
             asked = arguments[0] if is_renewal and arguments and type(arguments[0]) is list else []
             leases = [lease for lease in asked[:_LEASES_SHOWN] if type(lease) is int and 0 < lease <= LEASE_ID_MAX]
+            if error.code == Code.PERMISSION_DENIED and isinstance(sink, ClientSink):
+                sink.activity.note_denied(lease for lease in asked if type(lease) is int)
             key = arguments[0] if arguments and type(arguments[0]) is bytes else b""
             self.log(
                 "client.read.denied",

@@ -55,7 +55,7 @@ class DeletionLines:
         taken = [victim for victim in deletion.victims if not self._is_clean_release(writer, victim)]
         if self._concerns_others(writer, taken):
             yield self.range_line()
-        for lost in chain.from_iterable(map(self.fields_of, taken)):
+        for lost in chain.from_iterable(self.fields_of(writer, victim) for victim in taken):
             if deletion.revoked is not None:
                 yield "client.lease.revoked", lost
             else:
@@ -76,7 +76,7 @@ class DeletionLines:
             "lease": deletion.revoked and deletion.revoked.lease,
         }
 
-    def fields_of(self, victim: Victim) -> Iterator[dict[str, Any]]:
+    def fields_of(self, writer: WritingClient, victim: Victim) -> Iterator[dict[str, Any]]:
         """Yield the log fields that name a lease's holder and what it lost. Long lists take several lines."""
         losses = Losses(unexamined=victim.unexamined)
         for owned in victim.owned.values():
@@ -89,6 +89,7 @@ class DeletionLines:
                 "holder": holder and holder.name,
                 "holder_user": (holder and holder.user) or None,
                 "holder_peer": holder and holder.address,
+                "ids_differ": (self._knows_id(victim) and writer.id != victim.client) or None,
             }
 
     def _concerns_others(self, writer: WritingClient, taken: list[Victim]) -> bool:
@@ -113,10 +114,13 @@ class DeletionLines:
                 return False
         return self._is_holder(writer, victim)
 
-    def _is_holder(self, writer: WritingClient, victim: Victim) -> bool:
+    def _knows_id(self, victim: Victim) -> bool:
         # Compare client ids only while the holder's id is still registered. A client whose record was evicted registers
         # under a new id, but keeps its leases.
-        if victim.client and self.machine.has_client(victim.client):
+        return bool(victim.client) and self.machine.has_client(victim.client)
+
+    def _is_holder(self, writer: WritingClient, victim: Victim) -> bool:
+        if self._knows_id(victim):
             return writer.id == victim.client
         if (holder := victim.holder) is None:
             # Older cluster versions do not record which client holds a lease, so assume that the client that requested

@@ -9,6 +9,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from math import inf
 from typing import Final
 
 import trio
@@ -373,7 +374,9 @@ class ClientListener:
         finally:
             del self._connections[connection]
             self._by_peer.pop(link.peer, None)
-            self.connected.remove(connection)
+            # An orderly stop begins by accepting no more clients. An abrupt one cancels this task.
+            is_stopping = self._accepting.cancel_called or trio.current_effective_deadline() == -inf
+            self.connected.remove(connection, is_stopping=is_stopping)
             metrics.client_connections = len(self._connections)
             reason = "" if link.closed is None else str(link.closed)
             self.log("client.connection.closed", peer=link.peer, connections=len(self._connections), reason=reason)
