@@ -187,15 +187,15 @@ def test_a_lock_narrows_to_its_loss_and_the_outage_that_caused_it() -> None:
     ]
     outage, loss = explain(lines, lock="report")
     assert (outage.kind, loss.kind) == ("quorum_lost", "lock_lost")
-    assert "The cluster was away" in loss.summary
+    assert "The cluster was unavailable" in loss.summary
     (loss,) = explain(lines, lock="mail")
-    assert "the client was away" in loss.summary
+    assert "nothing recorded shows why" in loss.summary
     assert [one.kind for one in explain(lines, since_s=1090)] == ["lock_lost"]
 
 
 @pytest.mark.parametrize("voters", [["n1"], ["n1", "n2"]])
-@pytest.mark.parametrize(("renewed_s", "away"), [(2, "client"), (9, "cluster"), (30.1, "cluster"), (33, "client")])
-def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str], renewed_s: float, away: str) -> None:
+@pytest.mark.parametrize(("renewed_s", "why"), [(2, "unknown"), (9, "outage"), (30.1, "outage"), (33, "unknown")])
+def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str], renewed_s: float, why: str) -> None:
     silent_s = 10 if renewed_s > 30 else 30
     expired = {"ttl_s": 10, "silent_ms": silent_s * 1000, "locks": ["report"], "counted_from": "renewal"}
     lines = [
@@ -205,10 +205,12 @@ def test_a_leader_that_keeps_its_term_through_a_pause_was_away(voters: list[str]
         line(renewed_s + silent_s, "n1", "lease.holder.expired", **expired),
     ]
     (loss,) = [one for one in explain(lines) if one.kind == "lock_lost"]
-    assert f"{away} was away" in loss.summary
+    assert loss.facts.cause.why == why
 
 
-@pytest.mark.parametrize(("logged", "says"), [(["n1", "n2"], "was away."), (["n1"], "lines of n2 are missing.")])
+@pytest.mark.parametrize(
+    ("logged", "says"), [(["n1", "n2"], "shows why."), (["n1"], "shows why. Lines of n2 from that time are missing.")]
+)
 def test_a_user_may_have_been_refused_by_a_member_without_a_log(logged: list[str], says: str) -> None:
     expired = {"ttl_s": 5, "silent_ms": 5000, "user": "ann", "locks": ["mail"], "counted_from": "renewal"}
     lines = [line(0, name, "raft.state.restored", voters=["n1", "n2"]) for name in logged]
@@ -224,7 +226,7 @@ def test_a_leader_that_waited_for_its_disk_was_away() -> None:
             line(39, "n1", "lease.holder.expired", **expired),
         ]
     )
-    assert "The cluster was away: no leader answered for 20.0 s." in loss.summary
+    assert "The cluster was unavailable: no leader answered for 20.0 s." in loss.summary
     assert disk.summary == "n1's disk took 20.0 s for one access."
 
 
@@ -240,7 +242,7 @@ def test_a_leader_that_died_long_ago_costs_no_lock_after_a_later_handover() -> N
         line(900.1, "n3", "raft.election.won", term=8),
         line(905.1, "n3", "lease.holder.expired", term=8, **expired),
     ]
-    assert "the client was away" in explain(lines)[-1].summary
+    assert explain(lines)[-1].facts.cause.why == "unknown"
 
 
 def test_the_length_of_a_downtime_that_nobody_saw_is_not_guessed_at() -> None:
@@ -256,8 +258,8 @@ def test_the_length_of_a_downtime_that_nobody_saw_is_not_guessed_at() -> None:
     death, loss = explain(lines)
     assert "No log shows when it ended" in death.summary
     assert "Writes paused for at least 1.0 s." in death.summary
-    assert "Cause unknown" in loss.summary
-    assert [one.summary for one in explain(lines[2:])] == [loss.summary]
+    for one in (loss, *explain(lines[2:])):
+        assert (one.facts.cause.why, one.facts.cause.lacking) == ("unknown", ("n1",))
 
 
 def test_a_death_that_nobody_saw_says_nothing_of_a_leader_that_stayed() -> None:

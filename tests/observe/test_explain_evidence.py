@@ -286,8 +286,8 @@ def test_the_revisions_of_a_restored_cluster_are_told_exactly(revision: int) -> 
         scene.say(1, "client.keys.deleted", keys=keys, revision=deleted_at, prefix="app/", operation="delete_range")
     scene.say(1, "compaction.history.dropped", revision=revision)
     found = {one.kind: one for one in read(scene.lines)[0]}
-    assert f"(revision {revision}). It was the largest of 5 such deletes" in found["large_delete"].summary
-    assert f"(revision {revision})" in found["large_delete"].summary
+    assert "that happened 5 times" in found["large_delete"].summary
+    assert f"(revision {revision}). The last values are at revision {revision - 1}." in found["large_delete"].summary
     assert f"up to revision {revision}." in found["history_dropped"].summary
 
 

@@ -16,7 +16,7 @@ REFUSAL = {
     "code": "permission_denied",
     "reason": "no",
 }
-CLIENT_AWAY = "so the client was away"
+UNKNOWN = "nothing recorded shows why"
 
 
 def why_lost(story, elected_s, term, counted_from="election"):
@@ -46,7 +46,7 @@ def test_an_outage_is_only_a_possible_cause_if_another_leader_has_served_since(n
     story.say(110.1, "n2", "raft.election.won", term=2)
     summary = why_lost(story, next_s, 3)
     assert ("no leader answered for 10.1 s" in summary) == is_blamed
-    assert ("Either the client gave up in an outage shortly before" in summary) != is_blamed
+    assert (f"{UNKNOWN}. n2 had a fault around that time." in summary) != is_blamed
 
 
 def test_the_first_election_after_an_outage_may_take_some_seconds():
@@ -94,13 +94,13 @@ def test_a_gap_hides_a_leader_only_if_a_term_is_known_to_be_skipped(has_earlier_
 @pytest.mark.parametrize(
     ("refused_s", "code", "counted_from", "changed_s", "says"),
     [
-        (99, "permission_denied", "election", None, "its renewals were refused"),
-        (97, "permission_denied", "checkpoint", 96, "its renewals were refused"),
-        (97, "permission_denied", "election", 101, "its renewals were refused"),
-        (95, "permission_denied", "election", None, CLIENT_AWAY),
-        (99, "permission_denied", "renewal", None, CLIENT_AWAY),
-        (97, "permission_denied", "election", 98, CLIENT_AWAY),
-        (99, "unauthenticated", "election", None, CLIENT_AWAY),
+        (99, "permission_denied", "election", None, "The renewals were refused"),
+        (97, "permission_denied", "checkpoint", 96, "The renewals were refused"),
+        (97, "permission_denied", "election", 101, "The renewals were refused"),
+        (95, "permission_denied", "election", None, UNKNOWN),
+        (99, "permission_denied", "renewal", None, UNKNOWN),
+        (97, "permission_denied", "election", 98, UNKNOWN),
+        (99, "unauthenticated", "election", None, UNKNOWN),
     ],
 )
 def test_a_refusal_by_the_previous_leader_counts_if_it_must_have_lasted(refused_s, code, counted_from, changed_s, says):
@@ -121,7 +121,7 @@ def test_an_earlier_refusal_needs_the_logs_that_would_show_a_grant(damage):
         story.seq["n3"] += 1
     else:
         story.names.remove("n3")
-    assert ("its renewals were refused" in why_lost(story, 100, 2)) == (damage == "a dead member")
+    assert ("The renewals were refused" in why_lost(story, 100, 2)) == (damage == "a dead member")
 
 
 @pytest.mark.parametrize(
@@ -134,13 +134,13 @@ def test_an_earlier_refusal_needs_the_logs_that_would_show_a_grant(damage):
         ("unanswered", 101.5, False),
     ],
 )
-def test_a_holder_that_gave_up_without_a_quorum_was_not_away(cause, lost_s, is_blamed):
+def test_a_holder_that_gave_up_without_a_quorum_has_lost_its_lock_to_that_outage(cause, lost_s, is_blamed):
     story = without_quorum()
     story.say(110.1, "n2", "raft.election.won", term=2)
     story.say(116, "n2", "client.session.lost", cause=cause, reason="why", ago_ms=(116 - lost_s) * 1000, **HOLDER)
     summary = why_lost(story, 117, 3)
     assert ("The cluster had no quorum" in summary) == is_blamed
-    assert (CLIENT_AWAY in summary) != is_blamed
+    assert UNKNOWN not in summary, "the holder's report is a record"
     assert ("what paused that process" in read(story.lines)[0][-1].advice) == (cause == "paused")
 
 

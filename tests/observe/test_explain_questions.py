@@ -1,5 +1,7 @@
 """Questions for one name, and what a holder's own report may add to the lines of nodes."""
 
+import re
+
 import pytest
 
 from coord.cli.commands.monitoring.explain import explain
@@ -9,7 +11,6 @@ from coord.observe.event_spec import show_key
 from coord.observe.explain.event import show_time
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.questions import InHistory, Question
-from coord.observe.explain.rules.actions import without_revert
 from coord.observe.explain.user_incidents import Viewer
 from coord.observe.lock_names import is_named
 from coord.observe.recent import RecentEvents, source_of
@@ -18,6 +19,7 @@ HOLDER = {"lease": "ff", "client": "app", "user": "ann", "peer": "10.0.0.1:5"}
 EXPIRY = "lease.holder.expired", HOLDER | {"locks": ["a"], "ttl_s": 10, "silent_ms": 10_000, "counted_from": "renewal"}
 REPORT = "client.session.lost", HOLDER | {"locks": ["a"], "cause": "paused", "reason": "it slept", "ttl_s": 10}
 DENIED = "client.read.denied", {"user": "ann", "peer": "10.0.0.1", "operation": "lease_keep_alive", "reason": "no"}
+UNKNOWN = "No renewal arrived, and nothing recorded shows why."
 RESTORE = ("node.cluster.restored", {"revision": 10**12}), ("raft.election.won", {"term": 4})
 
 
@@ -42,42 +44,43 @@ def explained(*events, question=None):
 
 def test_a_report_is_quoted_beside_the_expiry_of_its_own_users_lease():
     (summary,), _ = explained(EXPIRY, REPORT)
-    assert summary.endswith('so the client was away. The client itself says: "it slept".')
+    assert summary.endswith('without a renewal. The holder says: "it slept".')
     (summary,), _ = explained(EXPIRY, changed(REPORT, user="bob"))
-    assert summary.endswith("so the client was away.")
+    assert summary.endswith(UNKNOWN)
 
 
 def test_a_report_overrides_nothing_that_a_node_has_seen():
     revoke = "client.lease.revoked", {"lease": "ff", "user": "root", "locks": ["a"], "awaited": [], "holder": "app"}
-    assert explained(revoke, REPORT)[0] == ["The user root revoked the lease ff, so app lost the lock a."]
+    assert explained(revoke, REPORT)[0] == ["app lost the lock a: a client (user root) revoked the lease ff."]
     (summary,), _ = explained(changed(DENIED, leases=["ff"]), EXPIRY, REPORT)
-    assert "its renewals were refused for 10.0 s (no)" in summary
+    assert "The renewals were refused (no)." in summary
 
 
 def test_a_report_stands_alone_if_the_holder_has_revoked_its_lease():
     (summary,), _ = explained(REPORT, question=Question("lock", "a"))
-    assert summary.startswith("app at 10.0.0.1:5 (the user ann) reports that it lost the lock a.")
+    assert summary.startswith("app (user ann) at 10.0.0.1:5 reports that it lost the lock a.")
     assert explained(REPORT, question=Question("lock", "b"))[0] == []
 
 
 @pytest.mark.parametrize(
     ("refusal", "says"),
     [
-        (changed(DENIED, leases=["ff"]), "its renewals were refused"),
-        (changed(DENIED, leases=["ee"]), "client was away"),
-        (changed(DENIED, leases=["ff"], user="bob"), "client was away"),
+        (changed(DENIED, leases=["ff"]), "The renewals were refused"),
+        (changed(DENIED, leases=["ee"]), UNKNOWN),
+        (changed(DENIED, leases=["ff"], user="bob"), UNKNOWN),
         (DENIED, "n1 refused a client of that user and host"),
-        (changed(DENIED, peer="10.0.0.2"), "client was away"),
-        (changed(DENIED, operation="range"), "client was away"),
+        (changed(DENIED, peer="10.0.0.2"), UNKNOWN),
+        (changed(DENIED, operation="range"), UNKNOWN),
         (changed(DENIED, operation="range", key_lease="ff"), "n1 refused a client"),
-        (changed(DENIED, operation="range", client="app", key_lease="ee"), "client was away"),
+        (changed(DENIED, operation="range", client="app", key_lease="ee"), UNKNOWN),
         (("client.login.refused", {"user": "ann", "peer": "10.0.0.1", "reason": "no"}), "n1 refused a client"),
     ],
 )
-def test_a_client_was_not_away_if_its_renewals_were_refused(refusal, says):
+def test_a_refusal_is_the_cause_only_if_it_names_the_lease(refusal, says):
     (summary,), _ = explained(refusal, EXPIRY)
     assert says in summary
-    assert ("away" in summary) == ("away" in says)
+    assert (UNKNOWN in summary) != ("renewals" in says)
+    assert ("refused" in summary) == ("refused" in says)
 
 
 @pytest.mark.parametrize(
@@ -88,7 +91,7 @@ def test_a_restore_is_the_cause_only_for_a_lease_that_may_come_from_the_backup(c
     expiry = changed(EXPIRY, counted_from=counted_from, ts=show_time(1e9 + after_s))
     (summary,), explainer = explained(*RESTORE, expiry, question=Question("lock", "a"))
     assert ("followed a restore" in summary) == is_cause
-    assert ("client was away" in summary) != is_cause
+    assert (UNKNOWN in summary) != is_cause
     assert bool(explainer.changes) == is_cause
 
 
@@ -98,11 +101,9 @@ def test_a_restore_is_among_the_changes(question):
     assert [one.summary for one in explainer.changes] == ["The cluster began with a restore or a recovery on n1."]
 
 
-def test_a_client_is_not_blamed_if_the_leaders_log_begins_after_the_last_renewal():
+def test_missing_lines_are_noted_if_the_leaders_log_begins_after_the_last_renewal():
     (summary,), _ = explained(changed(EXPIRY, seq=50))
-    assert summary.endswith("or it was refused: lines of n1 are missing.")
-    (summary,), _ = explained(changed(EXPIRY, seq=50, user=""))
-    assert summary.endswith("so the client was away."), "without authentication, nobody is refused"
+    assert summary.endswith(f"{UNKNOWN} Lines of n1 from that time are missing.")
 
 
 @pytest.mark.parametrize(
@@ -118,8 +119,8 @@ def test_a_late_commit_of_an_expiry_does_not_move_the_start_of_its_silence(start
 def test_leases_that_expire_together_for_different_causes_are_told_apart():
     other = changed(EXPIRY, lease="ee", client="killed", locks=["b"])
     refused, killed = explained(changed(DENIED, leases=["ff"]), EXPIRY, other)[0]
-    assert "lost the lock a: its renewals were refused" in refused
-    assert "lost the lock b: no renewal came" in killed
+    assert re.search("lost the lock a: .* The renewals were refused", refused)
+    assert re.search(f"lost the lock b: .* {UNKNOWN}", killed)
 
 
 def test_an_action_of_a_later_release_is_a_change():
@@ -132,10 +133,13 @@ def test_a_line_of_the_level_debug_is_no_action():
     assert not explainer.changes
 
 
-def test_of_repeated_actions_the_one_that_is_told_has_its_own_time():
+def test_of_repeated_deletes_the_largest_and_the_newest_are_told():
     deleted = "client.keys.deleted", {"peer": "10.0.0.1", "keys": 2, "prefix": "a/", "revision": 5}
     _, explainer = explained(*[deleted] * 19, changed(deleted, keys=3), deleted)
-    assert explainer.changes[0].summary.endswith("It was the largest of 21 such actions, at 2001-09-09T01:46:42Z.")
+    assert explainer.changes[0].summary.endswith(
+        "In all, that happened 21 times, the last time at 2001-09-09T01:46:42Z."
+    )
+    assert re.findall(r"deleted (\d) keys", explainer.changes[0].summary) == ["3", "2"]
 
 
 def delete_of(prefix, keys, revision):
@@ -143,20 +147,34 @@ def delete_of(prefix, keys, revision):
 
 
 @pytest.mark.parametrize("keys", [10, 1_000])
-def test_each_of_a_few_deletes_is_told_by_itself(keys):
+def test_the_deletes_of_one_client_are_one_entry_that_names_each_range(keys):
     frequent = [delete_of("prod/cache/", 3 * keys, revision) for revision in range(1, 6)]
-    few = delete_of("prod/config/", 2 * keys, 8), delete_of("prod/config/", keys, 9)
-    _, explainer = explained(*frequent, *few, question=Question("key", "prod/"))
-    cache, first, second = explainer.incidents()
-    assert "'coord history KEY'" in cache.advice
-    assert "prod/config/ (revision 8)" in first.summary
-    assert "prod/config/ (revision 9)" in second.summary
+    few = delete_of("prod/config/", 2 * keys, 8), delete_of("other/", keys, 9)
+    _, explainer = explained(*frequent, *few)
+    (entry,) = explainer.incidents() + explainer.changes
+    assert re.findall(r"prefix (\S+) \(revision (\d)", entry.summary) == [
+        ("prod/cache/", "5"),
+        ("prod/config/", "8"),
+        ("other/", "9"),
+    ]
+    assert len(entry.facts.losses) == 7
 
 
-@pytest.mark.parametrize(("deletes", "changes"), [(10, 10), (11, 1)])
-def test_a_program_that_clears_many_prefixes_is_one_change(deletes, changes):
-    _, explainer = explained(*(delete_of(f"tmp/{number}/", 2, number) for number in range(deletes)))
-    assert len(explainer.changes) == changes
+def test_two_repeats_are_folded_but_the_deletes_of_two_clients_are_not():
+    _, explainer = explained(delete_of("a/", 2, 1), delete_of("a/", 2, 2), changed(delete_of("a/", 2, 3), peer="g"))
+    assert [len(one.facts.losses) for one in explainer.changes] == [2, 1]
+
+
+def test_many_routine_ranges_do_not_hide_one_elsewhere():
+    routine = [delete_of(f"tmp/{number}/", 9, number) for number in range(2, 30)]
+    _, explainer = explained(delete_of("config/", 2, 1), *routine)
+    assert [("config/" in one.summary, len(one.facts.losses)) for one in explainer.changes] == [(True, 1), (False, 28)]
+    assert explainer.changes[1].summary.count("deleted") == 10
+
+
+def test_changes_of_different_users_are_not_folded():
+    added = [("client.access.changed", {"peer": "h", "operation": "user_add", "users": [name]}) for name in "aab"]
+    assert ["2 such actions" in one.summary for one in explained(*added)[1].changes] == [True, False]
 
 
 def test_frequent_actions_that_change_no_key_get_no_advice():
@@ -164,20 +182,19 @@ def test_frequent_actions_that_change_no_key_get_no_advice():
     assert [one.advice for one in explainer.changes] == [""]
 
 
-def test_two_breaks_by_one_client_are_told_apart():
+def test_two_breaks_by_one_client_are_one_entry_that_names_both():
     breaks = [("client.change.made", {"peer": "h", "lock": f"{name}/ff"}) for name in "ab"]
-    first, second = explained(*breaks)[0]
-    assert "broke the lock a " in first
-    assert "broke the lock b " in second
+    (summary,), _ = explained(*breaks)
+    assert re.findall(r"broke the lock (\w)", summary) == ["a", "b"]
 
 
 def test_an_action_that_a_member_logs_again_after_a_crash_is_told_once():
     replayed = "client.lease.revoked", {"user": "", "lease": "ff", "locks": ["a"], "awaited": []}
     first = changed(replayed, client="tool", peer="10.0.0.2")
     summaries, _ = explained(first, replayed, changed(replayed, lease="ee"))
-    assert [one.partition(",")[0] for one in summaries] == [
-        "A client (tool) at 10.0.0.2 revoked the lease ff",
-        "A client revoked the lease ee",
+    assert [one.partition(": ")[2] for one in summaries] == [
+        "tool at 10.0.0.2 revoked the lease ff.",
+        "a client revoked the lease ee.",
     ]
 
 
@@ -268,8 +285,9 @@ def test_the_history_chooses_the_ranges_and_the_leases_that_count():
     question = Question("key", "a/x", InHistory(frozenset({9}), frozenset({"ff"}), searched_after=5))
     deletes = [delete_of("a/", 2, revision) for revision in (5, 8, 9)]
     _, explainer = explained(*deletes, changed(EXPIRY, locks=[]), changed(EXPIRY, lease="ee"), question=question)
-    found = [(one.evidence[0].get("revision"), question.is_only_about_lease(one)) for one in explainer.incidents()]
-    assert set(found) == {(5, False), (9, False), (None, True)}
+    incidents = explainer.incidents()
+    found = {(loss.revision, question.is_only_about_lease(one)) for one in incidents for loss in one.facts.losses}
+    assert found == {(5, False), (9, False), (0, True)}
 
 
 @pytest.mark.parametrize(
@@ -302,13 +320,9 @@ def test_an_unanswered_question_gets_no_old_or_short_faults(ms, ago_s, is_shown)
 def test_a_waiter_whose_lease_is_asked_for_is_not_named_among_the_losers():
     waiter = changed(EXPIRY, lease="ee", client="waiter", locks=[], awaited=["a"])
     question = Question("lock", "a", InHistory(frozenset(), frozenset({"ee", "ff"}), 0))
-    assert explained(EXPIRY, waiter, question=question)[0][0].startswith("app at 10.0.0.1:5 lost the lock a")
-
-
-def test_the_revert_that_an_older_node_advises_becomes_a_question():
-    (change,) = explained(delete_of("a/", 2, 9))[1].changes
-    old = "If that was a mistake, try 'coord revert --to 8 a/' before the next compaction."
-    assert without_revert(old) == change.advice
+    assert explained(EXPIRY, waiter, question=question)[0][0].startswith(
+        "app (user ann) at 10.0.0.1:5 lost the lock a:"
+    )
 
 
 @pytest.mark.parametrize(

@@ -153,11 +153,13 @@ def test_stalls_are_not_added_up_to_an_outage(names: list[str], cause: str) -> N
     lines = cluster(*(one for name in names for one in stalls(name, 20, 20_000, cause=cause)), expiry(30), names=names)
     incidents = explain(lines)
     (loss,) = [one for one in incidents if one.kind == "lock_lost"]
-    assert loss.summary.endswith("The cluster had a leader, so the client was away.")
+    assert loss.facts.cause.why == "unknown"
     assert all(ended_s - began_s < 2 for one in incidents if one is not loss for began_s, ended_s in one.intervals)
 
 
-@pytest.mark.parametrize(("silent_ms", "away"), [(10_000, "client was away"), (19_000, "answered for 4.8 s")])
+@pytest.mark.parametrize(
+    ("silent_ms", "away"), [(10_000, "nothing recorded shows why"), (19_000, "answered for 4.8 s")]
+)
 def test_one_long_stall_among_short_ones_is_an_outage_of_its_own_length(silent_ms: float, away: str) -> None:
     lines = [line(at_s, "n1", "loop.wake.delayed", ms=ms) for at_s, ms in ((10.6, 1000), (15.5, 4800), (20, 1000))]
     incidents = explain(cluster(*lines, expiry(28, silent_ms=silent_ms, ttl_s=8), names=["n1"]))

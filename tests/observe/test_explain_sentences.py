@@ -1,7 +1,6 @@
 """What the sentences and the advice say of keys, orders and expiries."""
 
 import re
-import shlex
 
 import pytest
 
@@ -18,40 +17,37 @@ def deleted(prefix, **fields):
 
 
 @pytest.mark.parametrize(
-    ("prefix", "shown", "asked"),
+    ("prefix", "shown"),
     [
-        ("größen/".encode(), "größen/", "größen/"),
-        ("हिन्दी/🙂".encode(), "हिन्दी/🙂", "हिन्दी/🙂"),
-        ("订单/一".encode()[:-1], "订单/", "订单/"),
-        (b"my app/*;(1)", "my app/*;(1)", "my app/*;(1)"),
-        (b"~a", "~a", "~a"),
-        (b"""o'brien "jr"/""", """o'brien "jr"/""", "PREFIX"),
-        (b"$(reboot)", "$(reboot)", "PREFIX"),
-        (b"`reboot`", "`reboot`", "PREFIX"),
-        (b"--yes", "--yes", "PREFIX"),
-        (rb"C:\new", r"C:\new", "PREFIX"),
-        (b"a\n\x1b[2J\xff/", r"a\n\x1b[2J\xff/", "PREFIX"),
-        ("a\u202e\x9b/".encode(), r"a\u202e\u009b/", "PREFIX"),
-        ("订".encode() * 50, "订" * (KEY_BYTES_SHOWN // 3) + "… (150 bytes)", "PREFIX"),
+        ("größen/".encode(), "größen/"),
+        ("हिन्दी/🙂".encode(), "हिन्दी/🙂"),
+        ("订单/一".encode()[:-1], "订单/"),
+        (b"my app/*;(1)", "my app/*;(1)"),
+        (b"~a", "~a"),
+        (b"""o'brien "jr"/""", """o'brien "jr"/"""),
+        (b"$(reboot)", "$(reboot)"),
+        (b"`reboot`", "`reboot`"),
+        (b"--yes", "--yes"),
+        (rb"C:\new", r"C:\new"),
+        (b"a\n\x1b[2J\xff/", r"a\n\x1b[2J\xff/"),
+        ("a\u202e\x9b/".encode(), r"a\u202e\u009b/"),
+        ("订".encode() * 50, "订" * (KEY_BYTES_SHOWN // 3) + "… (150 bytes)"),
     ],
 )
-def test_a_deleted_prefix_is_shown_as_it_was_written_and_is_safe_in_a_command(prefix, shown, asked):
+def test_a_deleted_prefix_is_shown_as_it_was_written_and_gets_no_advice_to_undo_it(prefix, shown):
     change = deleted(prefix)
-    assert f"with the prefix {shown} (revision 9)" in change.summary
-    (command,) = re.findall("'(coord .*)'", change.advice)
-    assert shlex.split(command) == ["coord", "explain", "--prefix", asked]
-    assert not set(re.sub('".*"', "", command)) & set("*;()~'")
+    assert change.summary.endswith(f"with the prefix {shown} (revision 9). The last values are at revision 8.")
+    assert change.advice == ""
 
 
 def test_a_single_key_keeps_its_last_byte():
     assert r"the key a\xc3 (" in deleted(b"a\xc3", keys=1).summary
 
 
-@pytest.mark.parametrize(("keys", "asked"), [(["größe"], "größe"), (["a", "b"], "PREFIX"), (["a … b"], "PREFIX")])
-def test_only_a_single_key_of_an_audited_write_goes_into_the_command(keys, asked):
-    line = {"operation": "txn", "outcome": "done", "keys": keys, "revision": 9, "lock": ""}
+def test_an_audited_write_names_its_keys():
+    line = {"operation": "txn", "outcome": "done", "keys": ["größe", "b"], "revision": 9, "lock": ""}
     (change,) = explained(("client.change.made", line))[1].changes
-    assert f"--prefix {asked}'" in change.advice
+    assert (change.summary, change.advice) == ("A client changed größe and b by txn (revision 9).", "")
 
 
 @pytest.mark.parametrize(
@@ -102,7 +98,7 @@ def test_an_expiry_of_many_keys_is_a_change_unless_the_lease_was_meant_to_last(h
     (told,) = [one for one in (*explainer.incidents(), *explainer.changes) if "events/" in one.summary]
     assert told.kind == ("large_delete" if is_incident else "keys_deleted")
     assert re.match("The lease ff .*expired, which deleted 1,000 keys with the prefix events/", told.summary)
-    assert ("stopped renewing" in told.advice) == is_incident
+    assert "has to renew the lease" in told.advice
 
 
 def test_a_certificate_that_the_other_side_refuses_may_only_have_an_unknown_ca():
@@ -134,5 +130,5 @@ def test_a_lock_that_was_lost_while_the_only_member_was_away(fault, away_s, is_t
         story.say(back_s, "n1", "raft.election.won", term=2)
     story.say(116, "n1", REPORT[0], **REPORT[1] | {"cause": "unanswered", "ago_ms": 7_000, "term": 2})
     (lost,) = [one for one in read(story.lines)[0] if one.kind == "lock_lost"]
-    assert ("The cluster was away: n1 did not answer" in lost.summary) == is_to_blame
+    assert ("The cluster was unavailable: no leader answered" in lost.summary) == is_to_blame
     assert ("client" in lost.advice) != is_to_blame

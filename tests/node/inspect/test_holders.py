@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import asynccontextmanager, suppress
 
 import orjson
@@ -83,8 +84,8 @@ KINDS = {
     "service a": hold_instance,
 }
 WAYS = {
-    "deleted a key": lambda other, key, lease: other.delete(key),
-    "deleted a key in a transaction": lambda other, key, lease: other.txn(then=[coord.op.delete(key)]),
+    "deleted its key": lambda other, key, lease: other.delete(key),
+    "deleted its key in a transaction": lambda other, key, lease: other.txn(then=[coord.op.delete(key)]),
     "deleted ": lambda other, key, lease: other.delete(key, prefix=True),
     "revoked the lease": lambda other, key, lease: other.lease_revoke(lease),
 }
@@ -119,8 +120,8 @@ def test_an_end_by_another_client_leaves_one_line_and_is_told_by_its_name(kind, 
             is_service = kind.startswith("service")
             ((found, summary),) = await told(other, **{"service" if is_service else "lock": "a"})
             assert found == ("service_lost" if is_service else "lock_lost")
-            assert way in summary.partition("(colleague)")[2]
-            assert title in summary.partition("so holder at")[2]
+            assert way in summary.partition(": colleague at")[2]
+            assert title in summary.partition(": ")[0].partition("holder at holder lost")[2]
             assert ("No instance of a was left" in summary) == is_service
             assert await told(other, lock="b") == []
 
@@ -137,7 +138,7 @@ def test_an_expiry_is_told_by_its_name(kind):
             for name in ("a", f"{lease:x}"):
                 ((_, summary),) = await told(client, lock=name)
                 assert kind.partition(",")[0] in summary
-                assert "the client was away" in summary
+                assert "No renewal arrived, and nothing recorded shows why." in summary
 
     play(scene)
 
@@ -255,12 +256,12 @@ def test_a_break_has_one_line_with_the_holder():
             (line,) = lines(cluster)
             assert (line["event"], line["names"], line["holder"]) == ("client.change.made", ["job a"], "holder")
             ((_, summary),) = await told(other, lock="a")
-            assert "('coord locks break'), so holder at" in summary
+            assert summary.startswith("holder at holder lost the job a: colleague at colleague broke the lock ")
 
     play(scene)
 
 
-@pytest.mark.parametrize("way", ["no renewal came", "revoked the lease", "deleted 400 keys", "broke the lock"])
+@pytest.mark.parametrize("way", ["without a renewal", "revoked the lease", "deleted 400 keys", "broke the lock"])
 def test_each_of_the_many_locks_of_one_lease_is_named(way):
     names = [f"a/{number:03}" for number in range(400)]
 
@@ -294,17 +295,17 @@ def test_actions_are_changes_and_a_question_for_a_key_finds_its_range():
             await client.delete("config/", prefix=True)
             await client.compact(revision)
             assert await told(client) == []
+            last_values = f"The last values are at revision {revision}."
             changes = (await etcd_client(cluster).request(Method.INCIDENTS, []))[4]
             assert [(row[0], row[4].partition(" at ")[2].partition(" ")[2]) for row in changes[-2:]] == [
-                ("keys_deleted", f"deleted 60 keys with the prefix config/ (revision {revision + 1})."),
+                ("keys_deleted", f"deleted 60 keys with the prefix config/ (revision {revision + 1}). {last_values}"),
                 ("action", f"compacted the history (revision: {revision})."),
             ]
             for key in ("conf", "config/", "config/7"):
                 answer = await client.incidents(key=key)
                 (one,) = answer.incidents
                 assert f"(revision {revision + 1})" in one.summary
-                assert "'coord explain --prefix config/'" in one.advice
-                assert "coord revert" not in one.advice
+                assert one.advice == ""
                 assert "a later change may be missing" in answer.unseen[-1]
             answer = await client.incidents(key="configure")
             assert not answer.incidents
@@ -387,10 +388,9 @@ def test_the_audit_tells_each_delete_once_and_none_that_found_no_key():
                 await client.delete(key)
             await client.delete("config/c/", prefix=True)
         summaries, _ = explained(cluster, "key", "config/")
-        assert all(one.startswith("A client (colleague)") for one in summaries)
-        deletes = [one for one in summaries if "delete" in one]
-        for summary, key in zip(deletes, ("config/a", "config/b", "2 keys with the prefix config/c/"), strict=True):
-            assert f" {key} " in summary
+        assert all(one.startswith("colleague at") for one in summaries)
+        deletes = re.findall(r"changed (\S+) by delete|deleted (2 keys with the prefix \S+)", " ".join(summaries))
+        assert list(map("".join, deletes)) == ["config/a", "config/b", "2 keys with the prefix config/c/"]
 
     play(scene, is_audited=True)
 

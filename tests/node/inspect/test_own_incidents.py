@@ -1,5 +1,7 @@
 """`incidents` tells a user without the role root of its own losses, and names nobody else's."""
 
+import re
+
 import pytest
 import trio
 
@@ -11,6 +13,7 @@ from tests.client.test_namespace import scene
 
 pytestmark = pytest.mark.slow
 ONLY_OWN = "You see only"
+UNKNOWN = "No renewal arrived, and nothing recorded shows why."
 
 
 async def abandon(client, *locks, ttl_s=2):
@@ -37,13 +40,14 @@ async def test_a_user_learns_of_the_locks_that_it_may_read(cluster, root, client
     await abandon(root, "app/second", "secret/too", ttl_s=5)
     await trio.sleep(10)
     (first, second), answer = await told(client)
-    assert "lost the lock app/first: no renewal" in first
-    assert "lost the lock app/second: " in second
-    assert second.endswith("so the client was away.")
+    assert first.startswith("app (user ann) at app lost the lock app/first: the lease ")
+    assert second.startswith("admin at admin lost the lock app/second: "), "the user of another holder is not named"
+    assert second.endswith(UNKNOWN)
     assert [text.startswith(ONLY_OWN) for text in answer.unseen] == [True]
     assert all(one.evidence for one in answer.incidents)
     assert not answer.more
-    assert (await told(client, lock="second"))[0] == [second]
+    (asked,), _ = await told(client, lock="second")
+    assert asked.startswith(second)
     (of_root,) = (await root.incidents(lock="app/second/")).incidents
     assert "app/second and secret/too" in of_root.summary
     assert (await told(client, lock="secret"))[0] == []
@@ -66,7 +70,7 @@ async def test_an_outage_is_named_as_the_cause(cluster, root, client):
     await trio.sleep(25)
     (summary,), _ = await told(client)
     assert "lost the lock app/l: " in summary
-    assert "The cluster was away" in summary
+    assert "The cluster was unavailable" in summary
 
 
 @scene("ann")
@@ -77,10 +81,9 @@ async def test_a_broken_lock_of_another_is_not_named(cluster, root, client):
     for name in ("secret", "secret2", "app/own"):
         await root.break_lock((await root.locks(name)).locks[0].holders[0])
         await trio.sleep(1)
-    (beside, own), _ = await told(client)
-    assert "broke the lock (of others) " in beside
-    assert beside.endswith("lost the lock app/beside.")
-    assert own.endswith("broke the lock app/own ('coord locks break'), so admin at admin lost the lock app/own.")
+    (summary,), _ = await told(client)
+    broken = re.findall(r"lost the lock (\S+): admin \(user root\) at admin broke the lock (.*?) with", summary)
+    assert broken == [("app/beside", "(of others)"), ("app/own", "app/own")]
 
 
 @scene("ann")
@@ -95,8 +98,8 @@ async def test_a_revoke_by_another_user_is_told_once(cluster, root, client):
     await trio.sleep(10)
     await root.break_lock(holders[b"app/broken"])
     (revoked, broken), _ = await told(client)
-    assert revoked.startswith("The user root (admin) at ")
-    assert revoked.endswith("revoked 2 leases, so app at app lost the locks app/first and app/second.")
+    lost = re.findall(r"app \(user ann\) at app lost the lock (\S+): admin \(user root\) at admin revoked", revoked)
+    assert lost == ["app/first", "app/second"]
     assert "broke the lock app/broken " in broken
     assert [one.summary for one in (await root.incidents()).incidents] == [revoked, broken]
     assert (await told(client, lock="own"))[0] == []
@@ -162,13 +165,13 @@ async def test_a_user_learns_who_deleted_its_keys_and_nothing_of_the_others(clus
     (summary,), _ = await told(client, key="config/")
     assert "deleted a range that includes app/config/ in a transaction (revision" in summary
     (summary,), _ = await told(client, lock="l")
-    assert summary.endswith("lost the lock app/l.")
+    assert " lost the lock app/l: admin (user root) at admin deleted " in summary
     async with cluster.client("outside", user="ann", password="old", namespace="") as outside:
         assert (await outside.incidents(key="secret/")).incidents == []
 
 
 @scene("ann")
-async def test_a_holder_whose_renewals_were_refused_was_not_away(cluster, root, client):
+async def test_a_holder_whose_renewals_were_refused_learns_that(cluster, root, client):
     await abandon(client, "abandoned", ttl_s=10)
     with pytest.raises(LockLost):  # noqa: PT012
         async with client.lock("l"):
@@ -177,10 +180,10 @@ async def test_a_holder_whose_renewals_were_refused_was_not_away(cluster, root, 
     await trio.sleep(5)
     for asker, name in ((client, "l"), (root, "app/l")):
         (summary,), _ = await told(asker, lock=name)
-        assert "lost the lock app/l: its renewals were refused for" in summary
-        assert "away" not in summary
+        assert re.search("lost the lock app/l: .* The renewals were refused", summary)
+        assert UNKNOWN not in summary
     (summary,), _ = await told(root, lock="app/abandoned")
-    assert summary.endswith("so the client was away.")
+    assert UNKNOWN in summary
 
 
 @scene("ann")

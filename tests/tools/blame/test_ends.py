@@ -3,15 +3,20 @@
 import pytest
 from attrs import evolve
 
+from coord.client.admin import incidents
 from coord.client.admin.authors import Author
+from coord.client.admin.incidents import Evidence
+from coord.client.admin.locks import LeaseStatus
 from coord.client.admin.writes import Write, WrittenKey
-from coord.observe.explain.event import Event, show_time
+from coord.client.responses import Header
+from coord.observe.explain.event import show_time
+from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.rules.actions import revert_advice
 from coord.tools.blame.answer import Logged, answer
 from coord.tools.blame.ends import LOSSES_SHOWN, find_ends, judged, worth_telling
-from coord.tools.blame.search import Found, Held, Revert, Subject
+from coord.tools.blame.search import Found, Held, Subject
 from coord.tools.blame.sentences import Wording
+from coord.tools.logs.nodes import incidents_of
 from coord.types import Holder, KeyValue
 
 APP = Author("write", "app[1]@h", "", "10.0.0.1")
@@ -59,9 +64,22 @@ class Store:
         return answer(words, Logged(logged, of_leases, faults), "c")
 
 
-def incident(kind, began_s=1000, ended_s=1000, **line):
-    evidence = ({"at": show_time(ended_s)} | line,)
-    return Incident(kind, None, began_s, ended_s, f"<{kind}>", "<advice>", evidence, "c", ((began_s, ended_s),))
+def logged(*lines):
+    """Return what the rules make of some log lines. A line may give its time as `at_s`."""
+    explainer = Explainer()
+    for seq, line in enumerate(lines, 1):
+        head = {"ts": show_time(line.get("at_s", 1002)), "level": "info", "node": "n1", "cluster": "c", "seq": seq}
+        explainer.feed(head | line)
+    return [*explainer.incidents(), *explainer.changes]
+
+
+def expiry(lease, at_s=1002, **fields):
+    line = {"event": "lease.holder.expired", "lease": lease, "client": APP.name, "peer": f"{APP.address}:7"}
+    return line | {"at_s": at_s, "silent_ms": 3000, "counted_from": "renewal", "locks": ["b"]} | fields
+
+
+def fault(kind, began_s, ended_s):
+    return Incident(kind, None, began_s, ended_s, f"<{kind}>", "<advice>", (), "c", ((began_s, ended_s),))
 
 
 @pytest.mark.parametrize(
@@ -161,15 +179,18 @@ def test_a_range_that_merely_covers_the_key_is_not_blamed():
     store = Store()
     store.put(b"a")
     revision = store.delete(b"a", by=TOOL)
-    covering = incident("keys_deleted", event="client.keys.deleted", revision=revision + 1)
-    (told,) = store.answer(covering).incidents
-    assert told.summary.startswith(f"tool[2]@h from 10.0.0.1 deleted the key a (revision {revision}).")
-    assert not told.evidence
+    (told,) = store.answer(*logged(RANGE | {"revision": revision + 1})).incidents
+    assert told.summary == (
+        f"tool[2]@h at 10.0.0.1 deleted the key a (revision {revision}). The previous writer was app[1]@h at 10.0.0.1. "
+        "The last value is at revision 1."
+    )
+    assert (told.advice, told.evidence) == ("", ())
 
 
-def test_before_the_compaction_the_logs_answer_with_a_caveat_and_no_advice():
-    told = Store().answer(incident("keys_deleted", **RANGE | {"prefix": "a"}), searched_after=7)
-    assert [(one.summary, one.advice) for one in told.incidents] == [("<keys_deleted>", "")]
+@pytest.mark.parametrize(("prefix", "is_doubted"), [("a", False), ("", True)])
+def test_before_the_compaction_the_logs_answer_with_a_caveat_and_no_advice(prefix, is_doubted):
+    told = Store().answer(*logged(RANGE | {"prefix": prefix}), searched_after=7)
+    assert [("do not show whether" in one.summary, one.advice) for one in told.incidents] == [(is_doubted, "")]
     assert "a later change may be missing" in " ".join(told.unseen)
 
 
@@ -178,8 +199,9 @@ def test_the_expiry_of_a_lease_is_no_reason_for_a_key_that_was_released_before(a
     store = Store()
     store.put(b"a", 255)
     store.delete(b"a", by=author)
-    told = store.answer(of_leases=[incident("lock_lost", 1020, 1030, event="lease.holder.expired", lease="ff")])
-    assert [(one.kind, "<lock_lost>" in one.summary) for one in told.incidents] == [("key_lost", True)] * is_reason
+    told = store.answer(of_leases=logged(expiry("ff", at_s=1030)))
+    assert [(one.kind, "after 3.0 s" in one.summary) for one in told.incidents] == [("key_lost", True)] * is_reason
+    assert not any("expired" in one.summary for one in told.changes)
 
 
 def test_the_log_knows_better_whether_a_key_held_its_lock():
@@ -187,11 +209,11 @@ def test_the_log_knows_better_whether_a_key_held_its_lock():
     store.put(b"a/1", 1)
     store.put(b"a/2", 2)
     store.delete(b"a/2", by=EXPIRY)
-    of_semaphore = incident("lock_lost", event="lease.holder.expired", lease="2", locks=["a"])
-    assert [one.kind for one in store.answer(of_semaphore, about="lock").incidents] == ["lock_lost"]
+    assert [one.kind for one in store.answer(*logged(expiry("2", locks=["a"])), about="lock").incidents] == [
+        "lock_lost"
+    ]
     store.delete(b"a/1", by=EXPIRY)
-    of_waiter = incident("lock_lost", event="lease.holder.expired", lease="1", awaited=["a"])
-    assert not store.answer(of_leases=[of_waiter], about="lock").incidents
+    assert not store.answer(of_leases=logged(expiry("1", awaited=["a"])), about="lock").incidents
 
 
 @pytest.mark.parametrize(
@@ -208,53 +230,67 @@ def test_a_fault_within_one_ttl_before_the_end_is_shown_as_a_coincidence(kind, b
     store = Store()
     store.put(b"a", 1)
     store.delete(b"a", by=EXPIRY)
-    expiry = incident("lock_lost", event="lease.holder.expired", lease="1", ttl_s=30)
-    told = store.answer(of_leases=[expiry], faults=[incident(kind, began_s, ended_s)])
+    told = store.answer(of_leases=logged(expiry("1", ttl_s=30)), faults=[fault(kind, began_s, ended_s)])
     assert ["coincidence" in one.summary for one in told.incidents if one.kind == kind] == [True] * is_shown
 
 
-@pytest.mark.parametrize(
-    ("key", "word"), [(b"a", "a"), (b"a b", '"a b"'), (b"a$(x)", "KEY"), (b"a\xff", "KEY"), (b"a" * 300, "KEY")]
-)
-def test_names_stay_text_and_a_revert_names_the_namespace(key, word):
+@pytest.mark.parametrize("key", [b"a\x1b[2J", b"a\xff", b"a" * 300])
+def test_names_stay_text_and_have_their_namespace(key):
     store = Store()
     store.put(key)
     store.delete(key, by=Author("write", "x\x1b[2J\n{role}", "", ""))
-    (told,) = store.answer(namespace=b"t/", reverts={2: Revert(key, False)}).incidents
+    (told,) = store.answer(namespace=b"t/").incidents
     assert told.summary.isprintable()
-    assert f"'coord revert --namespace=t/ --to 1 --one-key {word}'" in told.advice
+    assert "deleted the key t/a" in told.summary
 
 
 def taken(by=APP, holder=APP, **fields):
     line = {"event": "client.lock.deleted", "operation": "txn", "revision": 2, "lease": "1", "locks": ["a"]}
     actor = {"client": by.name, "peer": by.address, "holder": holder.name, "holder_peer": f"{holder.address}:7"}
-    return incident("lock_lost", **line | actor | fields)
+    return line | actor | {"awaited": []} | fields
+
+
+REVOKED = {"event": "client.lease.revoked", "operation": None, "revision": None}
 
 
 @pytest.mark.parametrize(
-    ("logged", "beside", "is_loss"),
+    ("line", "beside", "is_loss"),
     [
         (taken(), None, False),
+        (taken(ids_differ=True), None, True),
         (taken(holder=TOOL, operation="delete"), None, False),
-        (taken(holder=TOOL, event="client.lease.revoked", operation=None, revision=None), None, False),
+        (taken(holder=TOOL, operation="delete", ids_differ=True), None, False),
+        (taken(holder=TOOL, **REVOKED), None, False),
         (taken(operation="delete"), None, True),
-        (taken(event="client.lease.revoked", operation=None, revision=None), None, True),
+        (taken(**REVOKED), None, True),
         (taken(), RANGE, True),
         (taken(), RANGE | {"start": "b", "end": "c"}, False),
         (taken(), RANGE | {"start": "0", "end": "a"}, False),
-        (taken(), taken(lease="2").evidence[0], True),
+        (taken(), taken(lease="2"), True),
     ],
 )
 @pytest.mark.parametrize("later_releases", [0, 3])
-def test_a_line_turns_a_release_into_a_loss_only_if_it_knows_more(logged, beside, is_loss, later_releases):
+def test_a_line_turns_a_release_into_a_loss_only_if_it_knows_more(line, beside, is_loss, later_releases):
     store = Store()
     store.put(b"a/1", 1)
-    store.delete(b"a/1", by=evolve(APP, kind="write" if logged.evidence[0]["revision"] else "revoke"))
+    store.delete(b"a/1", by=evolve(APP, kind="write" if line["revision"] else "revoke"))
     for _ in range(later_releases):
         store.put(b"a/3", 3)
         store.delete(b"a/3")
-    logged = evolve(logged, evidence=(*logged.evidence, *filter(None, [beside])))
-    assert [one.kind for one in store.answer(logged, about="lock").incidents] == ["lock_lost"] * is_loss
+    told = store.answer(*logged(line, *filter(None, [beside])), about="lock")
+    assert [one.kind for one in told.incidents] == ["lock_lost"] * is_loss
+    assert not any("itself" in one.summary for one in told.incidents + told.changes)
+
+
+def test_a_release_says_only_that_the_name_user_and_host_match():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1")
+    (told,) = store.answer(about="lock").changes
+    assert told.summary == (
+        "app[1]@h at 10.0.0.1 deleted the key a/1 (revision 2). "
+        "That client's name, user and host match those of the holder."
+    )
 
 
 def test_a_loss_is_told_without_the_releases_that_the_logs_have_joined_with_it():
@@ -263,72 +299,102 @@ def test_a_loss_is_told_without_the_releases_that_the_logs_have_joined_with_it()
     store.delete(b"a/1")
     store.put(b"a/2", 2, by=TOOL)
     store.delete(b"a/2")
-    lines = *taken().evidence, *taken(holder=TOOL, revision=4, lease="2", awaited=[]).evidence
-    (told,) = store.answer(evolve(taken(), evidence=lines), about="lock").incidents
-    assert told.summary.endswith("a key in a transaction (revision 4), so tool[2]@h at 10.0.0.1:7 lost the lock a.")
+    (told,) = store.answer(*logged(taken(), taken(holder=TOOL, revision=4, lease="2")), about="lock").incidents
+    assert told.summary == (
+        "tool[2]@h at 10.0.0.1:7 lost the lock a (with the key a/2): "
+        "app[1]@h at 10.0.0.1 deleted its key in a transaction (revision 4)."
+    )
 
 
 def test_the_line_of_a_deleted_waiter_is_no_incident():
-    waiter = evolve(taken(by=TOOL, awaited=["a"]), kind="action")
     for searched_after, count in ((0, 0), (7, 1)):
-        told = Store().answer(waiter, about="lock", searched_after=searched_after)
+        told = Store().answer(*logged(taken(by=TOOL, awaited=["a"])), about="lock", searched_after=searched_after)
         assert (told.incidents, len(told.changes)) == ([], count)
 
 
 def test_the_loser_is_who_wrote_the_key_and_not_who_was_granted_the_lease():
     store = Store()
     store.put(b"a/1", 1)
-    held = Held(store.keys[b"a/1"], APP, APP, Holder("granter", "", "10.0.0.9:7", 0))
+    held = Held(store.keys[b"a/1"], APP, APP, lease=LeaseStatus(1, 5, 9, Holder("granter", "", "10.0.0.9:7", 0)))
     (now,) = Wording(Subject("lock", b"a"), b"", Found(holders=[held])).present()
-    assert now.startswith(f"Now: {APP} holds the lock a, with the lease 1. That lease was granted to granter")
+    assert now.startswith(f"Now: {APP} holds the lock a, with the lease 1, which has 5 s of 9 s left. That lease was")
     store.delete(b"a/1", by=TOOL)
-    (told,) = store.answer(taken(by=TOOL, holder=GO), about="lock").incidents
-    assert told.summary == f"{TOOL} deleted the key a/1 of the lock a (revision 2). The holder was {APP}."
-
-
-@pytest.mark.parametrize("is_in_history", [False, True])
-def test_a_live_answer_does_not_point_to_explain_again(is_in_history):
-    store = Store()
-    if is_in_history:
-        store.put(b"a/1", 1)
-        store.delete(b"a/1", by=TOOL)
-    advice = revert_advice(Event("client.keys.deleted", "", 0, 0, RANGE, "", 0))
-    (told,) = store.answer(evolve(taken(by=TOOL), advice=f"Check. {advice}"), about="lock").incidents
-    assert told.advice == "Check."
-
-
-def test_a_range_that_merely_covers_the_key_is_doubted_before_the_compaction():
-    (told,) = Store().answer(incident("keys_deleted", **RANGE), searched_after=7).incidents
-    assert told.summary == "<keys_deleted> The logs do not tell whether this key was among the deleted keys."
+    (told,) = store.answer(*logged(taken(by=TOOL, holder=GO)), about="lock").incidents
+    (loss,) = told.facts.losses
+    assert (loss.holder.name, loss.grantee.name, loss.author.name) == (APP.name, GO.name, TOOL.name)
 
 
 def test_a_put_of_the_same_value_ends_no_holding():
     store = Store()
     for value, author in ((b"good", APP), (b"bad", TOOL), (b"bad", GO), (b"bad", GO)):
         store.put(b"a", by=author, value=value)
-    assert [(end.revision, end.main.is_last, end.main.repeated_at) for end in store.ends()] == [(2, True, 4)]
+    assert [(end.revision, end.main.is_last) for end in store.ends()] == [(2, True)]
     store.delete(b"a")
     assert store.ends()[0].main.holder == TOOL
 
 
-def test_a_revert_of_a_prefix_says_that_it_undoes_the_puts_of_the_write():
-    store = Store()
-    store.put(b"a/x")
-    store.delete(b"a/x")
-    for puts in (0, 1):
-        (told,) = store.answer(reverts={2: Revert(b"a/", True, puts)}).incidents
-        assert ("also put 1 key there" in told.advice) == bool(puts)
-
-
-def test_neither_a_revoke_nor_its_key_is_told_twice():
+def test_what_both_the_logs_and_the_history_know_is_said_once():
     store = Store()
     store.put(b"a/1", 1)
     store.delete(b"a/1", by=evolve(TOOL, kind="revoke"))
-    (told,) = store.answer(taken(by=TOOL, event="client.lease.revoked", revision=None), about="lock").incidents
-    assert told.summary == "<lock_lost> That deleted the key a/1 of the lock a (revision 2)."
+    (told,) = store.answer(*logged(taken(by=TOOL, **REVOKED)), about="lock").incidents
+    assert told.summary == (
+        "app[1]@h at 10.0.0.1:7 lost the lock a (with the key a/1): "
+        "tool[2]@h at 10.0.0.1 revoked the lease 1 (revision 2)."
+    )
     store = Store()
-    store.put(b"a", 1)
+    store.put(b"a")
     store.delete(b"a", by=TOOL)
-    said = "It deleted the key a (revision 2)."
-    (told,) = store.answer(evolve(incident("keys_deleted", **RANGE), summary=said)).incidents
-    assert told.summary == f"{said} The holder was {APP}."
+    (told,) = store.answer(*logged(RANGE | {"prefix": "a", "client": TOOL.name, "peer": "10.0.0.1:9"})).incidents
+    assert told.summary.startswith("tool[2]@h at 10.0.0.1:9 deleted 2 keys with the prefix a, including the key a (rev")
+    assert told.summary.count("revision 2") == 1
+
+
+def test_holders_with_one_cause_share_an_entry_that_has_the_facts_of_each():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.put(b"a/2", 2, by=TOOL)
+    turn = store.delete(b"a/1", by=EXPIRY)
+    store.delete(b"a/2", by=EXPIRY)
+    lines = expiry("1", locks=["a"]), expiry("2", 1002.5, locks=["a"], client=TOOL.name, silent_ms=7000)
+    (told,) = store.answer(*logged(*lines), about="lock").incidents
+    facts = [(one.holder.name, one.revision, one.silent_s, one.waited_until_revision) for one in told.facts.losses]
+    assert facts == [(APP.name, 3, 3, 0), (TOOL.name, 4, 7, turn)]
+    assert (told.summary.count("had waited in line until revision 3."), told.summary.count("shows why")) == (1, 1)
+
+
+@pytest.mark.parametrize(("permits", "waited"), [(1, [0, 4, 5]), (2, [0, 0, 4]), (3, [0, 0, 0])])
+def test_a_holder_had_waited_until_the_last_key_ahead_of_it_left(permits, waited):
+    store = Store()
+    for lease in (1, 2, 3):
+        store.put(b"a/%d" % lease, lease)
+    for lease in (1, 2, 3):
+        store.delete(b"a/%d" % lease)
+    assert [end.main.waited_until for end in reversed(store.ends(a=permits))] == waited
+
+
+def test_an_expiry_that_only_the_history_has_gets_no_cause():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1", by=EXPIRY)
+    (told,) = store.answer(about="lock").incidents
+    assert told.summary.endswith("nothing recorded shows why. The line about that expiry is missing.")
+
+
+def test_the_deletes_of_one_client_in_the_history_are_one_entry():
+    store = Store()
+    for key in (b"a/x", b"a/y"):
+        store.put(key)
+        store.delete(key, by=TOOL)
+    (told,) = store.answer().incidents
+    assert [(one.key, one.last_revision) for one in told.facts.losses] == [("a/x", 1), ("a/y", 3)]
+
+
+def test_the_summary_of_an_older_node_is_shown_as_it_is_and_without_its_advice_to_revert():
+    store = Store()
+    store.put(b"a/1", 1)
+    store.delete(b"a/1", by=TOOL)
+    evidence = [Evidence("n1", 1, event, "", 2, "1") for event in ("client.lock.deleted", "client.keys.deleted")]
+    sent = incidents.Incident("lock_lost", "", 1, 2, "Its words.", "Try 'coord revert'.", evidence)
+    older = incidents_of(incidents.IncidentsResponse(Header(1, 1, 1, 1), [sent], False, {}))
+    assert [(one.summary, one.advice) for one in store.answer(*older, about="lock").incidents] == [("Its words.", "")]

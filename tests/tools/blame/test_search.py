@@ -1,17 +1,22 @@
 """The search for a name in the history of a simulated cluster."""
 
+import re
+
 import pytest
 import trio
 
-from coord.client import op
 from coord.client.recipes.runner.aio import run
 from coord.errors import PermissionDenied
-from coord.tools.blame.search import Revert, Search, Subject
+from coord.tools.blame.search import Search, Subject
+from coord.tools.blame.sentences import Wording
 from tests.node.inspect.test_holders import lines, play
 
 
-async def ask(client, about, name, *, is_late=False, user="", **times):
-    return await run(client._driver, Search(Subject(about, name.encode(), **times), lambda: is_late, user).steps())
+async def ask(client, about, name, *, is_late=False, user="", is_root=None, **times):
+    search = Search(
+        Subject(about, name.encode(), **times), lambda: is_late, user, not user if is_root is None else is_root
+    )
+    return await run(client._driver, search.steps())
 
 
 def losses(found):
@@ -47,31 +52,66 @@ def test_the_present_holders_of_a_semaphore_are_told_from_its_waiters():
     play(scene)
 
 
-def test_a_revert_is_offered_only_if_it_undoes_no_later_write():
+def now(found, about="lock", name=b"a"):
+    return " ".join(Wording(Subject(about, name), b"", found).present())
+
+
+def test_the_present_has_what_coord_locks_knows_and_whether_the_connection_is_open():
     async def scene(cluster):
-        async with cluster.client() as client:
-            for key in ("c/a", "c/ab", "c/b"):
-                await client.put(key, b"")
-            deleted = (await client.delete_response("c/", prefix=True)).header.revision
-            assert (await ask(client, "key", "c/")).reverts == {deleted: Revert(b"c/", True)}
-            assert (await ask(client, "key", "c/a")).reverts == {deleted: Revert(b"c/a", False)}
-            await client.put("c/a", b"", lease=(await client.lease_grant(60)).id)
-            assert (await ask(client, "key", "c/")).reverts == {deleted: Revert(b"c/ab", False)}
-            await client.delete("c/a")
-            assert (await ask(client, "key", "c/a")).reverts == {}
+        async with cluster.client("tool") as tool:
+            async with cluster.client("first") as first, cluster.client("second") as second:
+                leases = [(await one.lease_grant(900)).id for one in (tool, first, second)]
+                fences = [
+                    await one.put(f"a/{lease:x}", b"v", lease=lease)
+                    for one, lease in zip((tool, first, second), leases, strict=True)
+                ]
+                turn = (await tool.delete_response(f"a/{leases[0]:x}")).header.revision
+                await trio.sleep(100)
+                said = now(await ask(tool, "lock", "a"))
+                assert re.match(f"Now: first from .* holds the lock a since .*Z, with the fence {fences[1]} and", said)
+                assert re.search("which has (799|800) s of 900 s left", said)
+                assert f"had waited in line until revision {turn}." in said
+                assert "The connection that asked for the lease is still open." in said
+                assert "1 waiter in line, beginning with second from" in said
+            await trio.sleep(1)
+            assert "is closed, but the client may have reconnected." in now(await ask(tool, "lock", "a"))
+            assert "connection" not in now(await ask(tool, "lock", "a", is_root=False))
 
     play(scene)
 
 
-def test_a_revert_skips_puts_of_the_same_value_and_counts_the_puts_that_it_undoes():
+@pytest.mark.parametrize("gap", ["a silent member", "a cut list"])
+def test_nothing_is_said_of_the_connection_if_the_list_may_lack_it(gap, monkeypatch):
     async def scene(cluster):
-        async with cluster.client() as client:
-            revisions = [await client.put("k", value) for value in (b"good", b"", b"")]
-            assert (await ask(client, "key", "k")).reverts == {revisions[1]: Revert(b"k", False)}
-            for key in ("c/a", "c/b"):
-                await client.put(key, b"")
-            await client.txn(then=[op.delete("c/a"), op.delete("c/b"), op.put("c/z", b"")])
-            assert list((await ask(client, "key", "c/")).reverts.values()) == [Revert(b"c/", True, 1)]
+        async with cluster.client("app") as app, app.lock("a"), cluster.client("tool") as tool:
+            if gap == "a cut list":
+                monkeypatch.setattr("coord.node.inspect.connections.LISTED_MAX", 1)
+            else:
+                leader = await cluster.leader()
+                await cluster.kill(next(name for name in cluster.names if name != leader))
+            (held,) = (await ask(tool, "lock", "a")).holders
+            assert (held.grantee.name, held.is_connected) == ("app", None)
+
+    play(scene, 3)
+
+
+def test_a_key_that_discovery_ignores_is_shown_and_is_no_instance():
+    async def scene(cluster):
+        async with cluster.client("script") as client:
+            lease = (await client.lease_grant(60)).id
+            value = b'{"address": "10.0.0.5:80"}'
+            await client.put("a/instance/plain", value)
+            await client.put("a/instance/named", value, lease=lease)
+            await client.put(f"a/instance/{lease:x}", b"10.0.0.5:80", lease=lease)
+            found = await ask(client, "service", "a")
+            said = now(found, "service")
+            assert (found.holder_count, said.count("script from")) == (0, 3)
+            assert "ignores the key a/instance/plain, because it has no lease" in said
+            assert "a/instance/named, because its name does not end with the id of its lease" in said
+            assert f"a/instance/{lease:x}, because its value is not the JSON of an instance" in said
+            await client.put(f"a/instance/{lease:x}", value, lease=lease)
+            found = await ask(client, "service", "a")
+            assert (found.holder_count, found.ignored_count) == (1, 2)
 
     play(scene)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from attrs import field, frozen
@@ -30,7 +31,11 @@ class Evidence:
 
 @frozen
 class Incident:
-    """Something that went wrong. `node` is the member that caused it, or empty. `ended_ms` is None while it goes on."""
+    """Something that went wrong. `node` is the member that caused it, or empty. `ended_ms` is None while it goes on.
+
+    With evidence, an incident about locks, services or keys has the `facts` that its summary states, as in the JSON of
+    `coord explain`. They are None if the node is too old to send them.
+    """
 
     kind: str
     node: str
@@ -39,6 +44,7 @@ class Incident:
     summary: str
     advice: str
     evidence: list[Evidence]
+    facts: Mapping[str, Any] | None = None
 
 
 @frozen
@@ -75,7 +81,7 @@ def request(
 
 def _response(header: Header, wire: Any) -> IncidentsResponse:
     found = [
-        Incident(kind, node, began, ended, summary, advice, [from_items(Evidence, *row) for row in evidence])
-        for kind, node, began, ended, summary, advice, evidence, *_ in wire[0]
+        Incident(kind, node, began, ended, summary, advice, [from_items(Evidence, *row) for row in evidence], *rest[:1])
+        for kind, node, began, ended, summary, advice, evidence, *rest in wire[0]
     ]
     return from_items(IncidentsResponse, header, found, wire[1], {row[0]: row[1] for row in wire[2]}, *wire[3:])

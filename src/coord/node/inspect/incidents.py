@@ -269,6 +269,8 @@ def _to_wire(incident: Incident, has_evidence: bool) -> list[Any]:
         incident.summary,
         incident.advice,
         evidence,
+        # The facts are for `coord explain`, which adds the store's history to them. It always asks for evidence.
+        *([incident.facts.exported()] if has_evidence and incident.facts else ()),
     ]
 
 

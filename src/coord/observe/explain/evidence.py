@@ -68,6 +68,8 @@ SAYS: Final = {
     "loop.turn.stalled": "needs {ms} for one step",
     "lease.clock.started": "starts to count down the leases",
     "lease.clock.delayed": "did not run for {ms}",
+    "lease.batch.expired": "proposes to end {leases} leases",
+    "lease.connection.closed": "sees the connection of {peer} close, which had used the leases {leases}",
     "lease.holder.expired": "ends the lease of {client}, which held {locks}",
     "lease.mass.expired": "ends {leases} leases, which held {locks}",
     "cluster.member.published": "accepts {member}",

@@ -196,7 +196,9 @@ class Explainer:
         is_narrowed = event.name in ABOUT_NAMES and event.name != actions.REPORTED
         if self._question is not None and is_narrowed and not self._question.matches(event):
             self._may_miss_lock |= holders.omits_locks(event) and self._since_s <= event.at_s <= self._until_s
-            return
+            if event.name not in holders.EXPIRIES or not holders.is_loss(event):
+                return
+            event.name = holders.OTHER_EXPIRY
         if self._question is not None:
             event = self._question.with_name_first(event)
         kind = event.name
@@ -261,11 +263,11 @@ class Explainer:
                 incident = incident_of(logs, finding, self.present.get(name))
                 if finding.is_change or finding.is_minor:
                     found = self.changes if finding.is_change else self.warnings
-                    found.append(evolve(incident, summary=label + incident.summary))
+                    found.append(incident.with_label(label))
                 else:
                     faults.append(incident)
                 yield
-            incidents += [evolve(one, summary=label + one.summary) for one in with_sites_joined(logs, faults)]
+            incidents += [one.with_label(label) for one in with_sites_joined(logs, faults)]
         for found in (incidents, self.changes, self.warnings):
             found.sort(key=lambda one: one.began_s)
         return incidents
@@ -306,13 +308,9 @@ class Explainer:
                     yield jump._replace(at_s=at_s)
 
     def _as_asked(self, rule: Rule) -> Rule:
-        """Return the rule, adapted to the user's question if there is one.
-
-        A question may name a session by its lease id, so expiries must then be reported even for leases that held no
-        lock.
-        """
+        """Return the rule, adapted to the user's question if there is one."""
         if rule is holders.expired_leases and self._question is not None:
-            return partial(holders.expired_leases, is_any_wanted=True)
+            return partial(holders.expired_leases, is_asked=True)
         return rule
 
     def _could_answer(self, counted: Event) -> bool:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from coord.observe.explain.event import show_time
+from coord.observe.explain.fact_wording import summary_of
+from coord.observe.explain.facts import Facts
 
 
 @frozen
@@ -18,6 +20,8 @@ class Incident:
     on the same clock as `began_s`, and `says` describes it, with member names instead of ids. `cluster` is the cluster
     id, or empty if no line gives it. `intervals` are the (start, end) periods in which the fault is known to have been
     present. A recurring fault has several, and may also have recurred between them.
+
+    An incident about locks, services or keys has `facts`, from which its summary is made, unless an older node sent it.
     """
 
     kind: str
@@ -29,6 +33,17 @@ class Incident:
     evidence: tuple[dict[str, Any], ...]
     cluster: str = ""
     intervals: tuple[tuple[float, float | None], ...] = ()
+    facts: Facts | None = None
+
+    def with_facts(self, facts: Facts) -> Incident:
+        """Return this incident with other facts, and with the summary that states them."""
+        return evolve(self, facts=facts, summary=summary_of(facts))
+
+    def with_label(self, label: str) -> Incident:
+        """Return this incident with `label` before its summary."""
+        if self.facts is None:
+            return evolve(self, summary=label + self.summary)
+        return self.with_facts(evolve(self.facts, label=label)) if label else self
 
     def as_json(self) -> dict[str, Any]:
         """Return the incident as `coord explain -w json` prints it."""
@@ -41,6 +56,7 @@ class Incident:
             "evidence": list(self.evidence),
             "cluster": self.cluster,
             "intervals": [_interval(*one) for one in self.intervals],
+            **({"facts": self.facts.exported()} if self.facts else {}),
         }
 
 

@@ -1,4 +1,4 @@
-"""Decodes the escaped keys in log lines back to readable text, for reports and for suggested commands."""
+"""Decodes the escaped keys in log lines back to readable text, for reports."""
 
 from __future__ import annotations
 
@@ -10,11 +10,6 @@ from coord.helpers.printable import printable
 
 _CUT: Final = re.compile(r"… \(\d+ bytes\)\Z")
 _ESCAPE: Final = re.compile(rb"\\(?:x[0-9a-f]{2}|[\\'nrt])")
-_PLAIN_WORD: Final = re.compile(r"[A-Za-z0-9_./:@\x80-\U0010ffff-]+")
-"""Matches a word that needs no shell quoting. No shell treats these characters, or any non-ASCII ones, as special."""
-_UNQUOTABLE: Final = re.compile(r"""["'$`\\!]|\A-""")
-"""Matches names that double quotes cannot make safe: those with a quote, `$`, a backtick, a backslash or `!`, and those
-that start with a dash, which a command would take for a flag."""
 
 
 def key_of(logged: str) -> bytes:
@@ -36,16 +31,3 @@ def readable(logged: str, *, is_beginning: bool = False) -> str:
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
     text = decoder.decode(key_of(logged), final=not (is_beginning or cut))
     return printable(text) + (cut[0] if cut else "")
-
-
-def shell_word(name: str, placeholder: str) -> str:
-    """Quote `name` as one shell word for a suggested command, or return `placeholder` if that is unsafe.
-
-    The user then has to replace the placeholder. Only double quotes are used, because advice wraps the whole command in
-    single quotes. Inner single quotes would close those, and a user who copied all of it would pass the name to the
-    shell unquoted. A name that contains an escape or was truncated is not the real name, so a command with it would
-    change the wrong keys.
-    """
-    if not name or not name.isprintable() or "…" in name or _UNQUOTABLE.search(name):
-        return placeholder
-    return name if _PLAIN_WORD.fullmatch(name) else f'"{name}"'

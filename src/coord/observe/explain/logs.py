@@ -18,6 +18,8 @@ from coord.observe.events import CONDITIONS
 from coord.observe.explain.clusters import Cluster
 from coord.observe.explain.coverage import Coverage
 from coord.observe.explain.event import Event, listed, show_second
+from coord.observe.explain.fact_wording import advice_of, summary_of
+from coord.observe.explain.facts import Facts
 from coord.reasons import ReasonCode
 
 AT: Final = attrgetter("at_s")
@@ -107,6 +109,23 @@ class Finding:
     """A sentence on how long the fault lasted or how often it recurred. The summary shows it after `cause`."""
     times: tuple[Interval, ...] = ()
     """The separate periods in which a recurring fault was present. Empty for kinds of faults that do not recur."""
+    facts: Facts | None = None
+    """What happened to locks, services or keys, for a finding about those."""
+
+    @staticmethod
+    def of(kind: str, facts: Facts, events: list[Event], began_s: float, caused_by: Finding | None = None) -> Finding:
+        """Return the finding that states `facts`."""
+        return Finding(
+            kind=kind,
+            node=caused_by.node if caused_by else None,
+            began_s=began_s,
+            ended_s=facts.losses[-1].at_s,
+            cause=summary_of(facts),
+            advice=advice_of(facts),
+            events=events,
+            caused_by=caused_by,
+            facts=facts,
+        )
 
     @property
     def intervals(self) -> tuple[Interval, ...]:

@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 
 from coord.observe.event_spec import KEY_BYTES_SHOWN
 from coord.observe.explain.event import Event
+from coord.observe.explain.facts import How
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding
@@ -88,13 +89,13 @@ class Question:
         That is the case if the deleted range merely includes the name, and the log does not prove that such keys
         existed.
         """
-        deletes = [line for line in incident.evidence if line.get("event") == KEYS_DELETED]
-        prefix = self.prefix.encode(errors="replace")
-        is_certain = any(one.get("keys") and key_of(one.get("prefix") or "").startswith(prefix) for one in deletes)
-        if not deletes or is_certain or incident.kind in KINDS:
+        if incident.facts is None or incident.kind in KINDS:
             return incident
-        doubt = f"The logs do not tell whether this {self.about} was among the deleted keys."
-        return evolve(incident, summary=f"{incident.summary} {doubt}")
+        losses = tuple(
+            evolve(one, is_doubtful=one.how != How.CHANGE and not (one.keys and one.prefix.startswith(self.prefix)))
+            for one in incident.facts.losses
+        )
+        return incident.with_facts(evolve(incident.facts, losses=losses))
 
     def is_told_by(self, finding: Finding) -> bool:
         """Return whether one of the finding's events matches the lock, service or key in question."""

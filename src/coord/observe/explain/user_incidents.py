@@ -20,7 +20,7 @@ from coord.observe.explain.rules import actions, holders, losses, quotas, user_l
 from coord.observe.explain.wording import incident_of
 from coord.observe.lock_names import title_of
 
-EVENTS: Final = (*ABOUT_NAMES, quotas.EXCEEDED, *user_limits.EVENTS)
+EVENTS: Final = (*ABOUT_NAMES, holders.CLOSED, quotas.EXCEEDED, *user_limits.EVENTS)
 _RULES: Final = (
     holders.taken_locks,
     holders.reported_losses,
@@ -56,10 +56,25 @@ class Viewer:
     def view_of(self, event: Event) -> Event | None:
         """Return the event without what this user may not see, or None if it does not concern the user."""
         if event.name not in ABOUT_NAMES:
-            return event if event.text("user") == self.user and self.question is None else None
+            is_wanted = self.question is None or event.name == holders.CLOSED
+            return event if event.text("user") == self.user and is_wanted else None
         view = self._view_of_range(event) if event.name == actions.KEYS_DELETED else self._view_of_loss(event)
         is_asked = self.question is None or event.name == actions.REPORTED or (view and self.question.matches(view))
-        return view if is_asked else None
+        if is_asked:
+            return view
+        # The answer counts the other leases that expired at the same time, but only those of this user.
+        is_counted = event.name in holders.EXPIRIES and event.text("user") == self.user and event.text("lease")
+        return evolve(event, name=holders.OTHER_EXPIRY) if is_counted else None
+
+    def without_other_users(self, incident: Incident) -> Incident:
+        """Return the incident without the user names of other holders, which only the rules may see."""
+        if incident.facts is None:
+            return incident
+        losses = tuple(
+            evolve(one, holder=evolve(one.holder, user="")) if one.holder and one.holder.user != self.user else one
+            for one in incident.facts.losses
+        )
+        return incident.with_facts(evolve(incident.facts, losses=losses))
 
     def _view_of_range(self, event: Event) -> Event | None:
         if self.may_read(event.text("prefix")):
@@ -87,6 +102,9 @@ class Viewer:
             "names": [name for name in event.texts("names") if name in titles] + [f"service {one}" for one in services],
             "clients": [],  # Hide `clients`, because for a mass expiry it lists the clients of all users.
             "unexamined": 0,
+            "awaited": list(filter(self._may_see, event.texts("awaited"))),
+            "leases": 0,
+            "holders": 0,
         }
         if event.name == actions.AUDITED:
             broken, _, lease = event.text("lock").rpartition("/")
@@ -118,10 +136,9 @@ def own_incidents(
                 seen.append(question.with_name_first(view) if question else view)
             if should_yield(1 + len(holders.locks_of(event))):
                 yield
-        narrowed = logs.narrowed(EVENTS, seen)
+        narrowed = logs.narrowed((*EVENTS, holders.OTHER_EXPIRY), seen)
         unseen += counted_lines(logs, viewer.may_miss)
-        # A question may name a lease by its id, so with a question, also report expired leases that held no lock.
-        findings = list(holders.expired_leases(narrowed, is_any_wanted=question is not None))
+        findings = list(holders.expired_leases(narrowed, is_asked=question is not None))
         findings += [finding for rule in _RULES for finding in rule(narrowed)]
         if question is not None and question.about == "key":
             told = {event for finding in findings for event in finding.events}
@@ -129,7 +146,7 @@ def own_incidents(
             findings += actions.changes_of(narrowed, deletes)
         for finding in findings:
             if question is None or question.is_answered_by(finding):
-                incidents.append(incident_of(narrowed, finding, None))
+                incidents.append(viewer.without_other_users(incident_of(narrowed, finding, None)))
             yield
     if omits_locks:
         unseen.append("An expiry or a delete ended more locks than the log names.")

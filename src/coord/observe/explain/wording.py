@@ -54,7 +54,8 @@ def incident_of(logs: Logs, finding: Finding, now: Present | None) -> Incident:
     lines = evidence(logs, finding.events + finding.elections)
     intervals = tuple(_interval(one.began_s, min(one.ended_s, ended_s)) for one in finding.intervals)
     whole = _interval(finding.began_s, ended_s)
-    return Incident(finding.kind, finding.node, *whole, summary, advice.strip(), lines, logs.cluster, intervals)
+    advice = advice.strip()
+    return Incident(finding.kind, finding.node, *whole, summary, advice, lines, logs.cluster, intervals, finding.facts)
 
 
 def _interval(began_s: float, ended_s: float) -> tuple[float, float | None]:

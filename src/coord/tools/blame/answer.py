@@ -1,30 +1,35 @@
-"""Matches the deletes and overwrites in the store's history with the log lines that explain them. Pure.
+"""Matches the deletes and overwrites in the store's history with what the logs record about them. Pure.
 
-A log line matches such a write (an `End`) only if it has the same revision, or reports the end of the key's lease. It
-is not enough that a logged range delete covers the key, because the key may have been written and deleted again since.
+Both fill in the same `Facts`. A loss in the logs matches such a write (an `End`) only if it has the same revision, or
+is the end of the key's lease. It is not enough that a logged range delete covers the key, because the key may have been
+written and deleted again since.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from coord.helpers.printable import printable
-from coord.observe.explain.event import parse_time, span
+from coord.client.admin.authors import Author
+from coord.mvcc.sessions.lock_rules import is_user_agent
+from coord.observe.explain.event import span
+from coord.observe.explain.fact_wording import advice_of, summary_of
+from coord.observe.explain.facts import Actor, Cause, Facts, How, Loss
 from coord.observe.explain.incident import Incident
-from coord.observe.explain.questions import ABOUT_LEASES, ABOUT_NAMES, NAMESPACE_HINT, Question, is_short_stall
-from coord.observe.explain.rules.actions import without_asking
-from coord.observe.explain.rules.holders import CHECK_CLIENT, KINDS, LOCK_DELETED, TAKEN
-from coord.tools.blame.ends import End, Verdict, recipe_of
-from coord.tools.blame.own_releases import Releases, names_another
+from coord.observe.explain.questions import NAMESPACE_HINT, Question, is_short_stall
+from coord.observe.explain.rules.holders import KINDS
+from coord.protocol.authors import CLUSTER, EXPIRY, IMPORT, REVOKE
+from coord.tools.blame.ends import End, Holding, Verdict, recipe_of
 from coord.tools.blame.search import Found
 from coord.tools.blame.sentences import Wording
+from coord.types import host_of
 
-_TTL_S_ASSUMED: Final = 10.0
+_TTL_S_ASSUMED: Final = 10
 """The TTL to assume for an ended lease if neither the logs nor a current holder give one. The history has no TTLs."""
 _SAME_TIME_S: Final = 3.0
 _RANGE_KINDS: Final = ("keys_deleted", "keys_changed", "large_delete")
@@ -46,13 +51,23 @@ class Answer:
     """The result of `coord explain` for a key, lock or service.
 
     `incidents` lists the losses, the deletes of keys without a lease that are still missing, and the cluster faults
-    shortly before a leased key ended. `changes` lists harmless writes, such as a holder's own release. `unseen` has
-    notes on the limits of the search.
+    shortly before a leased key ended. `changes` lists harmless writes, such as a clean release. `unseen` has notes on
+    the limits of the search.
     """
 
     incidents: list[Incident] = field(factory=list)
     changes: list[Incident] = field(factory=list)
     unseen: list[str] = field(factory=list)
+
+
+@define
+class _Entry:
+    """The losses that one entry of the answer will state. `logged` is the incident that has their cause, if any."""
+
+    kind: str
+    is_incident: bool
+    logged: Incident | None
+    losses: list[Loss] = field(factory=list)
 
 
 def leases_of(found: Found) -> frozenset[str]:
@@ -64,161 +79,264 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
     """Build the answer: each reported write with its logged reason, nearby faults, and incidents only the logs have."""
     found = words.found
     result = Answer(unseen=list(words.extent()))
-    releases = Releases(found.all_ends, [*logs.of_name, *logs.of_leases])
-    of_name = list(releases.taken_out_of(logs.of_name))
-    logged = [*of_name, *releases.taken_out_of(logs.of_leases)]
-    told: list[Incident] = []
+    of_name = [kept for one in logs.of_name if (kept := _without_releases(one, found))]
+    logged = [*of_name, *(kept for one in logs.of_leases if (kept := _without_releases(one, found)))]
+    logged.sort(key=lambda one: one.kind not in KINDS)
+    entries: dict[object, _Entry] = {}
+    told: set[Loss] = set()
     near: dict[int, Incident] = {}
-    for stored in found.ends:
-        reasons = [one for one in logged if any(_belongs_to(line, stored) for line in one.evidence)]
-        reason = min(reasons, key=lambda one: one.kind not in KINDS, default=None)
-        # The log analysis merges repeated events into one incident. Show that incident only once, with the newest write
-        # that it matches.
-        news = None if reason in told else reason
-        told += reasons
-        is_named = reason is not None and reason.kind in KINDS and reason in of_name
-        end = _corrected(words, stored, reason, is_named=is_named)
-        is_missing = _is_plain(words, end) and any(one.is_deleted and one.is_last for one in end.holdings)
-        is_incident = end.main.is_loss or is_missing
-        (result.incidents if is_incident else result.changes).append(_incident(words, end, news, is_named, cluster))
+    for stored in reversed(found.ends):
+        matches = [(one, loss) for one in logged for loss in _losses(one) if _belongs_to(loss, stored)]
+        told.update(loss for _, loss in matches)
+        end = evolve(stored, holdings=[_corrected(words, one, matches) for one in stored.holdings])
+        if not any(_tells(one, end) for one in of_name if one.facts is None):
+            _add(entries, words, end, matches)
         if end.main.pair.lease and end.time_ms and not end.main.is_waiter:
-            for fault, said in _coincidences(found, end, reason, logs.faults):
-                near.setdefault(id(fault), evolve(fault, summary=f"{fault.summary} {said}"))
-    left = [one for one in of_name if one not in told and _still_counts(one, found)]
-    if not (found.ends or found.holders or left):
+            near |= _coincidences(found, end, [loss.ttl_s for _, loss in matches if loss.ttl_s], logs.faults)
+    left = []
+    for one in of_name:
+        losses = [loss for loss in _losses(one) if loss not in told and _still_counts(one.kind, loss.revision, found)]
+        if entry := next((entry for entry in entries.values() if entry.logged is one and one.kind in KINDS), None):
+            entry.losses += losses
+        elif one.facts is not None and losses:
+            left.append(one.with_facts(evolve(one.facts, losses=tuple(losses))))
+        elif one.facts is None and _is_shown_as_it_is(one, found):
+            left.append(one)
+    if not (found.ends or found.holders or found.ignored or left):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
         result.unseen.append(f"Neither the history nor the logs have such a {words.subject.about} in that time.{hint}")
+    for entry in entries.values():
+        (result.incidents if entry.is_incident else result.changes).append(_incident(entry, cluster))
     causes = {(one.kind, one.node, one.began_s) for one in left}
     question = Question(words.subject.about, os.fsdecode(words.namespace + words.subject.name))
     for one in map(question.with_doubt, left):
-        advice = "" if one.kind in _RANGE_KINDS else without_asking(one.advice)
-        (result.changes if one.kind == _ACTION else result.incidents).append(evolve(one, advice=advice))
+        (result.changes if one.kind == _ACTION else result.incidents).append(one)
     result.incidents += [one for one in near.values() if (one.kind, one.node, one.began_s) not in causes]
     for incidents in (result.incidents, result.changes):
-        incidents.reverse()  # the sort is stable, so writes in the same second stay in revision order
-        incidents.sort(key=lambda one: one.began_s)
+        incidents.sort(key=lambda one: one.began_s)  # the sort is stable, so writes in one second stay in their order
     return result
 
 
-def _belongs_to(line: Mapping[str, Any], end: End) -> bool:
-    if line.get("event") in ABOUT_NAMES and line.get("revision"):
-        return bool(line["revision"] == end.revision)
-    if line.get("event") not in ABOUT_LEASES or not end.may_end_lease:
-        return False
+# -- what the logs have
+
+
+def _losses(logged: Incident) -> tuple[Loss, ...]:
+    return logged.facts.losses if logged.facts else ()
+
+
+def _belongs_to(loss: Loss, end: End) -> bool:
+    if loss.revision:
+        return loss.revision == end.revision
     # If the author of the delete is unknown, the holder may have released the key cleanly long before its lease ended.
     # In that case the log line must also be close in time.
-    is_near = abs((parse_time(line.get("at")) or 0) - (end.time_ms or 0) / 1000) <= _SAME_TIME_S
-    return line.get("lease") == f"{end.main.pair.lease:x}" and (end.author is not None or is_near)
+    is_near = end.author is not None or abs(loss.at_s - (end.time_ms or 0) / 1000) <= _SAME_TIME_S
+    return end.may_end_lease and loss.lease == f"{end.main.pair.lease:x}" and is_near
 
 
-def _still_counts(logged: Incident, found: Found) -> bool:
-    """Return whether to show an incident from the logs that matches none of the writes reported from the history.
+def _tells(logged: Incident, end: End) -> bool:
+    """Return whether an incident that an older node has sent, without facts, is about the write `end`."""
+    lease = f"{end.main.pair.lease:x}" if end.main.is_loss and end.may_end_lease else None
+    return logged.kind in KINDS and any(
+        line.get("revision") == end.revision or line.get("lease", "") == lease for line in logged.evidence
+    )
+
+
+def _is_shown_as_it_is(logged: Incident, found: Found) -> bool:
+    """Return whether to show an incident without facts: a fault, an action, or the summary of an older node."""
+    return all(_still_counts(logged.kind, line.get("revision", 0), found) for line in logged.evidence)
+
+
+def _still_counts(kind: str, revision: int, found: Found) -> bool:
+    """Return whether to show a write from the logs that matches none of the writes reported from the history.
 
     A logged bulk delete, bulk change or harmless action is shown only if it is older than the searched history. If a
     single key was queried, it is also omitted when the history has writes to report for that key.
     """
-    if logged.kind not in (*_RANGE_KINDS, _ACTION):
-        return True
-    is_unsearched = all(line.get("revision", 0) <= found.searched_after for line in logged.evidence)
-    return is_unsearched and not (found.is_one_key and found.ends)
+    is_unsearched = revision <= found.searched_after and not (found.is_one_key and found.ends)
+    return kind not in (*_RANGE_KINDS, _ACTION) or is_unsearched
 
 
-def _corrected(words: Wording, end: End, reason: Incident | None, *, is_named: bool) -> End:
-    """Return `end`, corrected by what the logs say about whether its key was a holder's or a waiter's.
+def _without_releases(logged: Incident, found: Found) -> Incident | None:
+    """Return an incident without its losses that were clean releases, or None if it has no others."""
+    if logged.facts is None or logged.kind not in KINDS:
+        return logged
+    kept = tuple(one for one in logged.facts.losses if not _is_release(one, found))
+    if len(kept) in (0, len(logged.facts.losses)):
+        return logged if kept else None
+    times = kept[0].at_s, kept[-1].at_s
+    return evolve(logged, began_s=times[0], ended_s=times[1]).with_facts(evolve(logged.facts, losses=kept))
+
+
+def _is_release(loss: Loss, found: Found) -> bool:
+    """Return whether a node has logged a loss only because it could not tell that the holder made the write.
+
+    A node takes the client that was granted a lease for the holder, and it distrusts each write of several keys by a
+    client without an id. The history knows who wrote the key.
+    """
+    if loss.how not in (How.DELETE, How.REVOKE) or loss.is_swept:
+        return False
+    ends = (end for end in found.all_ends if end.revision == loss.revision or (not loss.revision and end.may_end_lease))
+    verdicts = (one.verdict for end in ends for one in end.holdings if f"{one.pair.lease:x}" == loss.lease)
+    if (verdict := next(verdicts, Verdict.UNKNOWN)) in (Verdict.OTHER, Verdict.EXPIRED):
+        return False
+    if _is_alike(loss.author or Actor(), loss.holder or Actor()):
+        # A node before 0.10 does not say whether it has compared the ids. But outside a transaction, it logs the write
+        # of a client that looks like the holder only if it has.
+        return loss.operation == "txn" and not loss.is_other_client
+    return verdict is not Verdict.UNKNOWN
+
+
+def _is_alike(author: Actor, holder: Actor) -> bool:
+    has_name = holder.name == author.name or (is_user_agent(holder.name) and is_user_agent(author.name))
+    return has_name and host_of(holder.address) == host_of(author.address) and holder.user in ("", author.user)
+
+
+# -- the history and the logs together
+
+
+def _corrected(words: Wording, holding: Holding, matches: list[tuple[Incident, Loss]]) -> Holding:
+    """Return `holding`, corrected by what the logs say about whether its key was a holder's or a waiter's.
 
     The node that logged the event is trusted over the history, because it knew the client ids and the number of permits
     of a semaphore.
     """
-    main = end.main
-    recipe = recipe_of(main.pair)
-    if reason is None or recipe is None:
-        return end
+    if (recipe := recipe_of(holding.pair)) is None:
+        return holding
     name = words.key(recipe.name)
-    lease = f"{main.pair.lease:x}"
-    if any(line.get("lease") == lease and name in (line.get("awaited") or ()) for line in reason.evidence):
-        better = evolve(main, is_waiter=True)
-    elif is_named:
-        better = evolve(main, is_waiter=False, is_logged_loss=True)
-    else:
-        return end
-    return evolve(end, holdings=[better if one is main else one for one in end.holdings])
+    losses = [loss for _, loss in matches if loss.lease == f"{holding.pair.lease:x}"]
+    if any(name in loss.awaited for loss in losses):
+        return evolve(holding, is_waiter=True)
+    if any(name in (*loss.locks, *loss.services) for loss in losses):
+        return evolve(holding, is_waiter=False, is_logged_loss=True)
+    return holding
 
 
-def _is_plain(words: Wording, end: End) -> bool:
-    return not end.main.pair.lease and words.subject.about == "key"
-
-
-def _kind_of(words: Wording, end: End) -> str:
+def _add(entries: dict[object, _Entry], words: Wording, end: End, matches: list[tuple[Incident, Loss]]) -> None:
+    """Add the losses of one write to the entry for their cause, or for their author's repeats of that operation."""
     main = end.main
-    about = words.subject.about
-    if _is_plain(words, end) or main.is_overwrite:
-        return "keys_deleted" if main.is_deleted else "keys_changed"
-    if not main.is_loss:
-        return "holding_ended"
-    if recipe := recipe_of(main.pair):
-        about = "service" if recipe.is_service else "lock"
-    return f"{about}_lost"
-
-
-def _incident(words: Wording, end: End, reason: Incident | None, is_named: bool, cluster: str) -> Incident:
-    main = end.main
-    logged = reason.summary if reason else ""
-    tells_write = f"(revision {end.revision})" in logged
-    is_logged_loss = reason is not None and reason.kind in KINDS and main.is_loss
-    evidence = reason.evidence if reason else ()
-    lines = [line for line in evidence if line.get("lease") == f"{main.pair.lease:x}"]
-    taken = {(line["event"], line.get("lease")) for line in evidence if line.get("event") in TAKEN}
-    is_lent = main.holder is not None and any(names_another(line, main.holder) for line in lines)
-    if is_logged_loss and is_lent:
-        # One client was granted the lease and another wrote this key with it, so the summary from the logs names the
-        # wrong client as the key's holder. Append that summary only if the lease expired, and not if a client revoked
-        # it or deleted the key.
-        of_lease = "" if taken else f"The lease was granted to another client, which the logs name: {logged}"
-        sentences = [words.act(end), words.whose(end), of_lease]
-    elif is_named and is_logged_loss and tells_write:
-        sentences = [logged]
-    elif is_named and is_logged_loss:
-        tells_revoke = len(taken) == 1 and all(event != LOCK_DELETED for event, _ in taken)
-        sentences = [logged, words.effect(end) if tells_revoke else words.act(end)]
-    elif tells_write and reason is not None and reason.kind in _RANGE_KINDS:
-        sentences = [logged, words.included(end, logged), words.whose(end)]
+    is_plain = not main.pair.lease and words.subject.about == "key"
+    if is_plain or main.is_overwrite:
+        kind = "keys_deleted" if main.is_deleted else "keys_changed"
+    elif recipe := recipe_of(main.pair):
+        kind = ("service_lost" if recipe.is_service else "lock_lost") if main.is_loss else "holding_ended"
     else:
-        sentences = [words.act(end), words.whose(end), logged if is_logged_loss else ""]
-    if reason and not recipe_of(main.pair) and any(line.get("was_renewed") is False for line in reason.evidence):
-        sentences.append("The leader had never renewed that lease, so the expiry may have been planned.")
-    advice = ""
-    if reason is not None and is_logged_loss:
-        advice = without_asking(reason.advice)
-    elif main.is_loss and main.pair.lease:
-        advice = CHECK_CLIENT if main.verdict is Verdict.EXPIRED else "Check whether the holder has noticed."
-    ended_s = (end.time_ms or 0) / 1000
-    times = (reason.began_s, reason.ended_s) if reason and (is_logged_loss or not ended_s) else (ended_s, ended_s)
-    return Incident(
-        _kind_of(words, end),
-        reason.node if reason else None,
-        *times,
-        printable(" ".join(filter(None, sentences))) + ("" if times[0] else " The store has no time for that write."),
-        f"{advice} {words.revert(end)}".strip(),
-        evidence,
-        cluster,
-        (times,),
+        kind = f"{words.subject.about}_lost" if main.is_loss else "holding_ended"
+    is_incident = main.is_loss or (is_plain and any(one.is_deleted and one.is_last for one in end.holdings))
+    losses = list(_merged(words, end, [loss for _, loss in matches]))
+    logged = matches[0][0] if matches and (main.is_loss or matches[0][0].kind not in KINDS) else None
+    if logged is not None and logged.kind in KINDS:
+        cause: object = id(logged)
+    else:
+        first = losses[0]
+        cause = (first.how, first.operation, first.author.program) if first.author else end.revision
+    entry = entries.setdefault((kind, is_incident, cause), _Entry(kind, is_incident, logged))
+    entry.losses += losses
+    if logged is not None and entry.logged is not logged:
+        evidence = entry.logged.evidence if entry.logged else ()
+        entry.logged = evolve(logged, evidence=(*evidence, *(one for one in logged.evidence if one not in evidence)))
+
+
+def _merged(words: Wording, end: End, logged: list[Loss]) -> Iterator[Loss]:
+    """Yield a loss for each lease that the write `end` has hit, and one for its keys without a lease."""
+    by_lease: dict[int, list[Holding]] = defaultdict(list)
+    for holding in end.holdings:
+        if holding.is_deleted == end.main.is_deleted:
+            by_lease[holding.pair.lease].append(holding)
+    whole = next((one for one in logged if one.keys), None)
+    for lease, holdings in by_lease.items():
+        loss = _from_history(words, evolve(end, holdings=holdings))
+        if whole is not None:
+            loss = evolve(loss, keys=whole.keys, prefix=whole.prefix)
+        line = next((one for one in logged if one.lease == f"{lease:x}"), None)
+        yield _with_line(loss, line or next(iter(logged), None), is_of_lease=line is not None)
+
+
+def _from_history(words: Wording, end: End) -> Loss:
+    main = end.main
+    pair = main.pair
+    recipe = recipe_of(pair)
+    names = (words.key(recipe.name),) if recipe else ()
+    kind = end.author.kind if end.author else ""
+    return Loss(
+        how={EXPIRY: How.EXPIRY, REVOKE: How.REVOKE}.get(kind, How.DELETE if main.is_deleted else How.OVERWRITE),
+        at_s=(end.time_ms or 0) / 1000,
+        author=None if kind == EXPIRY else _actor(end.author),
+        revision=end.revision,
+        lease=f"{pair.lease:x}" if pair.lease else "",
+        key=words.key(pair.key),
+        other_keys=len(end.holdings) - 1,
+        has_more_keys=not end.is_whole,
+        # The value of a lock's key or an instance is of no use without the holder's session.
+        last_revision=0 if recipe else end.revision - 1 if len(end.holdings) > 1 else pair.mod_revision,
+        is_lost=main.is_loss and bool(pair.lease),
+        holder=_actor(main.holder),
+        role="waiter" if main.is_waiter else "holder" if pair.lease else "previous writer",
+        locks=() if recipe and recipe.is_service else names,
+        services=names if recipe and recipe.is_service else (),
+        waited_until_revision=main.waited_until,
     )
 
 
-def _coincidences(
-    found: Found, end: End, reason: Incident | None, faults: Sequence[Incident]
-) -> Iterator[tuple[Incident, str]]:
-    """Yield the cluster faults within one lease TTL before the write `end`, each with a sentence that says so.
+def _actor(author: Author | None) -> Actor | None:
+    if author is None:
+        return None
+    name = {IMPORT: "an import", CLUSTER: "the cluster"}.get(author.kind, author.name)
+    return Actor(name, author.user, author.address)
 
-    Short stalls are left out.
+
+def _with_line(loss: Loss, line: Loss | None, *, is_of_lease: bool) -> Loss:
+    """Add what the logs have recorded about the same write, or about the same lease, to a loss from the history."""
+    if line is None:
+        return loss
+    if line.author is not None and (line.author.address or loss.author is None):
+        loss = evolve(loss, author=line.author)
+    if line.how not in (How.REPORT, How.CHANGE):
+        loss = evolve(loss, how=line.how, operation=line.operation, broken=line.broken, at_s=line.at_s)
+    if not is_of_lease:
+        return loss
+    loss = evolve(loss, silent_s=line.silent_s, ttl_s=line.ttl_s, was_renewed=line.was_renewed, report=line.report)
+    loss = evolve(loss, closed_at_s=line.closed_at_s, is_other_client=line.is_other_client, is_swept=line.is_swept)
+    if loss.is_lost:
+        loss = loss.with_things_of(line)
+    # The logs name the client that asked for the lease, with its port. The history names the one that wrote the key.
+    logged = line.holder
+    if logged is None or (loss.holder is not None and logged.name != loss.holder.name):
+        return evolve(loss, grantee=logged)
+    return evolve(loss, holder=evolve(logged, user=logged.user or (loss.holder or logged).user))
+
+
+def _incident(entry: _Entry, cluster: str) -> Incident:
+    logged = entry.logged
+    losses = tuple(sorted(entry.losses, key=lambda one: one.at_s))
+    times: tuple[float, float | None] = losses[0].at_s, losses[-1].at_s
+    facts = Facts(losses=losses)
+    advice = advice_of(facts)
+    if logged is not None and logged.facts is not None and logged.kind in KINDS:
+        facts = evolve(logged.facts, losses=losses)
+        advice = logged.advice if facts.cause else advice
+        times = logged.began_s, logged.ended_s
+    elif losses[0].is_lost and losses[0].how == How.EXPIRY:
+        facts = evolve(facts, cause=Cause(has_no_line=True))
+        advice = advice_of(facts)
+    evidence = logged.evidence if logged else ()
+    node = logged.node if logged else None
+    return Incident(entry.kind, node, *times, summary_of(facts), advice, evidence, cluster, (times,), facts)
+
+
+def _coincidences(found: Found, end: End, logged_ttls_s: list[int], faults: Sequence[Incident]) -> dict[int, Incident]:
+    """Return the cluster faults within one lease TTL before the write `end`, by their place in `faults`.
+
+    Each gets a sentence that says so. Short stalls are left out.
     """
-    logged = [line["ttl_s"] for line in (reason.evidence if reason else ()) if type(line.get("ttl_s")) is int]
-    ttl_s = max(logged or [one.ttl_s for one in found.holders if one.ttl_s] or [_TTL_S_ASSUMED])
+    ttl_s = max(logged_ttls_s or [one.lease.granted_ttl_s for one in found.holders if one.lease] or [_TTL_S_ASSUMED])
     ended_s = (end.time_ms or 0) / 1000
-    for fault in faults:
-        is_near = any(
+    said = f"This fault lies within {span(ttl_s)} before revision {end.revision}, maybe by coincidence."
+    return {
+        place: evolve(fault, summary=f"{fault.summary} {said}")
+        for place, fault in enumerate(faults)
+        if not is_short_stall(fault.kind, fault.intervals)
+        and any(
             began_s <= ended_s + 1 and (inf if until_s is None else until_s) >= ended_s - ttl_s
             for began_s, until_s in fault.intervals
         )
-        if is_near and not is_short_stall(fault.kind, fault.intervals):
-            yield fault, f"This fault lies within {span(ttl_s)} before revision {end.revision}, maybe by coincidence."
+    }

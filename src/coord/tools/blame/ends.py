@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from itertools import islice
 from typing import Final
@@ -34,6 +34,7 @@ class Verdict(Enum):
     """Who deleted or overwrote a key, relative to the client that held it."""
 
     OWN = auto()
+    """A client with the holder's name, user and host. Only a node, which knows their ids, can tell two such apart."""
     ALIKE = auto()
     """A client with the same user and host as the holder, where both have no name or only the same user agent, as etcd
     clients do. It may or may not be the holder itself."""
@@ -54,12 +55,11 @@ class Holding:
     pair: KeyValue
     taken_at: int
     is_deleted: bool
-    has_lease_after: bool
     is_waiter: bool
     is_last: bool
     """True if no later change of the key is known."""
-    repeated_at: int = 0
-    """The revision of the newest later put that only rewrote the key's value unchanged, or 0 if there is none."""
+    waited_until: int = 0
+    """If the holder had waited in line: the revision at which the last key ahead of it left."""
     holder: Author | None = None
     verdict: Verdict = Verdict.UNKNOWN
     is_logged_loss: bool = False
@@ -131,6 +131,14 @@ class Queues:
             if created[at : at + 1] == [pair.create_revision]:
                 del created[at]
 
+    def undo(self, write: Write) -> None:
+        """Take the queues back to the revision before `write`."""
+        for one in write.keys:
+            if one.after is not None:
+                self.remove(one.after)
+            if one.before is not None:
+                self.add(one.before)
+
     def is_waiter(self, pair: KeyValue) -> bool:
         """Return whether the key is waiting for its lock, because older keys take up all the permits (S25)."""
         if (recipe := recipe_of(pair)) is None:
@@ -139,7 +147,7 @@ class Queues:
         return ahead >= self._permits.get(recipe.name, 1)
 
 
-def find_ends(writes: Sequence[Write], present: Iterable[KeyValue], permits: Mapping[bytes, int]) -> list[End]:
+def find_ends(writes: Sequence[Write], present: Collection[KeyValue], permits: Mapping[bytes, int]) -> list[End]:
     """Return the writes that ended a client's ownership of a key, newest first.
 
     `writes` must be newest first too, and `present` has the keys as of the newest write. Deleting a waiter's key looks
@@ -147,37 +155,64 @@ def find_ends(writes: Sequence[Write], present: Iterable[KeyValue], permits: Map
     the time.
     """
     taken_at = takings(writes)
-    repeated_at: dict[bytes, int] = {}
+    waited_until = turns(writes, present, permits)
     queues = Queues(present, permits)
     later = set[bytes]()
     ends = []
     for write in writes:
-        for one in write.keys:
-            if one.after is not None:
-                queues.remove(one.after)
-            if one.before is not None:
-                queues.add(one.before)
+        queues.undo(write)
         holdings = [
             Holding(
                 pair=one.before,
                 taken_at=taken_at.get((one.key, one.before.mod_revision), one.before.mod_revision),
                 is_deleted=one.after is None,
-                has_lease_after=bool(one.after and one.after.lease),
                 is_waiter=queues.is_waiter(one.before),
                 is_last=one.key not in later,
-                repeated_at=repeated_at.get(one.key, 0),
+                waited_until=waited_until.get((one.key, one.before.create_revision), 0),
             )
             for one in write.keys
             if one.before is not None and (one.key, write.revision) not in taken_at
         ]
-        for one in write.keys:
-            if one.after and not one.after.lease and (one.key, write.revision) in taken_at:
-                repeated_at.setdefault(one.key, write.revision)
-            else:
-                later.add(one.key)
+        # A put that only repeats the value of a key without a lease is no change.
+        plain = {one.key for one in write.keys if one.after and not one.after.lease}
+        later |= {one.key for one in write.keys} - {key for key in plain if (key, write.revision) in taken_at}
         if holdings:
             ends.append(End(write.revision, write.time_ms, holdings, len(write.keys) == write.puts + write.deletes))
     return ends
+
+
+def turns(
+    writes: Sequence[Write], present: Collection[KeyValue], permits: Mapping[bytes, int]
+) -> dict[tuple[bytes, int], int]:
+    """Return, for each holder that had waited in line, the revision of the write that made it the holder.
+
+    The result is keyed by key and create revision. The arguments are those of `find_ends`.
+    """
+    queues = Queues(present, permits)
+    # As the writes are undone, this has the keys that hold their lock, under each prefix that they compete with.
+    holders: dict[bytes, dict[bytes, KeyValue]] = defaultdict(dict)
+
+    def note(pair: KeyValue | None, *, is_holder: bool) -> None:
+        if pair is not None and (recipe := recipe_of(pair)):
+            for prefix in recipe.rivals:
+                if is_holder and not queues.is_waiter(pair):
+                    holders[prefix][pair.key] = pair
+                else:
+                    holders[prefix].pop(pair.key, None)
+
+    for pair in present:
+        note(pair, is_holder=True)
+    found: dict[tuple[bytes, int], int] = {}
+    for write in writes:
+        queues.undo(write)
+        for one in write.keys:
+            note(one.after, is_holder=False)
+            note(one.before, is_holder=True)
+        for prefix in {prefix_of(one.key) for one in write.keys if one.before}:
+            for pair in list(filter(queues.is_waiter, holders[prefix].values())):
+                found[pair.key, pair.create_revision] = write.revision
+                note(pair, is_holder=False)
+    return found
 
 
 def takings(writes: Sequence[Write]) -> dict[tuple[bytes, int], int]:

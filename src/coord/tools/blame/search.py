@@ -15,19 +15,21 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.client import requests
-from coord.client.admin import history, locks
+from coord.client.admin import history, listings, locks
 from coord.client.admin.authors import Author
 from coord.client.admin.writes import AuthorSearch, Query, Write, newest_writes
 from coord.client.responses import RangeResponse
 from coord.client.steps import Steps, ask_once
 from coord.client.txn import interval
-from coord.errors import Compacted, FailedPrecondition, PermissionDenied
+from coord.errors import Compacted, FailedPrecondition, PermissionDenied, Unimplemented
+from coord.mvcc.sessions.locks import INSTANCES
 from coord.observe.lock_names import is_named
 from coord.protocol import intervals
 from coord.protocol.intervals import IntervalSet
-from coord.protocol.locks import SIDES, lease_in_name, prefix_of
+from coord.protocol.locks import SIDES, contender_key, lease_in_name, prefix_of
 from coord.protocol.ops import Method
-from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, takings, worth_telling, writes_of
+from coord.protocol.services import decode_document
+from coord.tools.blame.ends import End, Queues, find_ends, judged, recipe_of, takings, turns, worth_telling, writes_of
 from coord.types import Holder, KeyValue, PermissionType
 
 WRITTEN_KEYS_MAX: Final = 100_000
@@ -36,7 +38,7 @@ _KEYS_OF_WRITE_MAX: Final = 1_000
 _PRESENT_KEYS_MAX: Final = 10_000
 _QUEUES_READ_MAX: Final = 100
 _HOLDERS_SHOWN: Final = 3
-_REVERTS_TRIED: Final = 3
+_VALUES_READ_MAX: Final = 200
 
 
 @frozen
@@ -53,26 +55,22 @@ class Subject:
 class Held:
     """A key that currently exists, with the clients involved.
 
-    `taker` attached the lease to the key, `writer` made the last put, and `grantee` was granted the lease.
+    `taker` attached the lease to the key, and `writer` made the last put. `request` is the key's row in `coord locks`.
     """
 
     pair: KeyValue
     writer: Author | None = None
     taker: Author | None = None
-    grantee: Holder | None = None
-    ttl_s: int = 0
+    request: locks.LockRequest | None = None
+    lease: locks.LeaseStatus | None = None
+    waited_until: int = 0
+    is_connected: bool | None = None
+    """Whether the connection that asked for the lease is still open, or None if that is not known."""
 
-
-@frozen
-class Revert:
-    """The key or prefix for a `coord revert` command that undoes one write without undoing any later write.
-
-    For a prefix, `puts` counts the keys under it that the write put, because the revert undoes those puts too.
-    """
-
-    key: bytes
-    is_prefix: bool
-    puts: int = 0
+    @property
+    def grantee(self) -> Holder | None:
+        """The client that asked for the lease, if it is known."""
+        return self.lease.holder if self.lease else None
 
 
 @define
@@ -85,13 +83,15 @@ class Found:
     holders: list[Held] = field(factory=list)
     holder_count: int = 0
     waiter_count: int = 0
+    waiters: list[locks.LockRequest] = field(factory=list)
+    ignored: list[Held] = field(factory=list)
+    ignored_count: int = 0
+    """The first few keys of a service that discovery ignores, and the number of all such keys."""
     has_more_keys: bool = False
     ends: list[End] = field(factory=list)
     """The deletes and overwrites selected for display, a subset of `all_ends`."""
     all_ends: list[End] = field(factory=list)
     loss_count: int = 0
-    reverts: dict[int, Revert] = field(factory=dict)
-    """Safe ways to undo the writes in `ends`, keyed by the revision of the write."""
     searched_after: int = 0
     compact_revision: int = 0
     oldest_ms: int | None = None
@@ -127,12 +127,13 @@ class _Range:
 class Search:
     """One search of the history of a key, lock or service. It goes no further back once `is_late` returns True.
 
-    `user` is the name of the calling user if that user lacks the root role, and is empty otherwise.
+    `user` is the name with which the caller has logged in, if any.
     """
 
     subject: Subject
     is_late: Callable[[], bool]
     user: str = ""
+    is_root: bool = True
     _readable: IntervalSet | None = None
     _found: Found = field(factory=Found)
     _ranges: list[_Range] = field(factory=list)
@@ -149,7 +150,7 @@ class Search:
         found = self._found
         if self.subject.until_ms:
             self._until = max(1, (yield from ask_once(history.revision_at(self.subject.until_ms))).high)
-        if self.user:
+        if self.user and not self.is_root:
             # Look up which keys the user may read. If that fails because the user's roles have just changed, search
             # without that knowledge.
             with suppress(PermissionDenied, FailedPrecondition):
@@ -157,17 +158,20 @@ class Search:
         yield from self._read_ranges()
         present = list({pair.key: pair for one in self._ranges for pair in one.present}.values())
         then = {pair.key: pair for one in self._ranges for pair in one.then}.values()
-        permits = yield from self._permits()
+        listed = yield from self._locks()
+        permits = {lock.name: lock.permits for lock in listed if lock.permits > 1}
         writes = _merged(self._ranges)
         ends = list(self._asked(find_ends(writes, then, permits)))
         queues = Queues(present, permits)
-        living = [pair for pair in present if self._concerns(pair)]
+        ignored = yield from self._ignored(present)
+        ignored_keys = {pair.key for pair in ignored}
+        living = [pair for pair in present if self._concerns(pair) and pair.key not in ignored_keys]
         holders = sorted((pair for pair in living if not queues.is_waiter(pair)), key=lambda pair: -pair.mod_revision)
         search = AuthorSearch()
         shown = holders[:_HOLDERS_SHOWN]
         continued = takings(writes)
         taken_at = {pair.key: continued.get((pair.key, pair.mod_revision), pair.mod_revision) for pair in shown}
-        last_puts = [(pair.key, pair.mod_revision) for pair in shown]
+        last_puts = [(pair.key, pair.mod_revision) for pair in (*shown, *ignored[:_HOLDERS_SHOWN])]
         authors = yield from search.find([*dict.fromkeys([*last_puts, *taken_at.items()]), *writes_of(ends)])
         ends = [judged(end, authors) for end in ends]
         found.all_ends = ends
@@ -177,12 +181,17 @@ class Search:
         found.holder_count = len(holders)
         found.waiter_count = len(living) - len(holders)
         found.has_more_keys = any(one.has_more_keys for one in self._ranges)
+        waited_until = turns(writes, then, permits)
+        contenders = {one.key: one for lock in listed for one in (*lock.holders, *lock.waiters)}
         for pair in shown:
-            held = Held(pair, authors.get(pair.mod_revision), authors.get(taken_at[pair.key]))
+            held = Held(pair, authors.get(pair.mod_revision), authors.get(taken_at[pair.key]), contenders.get(pair.key))
+            held = evolve(held, waited_until=waited_until.get((pair.key, pair.create_revision), 0))
             found.holders.append((yield from _with_lease(held)))
-        for end in found.ends:
-            if revert := (yield from self._safe_revert(end)):
-                found.reverts[end.revision] = revert
+        found.ignored = [Held(pair, authors.get(pair.mod_revision)) for pair in ignored[:_HOLDERS_SHOWN]]
+        found.ignored_count = len(ignored)
+        waiting = {pair.key for pair in living} - {pair.key for pair in holders}
+        found.waiters = [one for one in contenders.values() if one.key in waiting][:_HOLDERS_SHOWN]
+        yield from self._ask_connections()
         return found
 
     def _read_ranges(self) -> Steps[None]:
@@ -260,14 +269,41 @@ class Search:
                 return
             query = evolve(query, until=page.older)
 
-    def _permits(self) -> Steps[dict[bytes, int]]:
-        """Return the number of permits of each matching semaphore, by name.
+    def _locks(self) -> Steps[list[locks.LockStatus]]:
+        """Return what `coord locks` lists for the name.
 
-        The history does not record permits, so they are only known while the semaphore has a holder or a waiter.
+        The history does not record the permits of a semaphore, so they are only known from here, while the semaphore
+        has a holder or a waiter.
         """
         prefix = self.subject.name.rstrip(b"/")
-        listed = yield from ask_once(locks.locks(prefix_of(prefix)[:-1] if lease_in_name(prefix) else prefix))
-        return {lock.name: lock.permits for lock in listed.locks if lock.permits > 1}
+        return (yield from ask_once(locks.locks(prefix_of(prefix)[:-1] if lease_in_name(prefix) else prefix))).locks
+
+    def _ignored(self, present: list[KeyValue]) -> Steps[list[KeyValue]]:
+        """Return the keys among the instances of the service that discovery ignores."""
+        if self.subject.about != "service":
+            return []
+        prefix = self.subject.name.rstrip(b"/") + INSTANCES
+        pairs = [pair for pair in present if pair.key.startswith(prefix)]
+        # Discovery also ignores an invalid value. The values can be large, so only some are read.
+        options: requests.RangeOptions = {"prefix": True, "limit": _VALUES_READ_MAX}
+        read = (yield from ask_once(requests.range_(prefix, options, 0))).kvs if pairs else []
+        invalid = {pair.key for pair in read if decode_document(pair.value) is None}
+        invalid |= {pair.key for pair in pairs if not pair.lease or pair.key != contender_key(prefix, pair.lease)}
+        return [pair for pair in pairs if pair.key in invalid]
+
+    def _ask_connections(self) -> Steps[None]:
+        """Note for each shown holder whether the connection that asked for its lease is open, if that is certain."""
+        holders = self._found.holders
+        if not any(one.grantee for one in holders):
+            return
+        with suppress(PermissionDenied, Unimplemented):
+            listed = yield from ask_once(listings.connections("", 0, False))
+            if listed.silent or listed.count > len(listed.connections):
+                return
+            addresses = {one.address for one in listed.connections}
+            for place, held in enumerate(holders):
+                if (grantee := held.grantee) and grantee.address and (self.is_root or grantee.user == self.user != ""):
+                    holders[place] = evolve(held, is_connected=grantee.address in addresses)
 
     def _asked(self, ends: list[End]) -> Iterator[End]:
         for end in ends:
@@ -287,29 +323,6 @@ class Search:
         if not pair.key.startswith(name + b"/"):
             return True
         return bool(pair.lease) and (self.subject.about == "service" or prefix_of(pair.key) == name + b"/")
-
-    def _safe_revert(self, end: End) -> Steps[Revert | None]:
-        for revert in islice(self._reverts(end), _REVERTS_TRIED):
-            keys = _Range(revert.key, revert.is_prefix)
-            repeats = [one.repeated_at for one in end.holdings if one.pair.key == revert.key and not revert.is_prefix]
-            page = yield from newest_writes(Query(keys.key, keys.end, after=end.revision - 1, limit=1))
-            if page.writes and page.writes[0].revision in (end.revision, *repeats):
-                return evolve(revert, puts=page.writes[0].puts * revert.is_prefix)
-        return None
-
-    def _reverts(self, end: End) -> Iterator[Revert]:
-        """Yield the keys or prefixes whose revert would undo the write `end`, the most complete first."""
-        plain = [one for one in end.holdings if not one.pair.lease and not one.has_lease_after]
-        keys = [one.pair.key for one in plain]
-        name = self.subject.name
-        if name not in keys and len(keys) > 1:
-            folder = prefix_of(keys[0]) if end.is_whole else b""
-            while not all(key.startswith(folder) for key in keys):
-                folder = prefix_of(folder[:-1])
-            prefix = folder if folder.startswith(name) else name
-            if any(one.is_prefix and prefix.startswith(one.key) for one in self._ranges):
-                yield Revert(prefix, True)
-        yield from (Revert(one.pair.key, False) for one in plain if one.is_last)
 
 
 def _readable_by(user: str) -> Steps[IntervalSet]:
@@ -349,8 +362,10 @@ def _with_digest(write: Write) -> Write:
 
 
 def _with_lease(held: Held) -> Steps[Held]:
+    """Add the state of the key's lease. A user who may not ask for that still sees it in the listing of locks."""
     if held.pair.lease:
         with suppress(PermissionDenied):
             lease = yield from ask_once(requests.lease_time_to_live(held.pair.lease, False))
-            return evolve(held, grantee=lease.holder, ttl_s=lease.granted_ttl_s)
-    return held
+            if lease.ttl_s >= 0:
+                return evolve(held, lease=locks.LeaseStatus(lease.id, lease.ttl_s, lease.granted_ttl_s, lease.holder))
+    return evolve(held, lease=held.request.lease if held.request else None)

@@ -1,4 +1,4 @@
-"""Turns the results of a history search into the sentences that `coord explain` prints. Pure.
+"""Says who holds a key, lock or service now, and how far the search of its history went. Pure.
 
 Keys are shown with their namespace, as they appear in the logs.
 """
@@ -12,19 +12,13 @@ from attrs import asdict, frozen
 
 from coord.helpers.printable import printable
 from coord.observe.explain.event import counted, listed, show_second, show_time
-from coord.observe.explain.keys import shell_word
-from coord.observe.lock_names import title_of
-from coord.protocol.authors import EXPIRY, REVOKE
-from coord.tools.blame.ends import LOSSES_SHOWN, End, Holding, Verdict, recipe_of
+from coord.observe.explain.fact_wording import thing_of
+from coord.protocol.locks import is_named_after
+from coord.tools.blame.ends import LOSSES_SHOWN, End, recipe_of
 from coord.tools.blame.search import Found, Held, Subject
 from coord.types import KeyValue, host_of
 
 _KEY_BYTES_SHOWN: Final = 200
-_BY_WHOM: Final = {
-    Verdict.OWN: "That client was the {role} itself.",
-    Verdict.ALIKE: "That was the {role} itself, or another client of etcd with the same user agent, user and host.",
-    Verdict.SAME_PROGRAM: "The {role} was {holder}, another process of the same program.",
-}
 
 
 @frozen
@@ -46,8 +40,7 @@ class Wording:
             return f"the key {self.key(pair.key)}"
         if recipe.is_service:
             return f"an instance of the service {self.key(recipe.name)}"
-        title = title_of(self.key(recipe.name))
-        return f"{'an' if title.startswith('item') else 'the'} {title}"
+        return thing_of(self.key(recipe.name))
 
     def present(self) -> Iterator[str]:
         """Yield the "Now: ..." sentences, which say who currently holds the key, lock or service."""
@@ -64,7 +57,12 @@ class Wording:
             noun = {"key": "key", "lock": "holder", "service": "instance"}[self.subject.about]
             yield f"Now: {name} has {'at least ' if found.has_more_keys else ''}{counted(more, f'more {noun}')}."
         if found.waiter_count:
-            yield f"Now: {counted(found.waiter_count, 'waiter')} in line. 'coord locks' lists them."
+            first = listed(str(one.lease.holder or "an unknown client") for one in found.waiters)
+            first = f", beginning with {first}" if found.waiters else ""
+            yield printable(f"Now: {counted(found.waiter_count, 'waiter')} in line{first}. 'coord locks' lists them.")
+        yield from (printable(self._ignored(one)) for one in found.ignored)
+        if (more := found.ignored_count - len(found.ignored)) > 0:
+            yield f"Now: discovery ignores {counted(more, 'more key')} of {name}."
 
     def _holder(self, held: Held) -> str:
         pair = held.pair
@@ -77,77 +75,33 @@ class Wording:
         # `taker` attached the lease to the key, and `grantee` was granted the lease. If they are different clients,
         # name `taker` as the holder. Otherwise prefer `grantee`, whose address includes the port.
         holder = taker if is_lent else grantee or taker
-        said = f"Now: {holder or 'an unknown client'} holds {self.thing(pair)}, with the lease {pair.lease:x}."
+        said = f"Now: {holder or 'an unknown client'} holds {self.thing(pair)}"
+        if (request := held.request) is not None:
+            said += f" for {request.mode[:4]}ing" if request.mode else ""
+            said += f" since {show_second(request.since_ms / 1000)}" if request.since_ms else ""
+            said += f", with the fence {request.fence} and"
+        said += f"{'' if request else ', with'} the lease {pair.lease:x}"
+        said += f", which has {held.lease.ttl_s} s of {held.lease.granted_ttl_s} s left." if held.lease else "."
+        if request is not None and request.value:
+            said += f' Its value is "{_text_of(request.value)}".'
+        if held.waited_until:
+            said += f" The holder had waited in line until revision {held.waited_until}."
         if is_lent:
             said += f" That lease was granted to {grantee}."
+        if held.is_connected is not None:
+            state = "is still open" if held.is_connected else "is closed, but the client may have reconnected"
+            said += f" The connection that asked for the lease {state}."
         if held.writer and (holder is None or held.writer.name != holder.name):
             said += f" The key was last written by {held.writer}, at revision {pair.mod_revision}."
         return said
 
-    def _ended(self, end: End) -> str:
-        """Return a phrase for the keys that a write deleted or overwrote, such as "the key a and 2 other keys"."""
-        main = end.main
-        first = f"the key {self.key(main.pair.key)}"
-        if recipe_of(main.pair) is not None:
-            first += f" of {self.thing(main.pair).removeprefix('an instance of ')}"
-        others = sum(one.is_deleted == main.is_deleted for one in end.holdings) - 1
-        return f"{first} and {'' if end.is_whole else 'at least '}{counted(others, 'other key')}" if others else first
-
-    def act(self, end: End) -> str:
-        """Return what a write did, and who made it."""
-        main = end.main
-        keys = f"{self._ended(end)} (revision {end.revision})"
-        if end.author is not None and end.author.kind == EXPIRY:
-            return f"The lease {main.pair.lease:x} expired, which deleted {keys}."
-        if end.author is not None and end.author.kind == REVOKE:
-            client = str(end.author).removesuffix(", which revoked a lease")
-            return f"{client} revoked the lease {main.pair.lease:x}, which deleted {keys}."
-        did = "deleted" if main.is_deleted else "overwrote"
-        said = f"{end.author or 'An unknown author'} {did} {keys}."
-        if main.pair.lease and not main.is_deleted:
-            said += f" That took the key from the lease {main.pair.lease:x}."
-        return said
-
-    def included(self, end: End, said: str) -> str:
-        """Return "That included ..." with the keys that the write `end` deleted or overwrote.
-
-        Return "" if the preceding text `said` already names those keys.
-        """
-        return "" if f"{self._ended(end)} " in said else f"That included {self._ended(end)}."
-
-    def effect(self, end: End) -> str:
-        """Return the sentence "That deleted ...", which follows a sentence about who ended the keys' lease."""
-        return f"That deleted {self._ended(end)} (revision {end.revision})."
-
-    def whose(self, end: End) -> str:
-        """Return sentences that say who held the keys that the write deleted or overwrote."""
-        main = end.main
-        role = "waiter" if main.is_waiter else "holder" if main.pair.lease else "previous writer"
-        holder = str(main.holder or "")
-        said = _BY_WHOM.get(main.verdict, "The {role} was {holder}." if holder else "The {role} is unknown.")
-        said = said.format(role=role, holder=holder)
-        if others := _other_losers(end, main):
-            said += f" Keys of {listed(others)} ended too."
-        if main.is_waiter:
-            said += " Others were ahead of it in line."
-        return said
-
-    def revert(self, end: End) -> str:
-        """Return advice on undoing the write with `coord revert`, a warning if that is unsafe, or ""."""
-        revert = self.found.reverts.get(end.revision)
-        if revert is None:
-            is_plain = not end.main.pair.lease and not end.main.has_lease_after
-            return "That was written again since, so do not undo it." if is_plain else ""
-        # Pass `--namespace` explicitly, so that the command works however the user's namespace was configured.
-        flags = f"--namespace={shell_word(_text_of(self.namespace), 'NAMESPACE')} " if self.namespace else ""
-        flags += f"--to {end.revision - 1}" + ("" if revert.is_prefix else " --one-key")
-        command = f"'coord revert {flags} {shell_word(_text_of(revert.key), 'PREFIX' if revert.is_prefix else 'KEY')}'"
-        said = f"If that was a mistake, try {command} before the next compaction."
-        if not revert.is_prefix and len(end.holdings) > 1:
-            said += " That brings back only this key."
-        if revert.puts:
-            said += f" The same write also put {counted(revert.puts, 'key')} there, which the revert undoes too."
-        return said
+    def _ignored(self, held: Held) -> str:
+        pair = held.pair
+        why = "its name does not end with the id of its lease" if pair.lease else "it has no lease"
+        if pair.lease and is_named_after(pair.key, pair.lease):
+            why = "its value is not the JSON of an instance"
+        written = f"{held.writer or 'An unknown author'} wrote it at revision {pair.mod_revision}"
+        return f"Now: discovery ignores the key {self.key(pair.key)}, because {why}. {written}."
 
     def extent(self) -> Iterator[str]:
         """Yield sentences that say how far back the history was searched, and what the search left out."""
@@ -177,6 +131,9 @@ class Wording:
                 "lease": f"{one.pair.lease:x}",
                 "revision": one.pair.mod_revision,
                 "author": one.writer and asdict(one.writer),
+                "ttl_left": one.lease and one.lease.ttl_s,
+                "is_connected": one.is_connected,
+                "waited_until": one.waited_until or None,
             }
             for one in found.holders
         ]
@@ -184,6 +141,7 @@ class Wording:
             "holders": holders,
             "holder_count": found.holder_count,
             "waiter_count": found.waiter_count,
+            "ignored": [self.key(one.pair.key) for one in found.ignored],
             "ends": list(map(self._end_as_json, found.ends)),
             "searched_after": found.searched_after,
             "compact_revision": found.compact_revision,
@@ -202,14 +160,6 @@ class Wording:
 
 
 def _text_of(key: bytes) -> str:
-    """Return a key as printable text, truncated if it is long.
-
-    A truncated or non-UTF-8 key contains "…" or a backslash, which makes `shell_word` replace it with a placeholder in
-    suggested commands.
-    """
+    """Return a key or a value as printable text, truncated if it is long."""
     cut = "…" if len(key) > _KEY_BYTES_SHOWN else ""
     return printable(key[:_KEY_BYTES_SHOWN].decode(errors="backslashreplace")) + cut
-
-
-def _other_losers(end: End, main: Holding) -> list[str]:
-    return [str(one.holder) for one in end.holdings if one.is_loss and one.holder and one.holder != main.holder]

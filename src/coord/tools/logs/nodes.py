@@ -20,9 +20,10 @@ from coord.client.client import Client
 from coord.client.connection.endpoints import parse_endpoint, parse_endpoints
 from coord.errors import ApiError, ClientError, FailedPrecondition, Unimplemented
 from coord.observe.explain.event import parse_time, show_second, show_time
+from coord.observe.explain.facts import Facts
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.present import Present, problem_of
-from coord.observe.explain.rules.actions import without_revert
+from coord.observe.explain.rules.actions import KEYS_DELETED
 from coord.protocol.entries import Member
 from coord.tools.errors import CommandError, describe_error
 from coord.tools.mixed_clusters import why_mixed
@@ -226,8 +227,11 @@ def incidents_of(answer: IncidentsResponse) -> list[Incident]:
             for line in one.evidence
         )
         cluster = f"{answer.header.cluster_id:x}"
-        advice = without_revert(one.advice)
-        incidents.append(Incident(one.kind, one.node or None, *times, one.summary, advice, evidence, cluster, (times,)))
+        facts = Facts.imported(one.facts) if one.facts else None
+        # For deleted keys, a node before 0.10 advises a revert, which can bring back what was deleted on purpose.
+        advice = "" if facts is None and any(line.event == KEYS_DELETED for line in one.evidence) else one.advice
+        node = one.node or None
+        incidents.append(Incident(one.kind, node, *times, one.summary, advice, evidence, cluster, (times,), facts))
     return incidents
 
 

@@ -27,7 +27,6 @@ from coord.helpers.printable import printable
 from coord.observe.explain.explainer import Explainer
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.questions import LATER_CHANGE, InHistory, Question
-from coord.observe.explain.rules.actions import outside_namespace
 from coord.tools.errors import EXIT_FEATURE, CommandError, bad_arguments
 from coord.tools.logs.files import STANDARD_INPUT, read_logs
 from coord.tools.logs.lines import LineReader
@@ -82,9 +81,6 @@ def _explain(line: Parsed, settings: Settings) -> None:
         result = _Report(explainer, reader, explainer.incidents(), unseen)
     explainer = result.explainer
     incidents = result.incidents
-    if settings.namespace:
-        for found in (incidents, explainer.changes):
-            found[:] = [evolve(one, advice=outside_namespace(one.advice)) for one in found]
     unseen = [*result.unseen, *explainer.unseen]
     if question is not None and result.history is None:
         for found in (incidents, explainer.changes):

@@ -7,26 +7,27 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
+
+from attrs import evolve
 
 from coord.observe.explain.event import Event, counted, level_of, listed, show_second
 from coord.observe.explain.evidence import own_fields
-from coord.observe.explain.keys import shell_word
+from coord.observe.explain.facts import Actor, Facts, How, Loss
 from coord.observe.explain.logs import Finding, Logs, runs
 from coord.observe.explain.rules.times import LOADED_S
-from coord.types import program_of
 
 AUDITED: Final = "client.change.made"
 KEYS_DELETED: Final = "client.keys.deleted"
 REPORTED: Final = "client.session.lost"
-WHICH_ONE: Final = "'coord history KEY' shows at which revision a certain key has changed."
 _NO_ACTIONS: Final = (AUDITED, REPORTED, "client.call.failed", "client.listener.opened", "client.order.given")
 """The info-level `client.*` events that are not reported as generic actions. All others are. An administrative request
 is reported by its `client.order.ended` line, and not by `client.order.given`."""
 _REPEATS_S: Final = 3_600.0
-_REPEATS_JOINED_MIN: Final = 5
-_PARTS_MAX: Final = 10
+_RANGES_MAX: Final = 10
+"""One entry names at most this many different ranges."""
+_SUBJECT_FIELDS: Final = ("prefix", "users", "of_role", "keys", "asked")
 _ACTOR_FIELDS: Final = frozenset({"client", "user", "peer"})
 _LOST_IN_REPLAY: Final = frozenset({"client", "peer", "ts", "seq", "term", "role"})
 _MEMBER_ID: Final = re.compile(r"\b[0-9]{12,20}\b")
@@ -36,10 +37,6 @@ _URL: Final = re.compile(r"'([^']*)'")
 _EXPIRY_S_MAX: Final = 60.0
 """The `lease.holder.expired` line can be logged up to this long after the line about the deletion of that lease's
 keys."""
-_ASK: Final = "coord explain"
-_OLD_REVERT: Final = re.compile(r"If that was a mistake, try 'coord revert --to \d+ (.*)'")
-_ASK_HOW_TO_UNDO: Final = re.compile(r" ?If that was a mistake, ask the cluster with .* before the next compaction\.")
-_DELETED_BY: Final = {"txn": " in a transaction", "revert": " by a revert", "import": " by an import"}
 
 
 def is_action(event: str) -> bool:
@@ -84,32 +81,6 @@ def sentence_about(event: Event, did: str) -> str:
     return f"{who[0].upper()}{who[1:]} {did}"
 
 
-def _prefix_of(event: Event) -> str:
-    """Return the key that a write deleted, or the common prefix of the keys if it deleted several."""
-    return event.key("prefix", is_beginning=event.number("keys") > 1)
-
-
-def deleted_keys(event: Event) -> str:
-    """Return a phrase that says how many keys a write deleted, and which.
-
-    The count is 0 if it was hidden from a user who may not read the whole range. The phrase then gives no number.
-    """
-    count = int(event.number("keys"))
-    prefix = _prefix_of(event)
-    if not count:
-        return f"a range that includes {prefix}"
-    if count == 1:
-        return f"the key {prefix}"
-    return f"{count:,} keys " + (f"with the prefix {prefix}" if prefix else "with no common prefix")
-
-
-def deletion(event: Event) -> str:
-    """Return a phrase, such as "deleted the key a", for what the client did in a `client.keys.deleted` event."""
-    lease = event.text("lease")
-    did = f"revoked the lease {lease}, which deleted" if lease else "deleted"
-    return f"{did} {deleted_keys(event)}{_DELETED_BY.get(event.text('operation'), '')}"
-
-
 def is_expiry(event: Event) -> bool:
     """Return whether a `client.keys.deleted` event was caused by a lease expiry, and not by a client."""
     return event.text("operation") == "lease_expire"
@@ -121,48 +92,28 @@ def holder_lines(logs: Logs, expiry: Event) -> list[Event]:
     return [one for one in near if one.text("lease") == expiry.text("lease")]
 
 
-def sentence_about_expiry(expiry: Event, holders: list[Event]) -> str:
-    """Return the beginning of a sentence about the keys that have expired with a lease."""
-    owner = f" of {who_of(holders[0])}" if holders and holders[0].text("peer") else ""
-    return f"The lease {expiry.text('lease')}{owner} expired, which deleted {deleted_keys(expiry)}"
+def loss_of_keys(logs: Logs, event: Event) -> Loss:
+    """Return the facts in a `client.keys.deleted` line, or in a line of the audit log."""
+    revision = int(event.number("revision"))
+    write = Loss(
+        how=How.CHANGE, at_s=event.at_s, author=Actor.of(event), operation=event.text("operation"), revision=revision
+    )
+    if event.name == AUDITED:
+        return evolve(write, key=listed(event.texts("keys")))
+    keys = int(event.number("keys"))
+    prefix = event.key("prefix", is_beginning=keys > 1)
+    write = evolve(write, keys=keys, prefix=prefix, lease=event.text("lease"), last_revision=max(revision - 1, 0))
+    if not is_expiry(event):
+        return evolve(write, how=How.REVOKE if write.lease else How.DELETE)
+    holder = next((Actor.of(one) for one in holder_lines(logs, event) if one.text("peer")), None)
+    return evolve(write, how=How.EXPIRY, author=None, holder=holder, role="holder" if holder else "")
 
 
-def revert_advice(event: Event) -> str:
-    """Return advice on how to find out whether the write in `event` can be undone.
-
-    The advice never suggests a revert directly. The logs have only some of the writes, so a revert based on them could
-    undo later writes too. Only the store's history can show whether it is safe.
-    """
-    if event.text("lease") or event.text("operation").startswith("lease"):
-        return "Check whether that client meant to end all keys of the lease."
-    keys = event.texts("keys")
-    prefix = keys[0] if len(keys) == 1 else _prefix_of(event)
-    command = f"{_ASK} --prefix {shell_word(prefix, 'PREFIX')}"
-    return f"If that was a mistake, ask the cluster with '{command}' how to undo it, before the next compaction."
-
-
-def without_revert(advice: str) -> str:
-    """Replace the `coord revert` suggestion in the advice of a node before 0.9 with a `coord explain` command.
-
-    That revert was based on the logs alone, so it could undo later writes that the logs lack.
-    """
-    return _OLD_REVERT.sub(f"If that was a mistake, ask the cluster with '{_ASK} --prefix \\1' how to undo it,", advice)
-
-
-def without_asking(advice: str) -> str:
-    """Remove the suggestion to ask `coord explain` how to undo a write from `advice`.
-
-    This is for reports that have consulted the store's history, and so already offer every revert that is safe.
-    """
-    return _ASK_HOW_TO_UNDO.sub("", advice).strip()
-
-
-def outside_namespace(advice: str) -> str:
-    """Add `--namespace=` to the command in `advice`, for a user who has a namespace configured.
-
-    The logs have full keys, so the user's namespace must not be prepended to them again.
-    """
-    return advice.replace(f"'{_ASK} --prefix", f"'{_ASK} --namespace= --prefix")
+def finding_about_keys(logs: Logs, kind: str, run: list[Event]) -> Finding:
+    """Return the finding for one client's repeated deletes, or its repeated writes in the audit log."""
+    holders = [line for event in run if is_expiry(event) for line in holder_lines(logs, event)[:1]]
+    facts = Facts(losses=tuple(loss_of_keys(logs, event) for event in run))
+    return Finding.of(kind, facts, [*run, *holders], run[0].at_s)
 
 
 def other_actions(logs: Logs) -> Iterator[Finding]:
@@ -178,75 +129,50 @@ def other_actions(logs: Logs) -> Iterator[Finding]:
 
 
 def changes_of(logs: Logs, actions: list[Event]) -> Iterator[Finding]:
-    """Yield findings for client actions, merging those that one program repeats under the same prefix."""
-    alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
+    """Yield a finding for each burst of repeats among these actions of clients."""
+    for run in repeats(actions):
+        if run[0].name in (KEYS_DELETED, AUDITED):
+            kind = "keys_deleted" if run[0].name == KEYS_DELETED else "keys_changed"
+            yield evolve(finding_about_keys(logs, kind, run), is_change=True)
+        else:
+            yield _action(logs, run)
+
+
+def repeats(actions: Iterable[Event]) -> Iterator[list[Event]]:
+    """Group actions into bursts in which one program repeats one operation.
+
+    An entry names only some ranges. So a burst with more is split by the first part of their keys, or else the routine
+    deletes below `tmp/` could hide the one delete of `config/`.
+    """
+    alike: dict[tuple[object, ...], list[Event]] = defaultdict(list)
     for event in actions:
-        place = event.text("prefix").partition("/")[0]
-        if event.name == AUDITED and event.text("operation") != "put":
-            # Group audited writes other than puts by their exact keys, and not by prefix. Each group is reported as one
-            # action, and the delete of one key must not hide the delete of another.
-            place = str(event.texts("keys"))
-        actor = event.text("user"), program_of(event.text("client")), event.host
-        alike[event.name, event.text("operation"), event.text("outcome"), place, *actor].append(event)
+        # The entry for an action that is not about keys describes only its last event, so the subjects must match.
+        subject = None if event.name in (KEYS_DELETED, AUDITED) else [event.line.get(name) for name in _SUBJECT_FIELDS]
+        operation = event.name, event.text("operation"), event.text("outcome"), str(subject)
+        alike[operation, Actor.of(event).program].append(event)
     for events in alike.values():
         for run in runs(events, _REPEATS_S, by_node=False):
-            for part in told_together(run):
-                yield _change(logs, part)
+            ranges = {event: event.text("prefix") or "".join(event.texts("keys")[:1]) for event in run}
+            is_split = len(set(ranges.values())) > _RANGES_MAX
+            parts: dict[str, list[Event]] = defaultdict(list)
+            for event, start in ranges.items():
+                parts[start.partition("/")[0] if is_split else ""].append(event)
+            yield from parts.values() if len(parts) <= _RANGES_MAX else [run]
 
 
-def told_together(run: list[Event]) -> list[list[Event]]:
-    """Split a burst of one client's actions into the groups that are each reported as one finding.
-
-    A finding describes only one action of its group, so only frequent repeats on the same range stay together. The
-    delete of `prod/cache/` must not hide that of `prod/config/`, and two deletes of one prefix need two reverts. If the
-    split would give too many groups, the burst is kept whole.
-    """
-    by_range: dict[str, list[Event]] = defaultdict(list)
-    for event in run:
-        by_range[event.text("start")].append(event)
-    frequent = {start: events for start, events in by_range.items() if len(events) >= _REPEATS_JOINED_MIN}
-    rest = [event for event in run if event.text("start") not in frequent]
-    parts = [*frequent.values(), *([event] for event in rest)]
-    return parts if len(parts) <= _PARTS_MAX else [run]
-
-
-def _change(logs: Logs, run: list[Event]) -> Finding:
-    event = run[-1]
-    kind = "action"
-    advice = ""
-    which = "last"
-    holders: list[Event] = []
-    if event.name == KEYS_DELETED:
-        event = max(reversed(run), key=lambda one: one.number("keys"))
-        kind = "keys_deleted"
-        which = "largest"
-        if is_expiry(event):
-            holders = holder_lines(logs, event)[:1]
-            cause = sentence_about_expiry(event, holders)
-            advice = "If these keys were not meant to expire, their program has to renew the lease."
-        else:
-            cause = sentence_about(event, deletion(event))
-            advice = revert_advice(event)
-        cause += f" (revision {int(event.number('revision'))})."
-    elif event.name == AUDITED:
-        kind = "keys_changed"
-        did = f"changed {listed(event.texts('keys'))} by {event.text('operation')}"
-        cause = sentence_about(event, f"{did} (revision {int(event.number('revision'))}).")
-        advice = revert_advice(event)
-    else:
-        cause = sentence_about(event, f"{_did(logs, event)}.")
+def _action(logs: Logs, run: list[Event]) -> Finding:
+    last = run[-1]
+    cause = sentence_about(last, f"{_did(logs, last)}.")
     if len(run) > 1:
-        cause += f" It was the {which} of {counted(len(run), 'such action')}, at {show_second(event.at_s)}."
-        if advice:
-            advice += f" {WHICH_ONE}"
+        cause += f" It was the last of {counted(len(run), 'such action')}, at {show_second(last.at_s)}."
     return Finding(
-        kind=kind,
+        kind="action",
         node=None,
         began_s=run[0].at_s,
-        ended_s=run[-1].at_s,
+        ended_s=last.at_s,
         cause=cause,
-        advice=advice,
-        events=[*run, *holders],
+        advice="",
+        events=run,
         is_change=True,
     )
 

@@ -12,14 +12,11 @@ from coord.observe.explain.event import Event, counted, listed, span
 from coord.observe.explain.logs import Finding, Logs, count_of, runs
 from coord.observe.explain.rules.actions import (
     KEYS_DELETED,
-    WHICH_ONE,
-    deletion,
+    finding_about_keys,
     holder_lines,
     is_expiry,
-    revert_advice,
+    repeats,
     sentence_about,
-    sentence_about_expiry,
-    told_together,
 )
 
 _REPEATS_S: Final = 3_600.0
@@ -112,20 +109,14 @@ def _heavy_writer(filled: Event) -> str:
 def large_deletes(logs: Logs) -> Iterator[Finding]:
     """Yield a `large_delete` finding for each write that deleted very many keys.
 
-    Deletes that one user repeats under the same prefix are merged into one finding. A lease expiry that may have been
+    Deletes that one program repeats are merged into one finding. A lease expiry that may have been
     intended is left out.
     """
     # Keep one event per revision, because a member that restarts may log the same delete again.
     large = [event for event in logs.named(KEYS_DELETED) if event.number("keys") >= LARGE_DELETE_KEYS]
     once = {event.number("revision"): event for event in reversed(large) if not _may_be_planned(logs, event)}
-    alike: dict[tuple[str, ...], list[Event]] = defaultdict(list)
-    for event in reversed(once.values()):
-        place = event.text("prefix").partition("/")[0]
-        alike[event.text("user"), event.host, event.text("operation"), place].append(event)
-    for events in alike.values():
-        for run in runs(sorted(events, key=lambda one: one.at_s), _REPEATS_S, by_node=False):
-            for part in told_together(run):
-                yield _large_delete(logs, part)
+    for run in repeats(sorted(once.values(), key=lambda one: one.at_s)):
+        yield finding_about_keys(logs, "large_delete", run)
 
 
 def _may_be_planned(logs: Logs, deleted: Event) -> bool:
@@ -137,34 +128,6 @@ def _may_be_planned(logs: Logs, deleted: Event) -> bool:
     return is_expiry(deleted) and not any(
         one.line.get("was_renewed") is True or one.texts("locks") or one.texts("services") or one.number("unexamined")
         for one in holder_lines(logs, deleted)
-    )
-
-
-def _large_delete(logs: Logs, run: list[Event]) -> Finding:
-    largest = max(run, key=lambda one: one.number("keys"))
-    revision = int(largest.number("revision"))
-    events = list(run)
-    if is_expiry(largest):
-        holders = holder_lines(logs, largest)[:1]
-        cause = sentence_about_expiry(largest, holders)
-        advice = "Check why its client stopped renewing it."
-        events = events + holders
-    else:
-        cause = sentence_about(largest, deletion(largest))
-        advice = revert_advice(largest)
-    cause += f" (revision {revision})."
-    if len(run) > 1:
-        total = sum(one.number("keys") for one in run)
-        cause += f" It was the largest of {len(run)} such deletes, of {total:,.0f} keys in all."
-        advice += f" {WHICH_ONE}"
-    return Finding(
-        kind="large_delete",
-        node=None,
-        began_s=run[0].at_s,
-        ended_s=run[-1].at_s,
-        cause=cause,
-        advice=advice,
-        events=events,
     )
 
 

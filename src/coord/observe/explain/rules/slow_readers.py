@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from coord.observe.explain.event import listed
+from coord.observe.explain.event import Event, listed
 from coord.observe.explain.logs import Finding, Logs, runs
-from coord.observe.explain.rules.holders import clients_of
 from coord.reasons import ReasonCode
 
 _SAME_READER_S: Final = 30.0
@@ -23,7 +22,7 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
     ]
     for run in runs(signs, _SAME_READER_S):
         named = [event for event in run if event.text("client")] or [event for event in run if event.text("peer")]
-        clients = listed(name for event in named or run for name in clients_of(event))
+        clients = listed(name for event in named or run for name in _clients_of(event))
         cause = f"{clients} read too slowly from {run[0].node}."
         if any(event.name == "watch.client.lagging" for event in run):
             cause += " Its watches fell behind."
@@ -39,3 +38,9 @@ def slow_readers(logs: Logs) -> Iterator[Finding]:
             advice=advice,
             events=run,
         )
+
+
+def _clients_of(event: Event) -> list[str]:
+    return event.texts("clients") or [
+        " at ".join(filter(None, (event.text("client"), event.text("peer")))) or "a client"
+    ]

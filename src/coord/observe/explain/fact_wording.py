@@ -1,0 +1,226 @@
+"""Turns the `Facts` about locks, service instances and keys into a summary and advice. Pure.
+
+A sentence states only what a field records. So none says that a client was away or died, or that two clients with the
+same name are the same client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+from coord.helpers.printable import printable
+from coord.observe.explain.event import counted, listed, show_second, span
+from coord.observe.explain.facts import NO_QUORUM, Actor, Cause, Facts, How, Loss, Why
+from coord.observe.lock_names import title_of
+from coord.types import host_of
+
+TOGETHER_S: Final = 5.0
+"""An answer counts the other leases that expired within this time."""
+_SHOWN_MAX: Final = 10
+_EXAMPLES: Final = 3
+_BY: Final = {"txn": " in a transaction", "revert": " by undoing an earlier write", "import": " by an import"}
+_RESTORE_ACCESS: Final = "Give that program its access back, or stop it."
+_ADVICE: Final[dict[str, str]] = {
+    Why.UNKNOWN: "The holder's own log may show more. A longer TTL outlasts short interruptions.",
+    Why.REFUSED: _RESTORE_ACCESS,
+    Why.RESTORE: "Check that the program has a new session.",
+    Why.OUTAGE: "Fix the cause of that outage. A longer TTL outlasts short ones.",
+}
+_ADVICE_BY_REPORT: Final = {
+    "paused": "Find out what paused that process. A longer TTL outlasts short pauses.",
+    "blocked": "Move the blocking code to a thread, or give the session a longer TTL.",
+    "refused": _RESTORE_ACCESS,
+    "unanswered": "Check that client's endpoints and its network. A longer TTL outlasts short outages.",
+    "ended": "No line says who ended that lease. Ask who else has used it.",
+}
+
+
+def summary_of(facts: Facts) -> str:
+    """Return the sentences that say what happened, to whom, and why."""
+    shown = _shown(facts.losses)
+    sentences = []
+    for act, group in groupby(shown, _act):
+        losses = list(group)
+        if losers := [f"{_holder(one)} {_lost(one)}" for one in losses if one.is_lost]:
+            sentences.append(f"{_opening(', and '.join(losers))}{': ' if act else ''}{act}.")
+        else:
+            sentences.append(f"{_opening(act)}.")
+        for one in losses:
+            sentences += _details(one, str(one.holder) if one.is_lost and len(losers) > 1 else "the holder")
+    if (count := len(facts.losses) + facts.omitted) > len(shown):
+        last = show_second(facts.losses[-1].at_s)
+        sentences.append(f"In all, that happened {count:,} times, the last time at {last}.")
+    if emptied := [name for one in facts.losses for name in one.emptied]:
+        sentences.append(f"No instance of {listed(emptied)} was left.")
+    if facts.cause is not None:
+        sentences += _causes(facts.cause, facts.losses[0])
+    if facts.other_expiries:
+        others = f"{'At least ' if facts.may_have_more_expiries else ''}{counted(facts.other_expiries, 'other lease')}"
+        sentences.append(f"{others} with a lock or an instance expired within {TOGETHER_S:.0f} s.")
+    return printable(facts.label + " ".join(dict.fromkeys(sentences)))
+
+
+def advice_of(facts: Facts) -> str:
+    """Return what to do next, or an empty string."""
+    lost = [one for one in facts.losses if one.is_lost]
+    if (cause := facts.cause) is not None and lost:
+        advice = _ADVICE.get(cause.why) or _ADVICE_BY_REPORT.get(cause.detail, "")
+        return f"If that was this program, give it its access back. {advice}" if cause.refused_by else advice
+    if any(one.locks for one in lost):
+        return "Check whether the work under that lock was finished."
+    if lost:
+        return (
+            f"Check whether {'that instance has registered again' if lost[0].services else 'the holder has noticed'}."
+        )
+    last = facts.losses[-1]
+    if last.keys and last.how == How.EXPIRY:
+        return "If these keys were not meant to expire, their program has to renew the lease."
+    return "Check whether that client meant to end all keys of the lease." if last.keys and last.lease else ""
+
+
+def thing_of(name: str, *, is_election: bool = False) -> str:
+    """Return a phrase for the lock that is stored under `name`, such as "the job report"."""
+    title = title_of(name, is_election=is_election)
+    return f"{'an' if title.startswith('item') else 'the'} {title}"
+
+
+def _shown(losses: Sequence[Loss]) -> list[Loss]:
+    """Choose the losses to spell out. Of the repeats that hit the same thing, those are the newest and the largest."""
+    newest: dict[object, int] = {}
+    largest: dict[object, int] = {}
+    for place, one in enumerate(losses):
+        subject = one.holder, one.locks, one.services, one.key, one.prefix
+        newest[subject] = place
+        if one.keys >= losses[largest.get(subject, place)].keys:
+            largest[subject] = place
+    places = {*newest.values(), *largest.values()}
+    # What the history has found is what the user asked about, so that comes before all that only the logs have.
+    places = set(sorted(places, key=lambda place: (bool(losses[place].key), losses[place].keys, place))[-_SHOWN_MAX:])
+    return [losses[place] for place in sorted(places)]
+
+
+def _opening(text: str) -> str:
+    """Capitalize the start of a sentence, unless that is the name of a client."""
+    return text[0].upper() + text[1:] if text.startswith(("a ", "an ", "the ")) else text
+
+
+def _holder(loss: Loss) -> str:
+    return listed(loss.clients) if loss.clients else str(loss.holder or "an unknown client")
+
+
+def _lost(loss: Loss) -> str:
+    """Return a phrase such as "lost the lock a and the job b"."""
+    things = [thing_of(name, is_election=name in loss.elections) for name in loss.locks]
+    if len(things) > 1 and things == [f"the lock {name}" for name in loss.locks]:
+        things = [f"the locks {listed(loss.locks)}"]
+    things += [f"an instance of the service {name}" for name in loss.services]
+    if loss.has_more_locks:
+        amount = f"the locks of {loss.holders} sessions" if loss.holders > 1 else "many locks"
+        things = [f"{amount}, such as {listed([*loss.locks, *loss.services][:_EXAMPLES])}"]
+    what = listed(things) if things else _keys(loss) or "its session"
+    if things and loss.key:
+        what += f" (with {_keys(loss)})"
+    if loss.how == How.REPORT:
+        return f"reports that it lost {what}"
+    return f"{'lost or stopped waiting for' if loss.role == 'holder or waiter' else 'lost'} {what}"
+
+
+def _keys(loss: Loss) -> str:
+    """Return a phrase for the keys that the history has found, or an empty string."""
+    others = f" and {'at least ' if loss.has_more_keys else ''}{counted(loss.other_keys, 'other key')}"
+    return f"the key {loss.key}{others if loss.other_keys else ''}" if loss.key else ""
+
+
+def _deleted(loss: Loss) -> str:
+    """Return a phrase for the keys of a write, without those that the sentence has named as lost."""
+    keys = "" if loss.is_lost else _keys(loss)
+    if loss.keys > 1 + loss.other_keys * bool(keys):
+        whole = f"{loss.keys:,} keys " + (f"with the prefix {loss.prefix}" if loss.prefix else "with no common prefix")
+        return f"{whole}, including {keys}" if keys else whole
+    if loss.key or not loss.prefix:
+        return keys
+    return f"the key {loss.prefix}" if loss.keys else f"a range that includes {loss.prefix}"
+
+
+def _act(loss: Loss) -> str:
+    """Return a clause that says who did what. Holders that one write has hit get the same clause."""
+    keys = _deleted(loss)
+    effect = f", which deleted {keys}" if keys else ""
+    who = loss.author or "an unknown author"
+    match loss.how:
+        case How.REPORT:
+            return ""
+        case How.EXPIRY:
+            silence = f" after {'up to ' if loss.leases else ''}{span(loss.silent_s)} without a renewal"
+            act = counted(loss.leases, "lease") if loss.leases else f"the lease {loss.lease}".rstrip()
+            act += f" expired{silence if loss.silent_s else ''}{effect}"
+        case How.REVOKE:
+            act = f"{who} revoked the lease {loss.lease}{effect}"
+        case How.BREAK:
+            act = f"{who} broke the lock {loss.broken} with 'coord locks break'{effect}"
+        case How.CHANGE:
+            act = f"{who} changed {loss.key} by {loss.operation}"
+        case How.OVERWRITE:
+            act = f"{who} overwrote {keys or 'it'}" + (
+                f" and took it from the lease {loss.lease}" if loss.lease else ""
+            )
+        case _:
+            act = f"{who} deleted {keys or ('its key' if loss.locks or loss.services else 'it')}"
+            act += _BY.get(loss.operation, "")
+    return f"{act} (revision {loss.revision})" if loss.revision else act
+
+
+def _details(loss: Loss, holder: str) -> Iterator[str]:
+    """Yield the sentences about one holder, whom they call `holder`."""
+    if loss.role and not loss.is_lost:
+        if _is_match(loss.author, loss.holder):
+            yield f"That client's name, user and host match those of the {loss.role}."
+        else:
+            yield f"The {loss.role} was {loss.holder}." if loss.holder else f"The {loss.role} is unknown."
+    if loss.grantee:
+        yield f"The lease {loss.lease} had been granted to {loss.grantee}."
+    if loss.waited_until_revision:
+        yield f"{_opening(holder)} had waited in line until revision {loss.waited_until_revision}."
+    if loss.closed_at_s:
+        yield f"A connection that had used the lease {loss.lease} closed at {show_second(loss.closed_at_s)}."
+    if loss.report:
+        yield f'{_opening(holder)} says: "{loss.report}".'
+    if not (loss.was_renewed or loss.locks or loss.services):
+        yield "The leader had never renewed that lease, so the expiry may have been planned."
+    if loss.last_revision:
+        values = "last value is" if loss.key and not loss.other_keys else "last values are"
+        yield f"The {values} at revision {loss.last_revision}."
+    if loss.is_doubtful:
+        yield "The logs do not show whether what you asked about was among the deleted keys."
+    if not loss.at_s:
+        yield "The store has no time for that write."
+
+
+def _is_match(author: Actor | None, holder: Actor | None) -> bool:
+    if author is None or holder is None:
+        return False
+    return (author.name, author.user, host_of(author.address)) == (holder.name, holder.user, host_of(holder.address))
+
+
+def _causes(cause: Cause, first: Loss) -> Iterator[str]:
+    if cause.why == Why.REFUSED:
+        yield f"The renewals were refused ({cause.detail})."
+    elif cause.why == Why.RESTORE:
+        yield "That followed a restore or a recovery."
+    elif cause.why == Why.OUTAGE and cause.detail == NO_QUORUM:
+        yield "The cluster had no quorum in that time."
+    elif cause.why == Why.OUTAGE:
+        length = f"for {'at most ' if cause.is_upper_bound else ''}{span(cause.outage_s)}"
+        yield f"The cluster was unavailable: no leader answered {length if cause.outage_s else 'in that time'}."
+    elif cause.why == Why.UNKNOWN and first.how == How.EXPIRY:
+        yield "No renewal arrived, and nothing recorded shows why."
+    if cause.refused_by:
+        yield f"{cause.refused_by} refused a client of that user and host in that time ({cause.refusal})."
+    if cause.faulty:
+        yield f"{listed(cause.faulty)} had a fault around that time."
+    if cause.has_no_line:
+        yield "The line about that expiry is missing."
+    if cause.lacking:
+        yield f"Lines of {listed(cause.lacking)} from that time are missing."

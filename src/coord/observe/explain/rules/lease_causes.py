@@ -1,0 +1,326 @@
+"""Finds the recorded reason why a lease was not renewed.
+
+A cause is named only if a record shows it: a refusal, a restore, an outage of at least half of the TTL, or the holder's
+own report. Nothing records that a client has crashed or was cut off, so without such a record the cause is unknown.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+from coord.observe.explain.event import DOWNTIME, STARTED, Event
+from coord.observe.explain.facts import NO_QUORUM, Cause, Why
+from coord.observe.explain.logs import Finding, Interval, Logs, joined
+from coord.observe.explain.rules.changes import RESTORED
+from coord.observe.explain.rules.leaderless import known_until_s
+from coord.observe.explain.rules.outages import LEADER_KNOWN, TIMEOUT_S
+
+_CLOCK_STARTED: Final = "lease.clock.started"
+_ELECTION_S: Final = 5.0
+"""A new leader may be elected up to this long after a fault has ended."""
+_QUEUED_S: Final = 1.0
+"""A renewal that has waited for the end of a fault arrives within this time."""
+_COMMIT_S_MAX: Final = 60.0
+_REFUSALS_MAX: Final = 200
+"""At most this many refused requests before a lease expiry are examined as its possible cause."""
+
+
+class Reason(NamedTuple):
+    """A cause, with the fault and the refusal that it or its circumstances rest on."""
+
+    cause: Cause
+    fault: Finding | None = None
+    refusal: Event | None = None
+
+
+def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
+    """Return why a lease expired. `report` is what its holder has said about that, if anything."""
+    said = report.text("cause") if report else ""
+    refusal, is_certain = _refusal_of(logs, expiry)
+    if not is_certain and said not in ("", "refused", "unanswered"):
+        refusal = None
+    detail = refusal.text("reason").removeprefix("etcdserver: ").rstrip(".") if refusal else ""
+    change = next((one for one in logs.findings if one.kind == "access_lost" and refusal in one.events), None)
+    if refusal is not None and (is_certain or said == "refused"):
+        return Reason(Cause(why=Why.REFUSED, detail=detail), change, refusal)
+    if restore := _restore_before(logs, expiry):
+        return Reason(Cause(why=Why.RESTORE), restore)
+    since_s = silent_since_s(logs, expiry)
+    faults = _faults_in(logs, since_s, expiry.at_s)
+    may_have_renewed, outage, outage_s = _outage_before(logs, expiry, faults)
+    if outage is not None and not may_have_renewed:
+        # The outage is measured from the process's last "still alive" timestamp, which is earlier than its death. So
+        # the duration is an upper bound.
+        is_upper_bound = any(one.name == DOWNTIME for one in outage.events)
+        return Reason(Cause(why=Why.OUTAGE, outage_s=outage_s, is_upper_bound=is_upper_bound), outage)
+    if report and (lost_quorum := _lost_quorum_behind(logs, report)):
+        return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
+    # A holder that reports `ended` has only found its lease gone, which does not say why.
+    is_reported = said not in ("", "ended")
+    cause = Cause(
+        why=Why.REPORT if is_reported else Why.UNKNOWN,
+        detail=said if is_reported else "",
+        refused_by=refusal.node if refusal else "",
+        refusal=detail,
+        faulty=_members_of([one for one in faults if one.ended_s >= since_s or one is outage]),
+        lacking=_lacking_lines(logs, faults, since_s, expiry),
+    )
+    return Reason(cause, change or outage, refusal)
+
+
+def reason_of_report(logs: Logs, report: Event) -> Reason:
+    """Return why a holder has lost its session, according to its report and the faults of that time."""
+    said = report.text("cause")
+    if said != "unanswered":
+        return Reason(Cause(why=Why.REPORT, detail=said))
+    if lost_quorum := _lost_quorum_behind(logs, report):
+        return Reason(Cause(why=Why.OUTAGE, detail=NO_QUORUM), lost_quorum)
+    since_s, lost_s = last_ttl(report)
+    outages = _outages_in(logs, since_s, lost_s)
+    away = _intervals_of(outages) or _downtime_before_logs(logs, report)
+    # As for an expired lease, the outage is blamed only if it lasted at least half of the TTL. A shorter one cannot
+    # have cost the session by itself.
+    if _held_for_s(away, since_s, lost_s) >= report.number("ttl_s") / 2 > 0:
+        longest = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
+        return Reason(Cause(why=Why.OUTAGE), longest)
+    faults = [one for one in _faults_in(logs, since_s, lost_s) if one.ended_s >= since_s]
+    return Reason(Cause(why=Why.REPORT, detail=said, faulty=_members_of(faults)), faults[-1] if faults else None)
+
+
+def _members_of(faults: list[Finding]) -> tuple[str, ...]:
+    return tuple(sorted({name for one in faults for name in one.away}))
+
+
+def _outage_before(logs: Logs, expiry: Event, faults: list[Finding]) -> tuple[bool, Finding | None, float]:
+    """Find an outage that may have cost the lease. Return whether a leader has served since, the fault, and its length.
+
+    Leases do not age during a cluster outage. But a client that reaches no leader for half of its TTL may give up its
+    session, so an outage that long is taken as the cause.
+    """
+    since_s = silent_since_s(logs, expiry)
+    half_s = (expiry.number("ttl_s") or expiry.seconds("silent_ms")) / 2
+    outages = [
+        (_was_led_since(logs, interval.ended_s, expiry), one, outage_s)
+        for one in faults
+        for interval in one.intervals
+        if interval.began_s <= since_s + half_s and (outage_s := _outage_s(logs, one, interval, expiry)) >= half_s
+    ]
+    return min(outages, key=lambda one: (one[0], one[1].kind != "quorum_lost"), default=(False, None, 0.0))
+
+
+def _lacking_lines(logs: Logs, faults: list[Finding], since_s: float, expiry: Event) -> tuple[str, ...]:
+    """Return the voters whose logs do not cover the lease's countdown, and so could hide its cause."""
+    leader = expiry.node
+    names = [name for name in logs.voters(since_s) - {leader} if not logs.has_logged(name, 0, since_s)]
+    is_inherited = expiry.text("counted_from") != "renewal"
+    if (
+        not logs.coverage.has_no_gap(leader, since_s, expiry.at_s)
+        or (is_inherited and not logs.coverage.is_whole(leader, since_s - 1, expiry.at_s))
+        or _follows_gap(logs, faults, expiry)
+    ):
+        names.append(leader)
+    return tuple(sorted(names))
+
+
+def silent_since_s(logs: Logs, expiry: Event) -> float:
+    """Return the time from which the leader counted down the lease that expired.
+
+    The expiry is logged only after it has been committed, which a slow disk delays. So if the countdown began with an
+    election, the time of that election is looked up.
+    """
+    since_s = expiry.at_s - expiry.seconds("silent_ms")
+    if expiry.text("counted_from") != "election":
+        return since_s
+    near = partial(logs.named, since_s=since_s - _COMMIT_S_MAX, until_s=since_s + _ELECTION_S)
+    # The new leader logs `lease.clock.started` when it begins to count down the leases. If that line is missing, the
+    # time of its election is the closest approximation.
+    starts = near(_CLOCK_STARTED) + near(*LEADER_KNOWN)
+    return min(since_s, next((one.at_s for one in starts if one.term == expiry.term), since_s))
+
+
+def _outage_s(logs: Logs, fault: Finding, interval: Interval, expiry: Event) -> float:
+    """Return for how long this `interval` of a fault left the cluster unable to renew the expired lease."""
+    since_s = silent_since_s(logs, expiry)
+    (began_s, ended_s) = interval
+    is_inherited = expiry.text("counted_from") != "renewal"
+    # If the lease's last countdown began well after this fault ended, the lease survived the fault, which is then not
+    # the cause of its expiry. Allow some slack, because a renewal that was queued in a socket is counted just after the
+    # fault ends.
+    if since_s > ended_s + (_ELECTION_S if is_inherited else _QUEUED_S):
+        return 0
+    if fault.kind == "quorum_lost" or (fault.kind == "member_paused" and fault.away >= logs.voters(since_s)):
+        return min(ended_s, expiry.at_s) - began_s
+    terms = {one.term for one in fault.events + fault.elections if one.name in LEADER_KNOWN}
+    if is_inherited and expiry.term in terms:
+        # A long fault of one member can span several leaders, each of which served lease renewals.
+        began_s = max(began_s, _last_led_s(logs, expiry, since_s))
+        return (min(since_s, ended_s + TIMEOUT_S) if fault.is_repeated else since_s) - began_s
+    # If the leader itself stalled, its expiry event has the total duration of its stalls.
+    return min(expiry.seconds("stalled_ms"), ended_s - began_s) if expiry.node in fault.away else 0
+
+
+def _was_led_since(logs: Logs, ended_s: float, expiry: Event) -> bool:
+    """Return whether an earlier leader has served between the end of an outage and the lease's last countdown."""
+    known = logs.named(*LEADER_KNOWN, since_s=ended_s, until_s=silent_since_s(logs, expiry) - _QUEUED_S)
+    return any(one.term < expiry.term for one in known)
+
+
+def _last_led_s(logs: Logs, expiry: Event, since_s: float) -> float:
+    """Return the last time at which a leader may have been elected, before the one under which the lease expired."""
+    earlier = [one for one in logs.named(*LEADER_KNOWN, until_s=since_s) if one.term < expiry.term]
+    if not earlier:
+        return -inf
+    last = earlier[-1]
+    if last.term + 1 == expiry.term or known_until_s(logs, expiry.node, last.at_s) >= since_s:
+        return last.at_s
+    # The terms in between may have had a leader whose lines are lost, for example in a power cut. The cluster is
+    # known to have had no leader only since the new leader's last restart, or since the last gap in its log.
+    return max(last.at_s, logs.coverage.run_at(expiry.node, since_s)[0], logs.coverage.ran_since(expiry.node, since_s))
+
+
+def _follows_gap(logs: Logs, faults: list[Finding], expiry: Event) -> bool:
+    """Return True if the lease expired under a leader that had just restarted after a downtime of unknown length.
+
+    This applies only if that leader inherited the lease and never saw it renewed.
+    """
+    if expiry.text("counted_from") == "renewal" or any(
+        one.node == expiry.node and not one.is_unwitnessed for one in faults
+    ):
+        return False
+    before = reversed(logs.named(STARTED, *LEADER_KNOWN, until_s=expiry.at_s))
+    own = (one.name for one in before if one.node == expiry.node and (one.name == STARTED or one.term < expiry.term))
+    return next(own, "") == STARTED
+
+
+def _restore_before(logs: Logs, expiry: Event) -> Finding | None:
+    """Return the restore finding, if the expired lease probably came from the restored backup.
+
+    That is assumed if a leader inherited the lease, and the cluster had been up for less than the lease's countdown
+    since the restore.
+    """
+    restore = next((one for one in logs.findings if one.kind == RESTORED), None)
+    if restore is None or expiry.text("counted_from") == "renewal":
+        return None
+    since_s = silent_since_s(logs, expiry)
+    led_s = next((one.at_s for one in logs.named(*LEADER_KNOWN, since_s=restore.began_s)), restore.began_s)
+    # Subtract the cluster's outages, because leases do not age while it is down.
+    down_s = _held_for_s(_intervals_of(_outages_in(logs, led_s, since_s)), led_s, since_s)
+    return restore if since_s - led_s - down_s < expiry.seconds("silent_ms") else None
+
+
+def _outages_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
+    """Return the faults in this period that made the whole cluster unavailable.
+
+    Besides a lost quorum, that is any fault of all voters, because a single-member cluster gets no `quorum_lost`
+    finding.
+    """
+    faults = _faults_in(logs, since_s, until_s)
+    return [one for one in faults if one.kind == "quorum_lost" or one.away >= logs.voters(one.began_s)]
+
+
+def _intervals_of(faults: list[Finding]) -> list[Interval]:
+    return [interval for one in faults for interval in one.intervals]
+
+
+def _held_for_s(intervals: list[Interval], since_s: float, until_s: float) -> float:
+    """Return how many seconds between `since_s` and `until_s` are covered by the intervals."""
+    return sum(max(0, min(one.ended_s, until_s) - max(one.began_s, since_s)) for one in joined(intervals))
+
+
+def _faults_in(logs: Logs, since_s: float, until_s: float) -> list[Finding]:
+    return [
+        one for one in logs.findings if one.away and one.began_s <= until_s and one.ended_s >= since_s - _ELECTION_S
+    ]
+
+
+def _refusal_of(logs: Logs, expiry: Event) -> tuple[Event | None, bool]:
+    """Return a refused request that may explain why the lease was not renewed, or None.
+
+    The second result says whether the refusal certainly concerned this lease.
+    """
+    since_s = silent_since_s(logs, expiry)
+    names = "client.read.denied", "client.login.refused"
+    near = logs.named(*names, since_s=since_s, until_s=expiry.at_s)[-_REFUSALS_MAX:]
+    # Repeated connection refusals are logged only once, so the line can be much older than the last refusal. Search
+    # further back, and check when its condition ended.
+    lasting = logs.named("client.connection.refused", until_s=expiry.at_s)[-_REFUSALS_MAX:]
+    near += [one for one in lasting if logs.end_of([one]) >= since_s]
+    near += _refusals_before(logs, expiry, since_s)
+    possible = None
+    for refusal in near:
+        if expiry.text("lease") in refusal.texts("leases"):
+            if refusal.text("user") in ("", expiry.text("user")):
+                return refusal, True
+        elif not refusal.texts("leases") and _may_end_session(refusal, expiry):
+            is_of_user = refusal.text("user") in ("", expiry.text("user"))
+            if is_of_user and refusal.host == expiry.host != "":
+                possible = possible or refusal
+    return possible, False
+
+
+def _refusals_before(logs: Logs, expiry: Event, since_s: float) -> list[Event]:
+    """Return the refused renewals from before the countdown began at `since_s` that still explain the expiry.
+
+    A new leader restarts the countdown, so a holder may be refused, exit, and lose its lease much later. Only a
+    missing permission counts, because a holder can recover from an expired token or a limit. A permission can be
+    granted again too, so a refusal is ignored if any change of access follows it, or if the logs could hide one.
+    """
+    if expiry.text("counted_from") == "renewal":
+        return []
+    first_s = since_s - expiry.number("ttl_s")
+    changes = logs.named("client.access.changed", since_s=first_s, until_s=since_s)
+    refusals = logs.named("client.read.denied", since_s=changes[-1].at_s if changes else first_s, until_s=since_s)
+    return [
+        one
+        for one in refusals[-_REFUSALS_MAX:]
+        if one.text("code") == "permission_denied"
+        and expiry.text("lease") in one.texts("leases")
+        and _would_show_changes(logs, one.at_s, since_s)
+    ]
+
+
+def _would_show_changes(logs: Logs, since_s: float, until_s: float) -> bool:
+    """Return whether every voter's log covers this period. Only the member that a client asks logs its change."""
+    return all(
+        name in logs.nodes and logs.coverage.has_no_gap(name, min(since_s, logs.coverage.last_s(name)), until_s)
+        for name in logs.voters(since_s)
+    )
+
+
+def _may_end_session(refusal: Event, expiry: Event) -> bool:
+    """Return whether a refused request could have caused the client's session to expire.
+
+    Besides a refused login, connection or renewal, that includes being denied the key of its own lock, because the
+    program may exit on that error before its next renewal.
+    """
+    is_own_key = refusal.text("key_lease") == expiry.text("lease") != ""
+    return is_own_key or refusal.text("operation") in ("", "lease_keep_alive")
+
+
+def last_ttl(report: Event) -> Interval:
+    """Return the time in which the client tried to renew its lease, before it gave up."""
+    lost_s = report.at_s - report.seconds("ago_ms")
+    return Interval(lost_s - report.number("ttl_s"), lost_s)
+
+
+def _lost_quorum_behind(logs: Logs, report: Event) -> Finding | None:
+    """Return the lost quorum that explains a client's report of unanswered renewals, if there is one.
+
+    The quorum must have been lost for half of the TTL. A shorter outage cannot have cost the session by itself.
+    """
+    since_s, lost_s = last_ttl(report)
+    faults = _faults_in(logs, since_s, lost_s) if report.text("cause") == "unanswered" else []
+    lost = [one for one in faults if one.kind == "quorum_lost" and one.ended_s >= since_s]
+    return lost[0] if lost and _held_for_s(_intervals_of(lost), since_s, lost_s) >= (lost_s - since_s) / 2 else None
+
+
+def _downtime_before_logs(logs: Logs, report: Event) -> list[Interval]:
+    """Return the downtime of a single-member cluster that preceded the start of its log.
+
+    A container's log begins with the restart, so only the `node.downtime.measured` line shows that downtime.
+    """
+    if logs.voters(report.at_s) != {report.node}:
+        return []
+    return [Interval(one.at_s - one.seconds(), one.at_s) for one in logs.named(DOWNTIME, until_s=report.at_s)[:1]]

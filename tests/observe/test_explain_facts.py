@@ -1,0 +1,115 @@
+"""The facts beside an expiry: the end of a connection, and the other leases that expired then."""
+
+import json
+
+import pytest
+
+from coord.codec import decode, encode
+from coord.observe.explain.event import show_time
+from coord.observe.explain.facts import Facts
+from coord.observe.explain.questions import Question
+from coord.observe.explain.user_incidents import Viewer, own_incidents
+from tests.observe.test_explain_questions import EXPIRY, REPORT, UNKNOWN, changed, explained
+
+ASKED = Question("lock", "a")
+START = "node.identity.loaded", {"member": "1", "boot": 1}
+
+
+def at(at_s, event, **fields):
+    return changed(event, ts=show_time(1e9 + at_s), **fields)
+
+
+def closed(at_s, **fields):
+    return at(at_s, ("lease.connection.closed", {"user": "ann", "peer": "10.0.0.1:5", "leases": ["ff"]}), **fields)
+
+
+def other(at_s, lease, **fields):
+    return at(at_s, EXPIRY, **{"lease": lease, "locks": [f"of {lease}"]} | fields)
+
+
+def answer(*events, question=ASKED):
+    (found,) = (one for one in explained(START, *events, question=question)[1].incidents() if one.facts)
+    return found
+
+
+def of_user(user, *events):
+    _, explainer = explained(START, *events)
+    explainer.incidents()
+    steps = own_incidents(explainer.read, Viewer(user, lambda prefix: True, ASKED), lambda work: False)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            (found,) = stop.value[0]
+            return found
+
+
+@pytest.mark.parametrize(
+    ("closed_s", "counted_from", "is_shown"),
+    [(95, "renewal", True), (90, "renewal", True), (89.8, "renewal", False), (50, "election", True)],
+)
+def test_the_end_of_a_connection_is_shown_unless_a_renewal_came_later(closed_s, counted_from, is_shown):
+    found = answer(closed(20), closed(closed_s), at(100, EXPIRY, counted_from=counted_from))
+    assert found.facts.losses[0].closed_at_s == (1e9 + closed_s) * is_shown
+    assert ("A connection that had used the lease ff closed at 2001" in found.summary) == is_shown
+    assert (found.facts.cause.why, UNKNOWN in found.summary) == ("unknown", True)
+
+
+def test_a_slow_commit_of_the_expiry_does_not_look_like_a_later_renewal():
+    proposal = at(100, ("lease.batch.expired", {"leases": 1}))
+    assert answer(closed(90.1), proposal, at(102, EXPIRY)).facts.losses[0].closed_at_s
+
+
+def test_the_connection_of_another_lease_is_not_shown_and_is_no_change():
+    _, explainer = explained(closed(95, leases=["ee"]), at(100, EXPIRY))
+    assert ([one.facts.losses[0].closed_at_s for one in explainer.incidents()], explainer.changes) == ([0], [])
+
+
+def test_an_answer_counts_the_other_leases_with_a_lock_or_an_instance_within_five_seconds():
+    near = [other(95.1, "1"), other(100, "2", locks=[], services=["s"]), other(104.9, "3"), other(104.9, "3")]
+    not_counted = [other(94, "4"), other(101, "5", locks=[], awaited=["b"]), other(106, "6")]
+    events = sorted([*near, *not_counted, at(100, EXPIRY)], key=lambda event: event[1]["ts"])
+    assert answer(*events).summary.endswith(" 3 other leases with a lock or an instance expired within 5 s.")
+    assert "other lease" not in answer(at(100, EXPIRY)).summary
+
+
+@pytest.mark.parametrize(
+    ("sign", "count"),
+    [
+        (("log.rate.reached", {"kind": "lease.holder.expired", "began": True}), 1),
+        (("lease.mass.expired", {"level": "warn", "leases": 9, "holders": 7, "locks": ["b"]}), 8),
+        (("client.history.compacted", {"seq": 9}), 1),
+    ],
+)
+def test_the_count_is_a_lower_bound_if_lines_are_missing(sign, count):
+    summary = answer(at(100, EXPIRY), other(101, "1"), at(102, sign)).summary
+    assert f"At least {count} other lease" in summary
+
+
+def test_a_user_learns_only_of_its_own_other_leases_and_connections():
+    events = closed(95), at(100, EXPIRY), other(101, "1"), other(102, "2", user="bob"), other(103, "3", user="bob")
+    of_ann, of_bob = (of_user(user, *events).facts for user in ("ann", "bob"))
+    assert (of_ann.other_expiries, bool(of_ann.losses[0].closed_at_s), of_ann.losses[0].holder.user) == (1, True, "ann")
+    assert (of_bob.other_expiries, bool(of_bob.losses[0].closed_at_s), of_bob.losses[0].holder.user) == (2, False, "")
+
+
+def test_holders_that_one_outage_has_hit_share_an_entry_even_if_their_ttls_differ():
+    stall = at(100, ("loop.wake.delayed", {"level": "warn", "ms": 20_000}))
+    expiries = [other(100 + ttl_s, f"{ttl_s}", ttl_s=ttl_s, silent_ms=(21 + ttl_s) * 1000) for ttl_s in (4, 12)]
+    found = answer(stall, *expiries, question=None)
+    assert (found.facts.cause.why, [one.silent_s for one in found.facts.losses]) == ("outage", [25, 33])
+    assert found.summary.count("The cluster was unavailable") == 1
+
+
+def test_the_facts_survive_the_wire_and_a_later_releases_fields():
+    facts = answer(closed(95), at(100, EXPIRY), at(101, REPORT)).facts
+    exported = decode(encode(facts.exported()))
+    assert json.loads(json.dumps(exported)) == exported
+    exported["losses"][0]["later"] = exported["later"] = {"field": 1}
+    assert Facts.imported(exported) == facts
+
+
+def test_only_the_newest_losses_of_a_long_series_are_exported():
+    deletes = [("client.keys.deleted", {"peer": "h", "keys": 2, "prefix": "a/", "revision": n}) for n in range(1, 131)]
+    exported = explained(*deletes)[1].changes[0].as_json()["facts"]
+    assert (exported["omitted"], exported["losses"][0]["revision"], len(exported["losses"])) == (30, 31, 100)
