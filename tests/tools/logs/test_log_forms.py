@@ -193,10 +193,10 @@ def test_changes_are_one_line_but_deletes_of_ranges_are_told(
         return capsys.readouterr().out
 
     short = run()
-    assert "\nChanges: cluster restored, access changed (2), operator's request. --verbose shows them.\n" in short
+    assert "\nChanges: cluster restored; user_add (2), defragment requested by a client. --verbose shows" in short
     assert "deleted 3 keys with the prefix config/" in short
     assert "The member n2 was added." in short
-    assert "user_add" not in short
+    assert "bob" not in short
     assert run("--verbose").count("A client changed the access") == 2
     assert len(json.loads(run("-w", "json"))["changes"]) == len(logged)
     assert "The cluster began with a restore" in run("--lock", "report")

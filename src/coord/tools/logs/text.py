@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import textwrap
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
 from itertools import groupby, zip_longest
 from typing import Final
 
 from coord.helpers.printable import pad, printable, width_of
-from coord.observe.explain.event import parse_time
+from coord.observe.explain.event import listed, parse_time
+from coord.observe.explain.facts import Actor
 from coord.observe.explain.incident import Incident
 
 _INDENT: Final = " " * len("14:02:07 ")
@@ -18,6 +19,7 @@ _TIME_COLUMNS: Final = len("14:02:07.123")
 _LANE_COLUMNS_MIN: Final = 20
 _LANE_COLUMNS_MAX: Final = 48
 _BAR: Final = " │ "
+_FIELDS: Final = ("event", "operation", "client", "user", "peer")
 WIDTH_DEFAULT: Final = 120
 
 
@@ -33,12 +35,21 @@ def folded(warnings: Sequence[Incident], width: int | None) -> list[str]:
 
 
 def folded_changes(changes: Sequence[Incident], width: int | None) -> list[str]:
-    """Collapse routine changes into one sentence with counts by kind, followed by the important changes in full."""
+    """Collapse routine changes into one sentence, followed by the important changes in full.
+
+    The sentence names every kind of operation, because any of them can be the cause that the reader is looking for.
+    """
     shown = [one for one in changes if _stays_visible(one)]
-    counts = Counter(_kind_of_change(one) for one in changes if not _stays_visible(one))
-    if counts:
-        kinds = ", ".join(kind if count == 1 else f"{kind} ({count})" for kind, count in counts.items())
-        heading = _wrapped(f"Changes: {kinds}. --verbose shows them.", width)
+    authors: dict[str, list[str]] = defaultdict(list)
+    for kind, author in (_kind_and_author(one) for one in changes if not _stays_visible(one)):
+        authors[kind].append(author)
+    kinds: dict[str, list[str]] = defaultdict(list)
+    for kind, names in authors.items():
+        by = f" by {listed(filter(None, names))}" if any(names) else ""
+        kinds[by].append(kind if len(names) == 1 else f"{kind} ({len(names)})")
+    if kinds:
+        said = "; ".join(", ".join(some) + by for by, some in kinds.items())
+        heading = _wrapped(f"Changes: {said}. --verbose shows them.", width)
     else:
         heading = ["Changes:"] if shown else []
     return [*heading, *report(shown, width, has_evidence=False)]
@@ -52,15 +63,16 @@ def _stays_visible(change: Incident) -> bool:
     return change.kind == "keys_deleted" or (change.kind == "member_added" and change.ended_s is None)
 
 
-def _kind_of_change(change: Incident) -> str:
+def _kind_and_author(change: Incident) -> tuple[str, str]:
     if change.kind != "action" or not change.evidence:
-        return "cluster version changed" if change.kind == "cluster_version" else change.kind.replace("_", " ")
-    event = str(change.evidence[0]["event"])
-    if event == "client.order.ended":
-        return "operator's request"
+        return "cluster version changed" if change.kind == "cluster_version" else change.kind.replace("_", " "), ""
+    event, operation, *who = (str(change.evidence[0].get(name) or "") for name in _FIELDS)
     # Log events for a client's action are named "client.<subject>.<verb>". Drop the first word, so that
     # "client.history.compacted" is shown as "history compacted".
-    return " ".join(event.split(".")[1:])
+    kind = operation or " ".join(event.split(".")[1:])
+    # An operator's request may have failed. The line about a closed connection names its client, and not the operator.
+    kind += " requested" if event == "client.order.ended" else ""
+    return kind, "" if event == "client.connection.ended" else str(Actor(*Actor(*who).program))
 
 
 def _wrapped(text: str, width: int | None) -> list[str]:

@@ -44,6 +44,21 @@ def _may_lack_quorum(logs: Logs, event: Event) -> bool:
     return is_long and not logs.coverage.has_no_gap(event.node, event.at_s - event.seconds() - LOADED_S, event.at_s)
 
 
+def _still_lacks_leader(logs: Logs, event: Event) -> bool:
+    """Return whether `event` begins a time without a leader that has not ended, and that no lasting fault explains.
+
+    Its reason may be the only record of what keeps the member out, such as a changed address after a restart.
+    """
+    node = event.node
+    if event.name != "cluster.leader.missing" or logs.end_of([event]) < inf or logs.is_removed(node, inf):
+        return False
+    # The end may be among missing lines: in a gap, or after the end of a log whose member made new links later.
+    links = logs.named("peer.link.opened", "peer.link.accepted", since_s=logs.coverage.last_s(node) + LOADED_S)
+    if not logs.coverage.is_whole(node, event.at_s, inf) or node in map(logs.other, links):
+        return False
+    return not any(one.ended_s == inf and (node in one.away or one.kind == "quorum_lost") for one in logs.findings)
+
+
 def _is_symptom(logs: Logs, event: Event) -> bool:
     if event.name in _OF_LINKS:
         members = {event.node, logs.other(event)}
@@ -76,18 +91,20 @@ def _follows_faults(logs: Logs, run: list[Event]) -> bool:
 def other_events(logs: Logs, since_s: float, until_s: float) -> Iterator[Finding]:
     """Yield a `warning` or `error` finding for the events that no other rule explains, without naming a cause."""
     told = {event for finding in logs.findings for event in finding.events + finding.elections}
-    left: dict[str, list[Event]] = defaultdict(list)
+    left: dict[tuple[str, bool], list[Event]] = defaultdict(list)
     for event in logs.events:
         is_wanted = event.at_s <= until_s and (event.at_s >= since_s or logs.end_of([event]) >= since_s)
-        if is_wanted and event not in told and level_of(event.name, event.line) and not _is_symptom(logs, event):
-            left[event.name].append(event)
-    for name, events in left.items():
+        if is_wanted and level_of(event.name, event.line):
+            lasts = _still_lacks_leader(logs, event)
+            if lasts or not (event in told or _is_symptom(logs, event)):
+                left[event.name, lasts].append(event)
+    for (name, lasts), events in left.items():
         for run in runs(events, _APART_S, by_node=False):
             if count_of(run) or not any(logs.start_of(end) for end in run):
-                yield _finding(logs, name, run)
+                yield _finding(logs, name, run, lasts=lasts)
 
 
-def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
+def _finding(logs: Logs, name: str, run: list[Event], *, lasts: bool) -> Finding:
     nodes = sorted({event.node for event in run})
     kind = level_of(name, run[0].line)
     cause = f"{listed(nodes)} logged {name} {counted(max(count_of(run), 1), 'time')}"
@@ -101,14 +118,15 @@ def _finding(logs: Logs, name: str, run: list[Event]) -> Finding:
         # This refusal of a peer's connection is harmless, or the rule `refused_peers` would have reported it. Add a
         # caution, because the refusal's own text may tell the user to empty the data directory of a healthy member.
         meaning = "Starts, cuts and changes of members cause this for a moment. Follow its text only if it goes on."
-    is_passing = name in SAYS and name != "client.connection.refused" and not _may_lack_quorum(logs, run[-1])
+    is_passing = name in SAYS and name != "client.connection.refused" and not (lasts or _may_lack_quorum(logs, run[-1]))
     is_passing &= not (name == "peer.connection.refused" and any(one.number("status") in _WRONG_PORT for one in run))
     is_passing |= name.startswith(_OF_FAULTS) and _follows_faults(logs, run)
     is_minor = (kind == "warning" and (is_passing or name.startswith(_COMMON))) or name == "peer.link.refused"
     ended_s = max(logs.end_of([event]) for event in run)
     # Say that it still lasts only if some event would have ended the condition at once. Other conditions are logged as
-    # ended only after a quiet period, so they may already be over.
-    state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until else "No end is logged."
+    # ended only after a quiet period, so they may already be over. A member without a leader logs little, so its log
+    # may also have been cut short unnoticed.
+    state = "It still lasts." if name in CONDITIONS and CONDITIONS[name].until and not lasts else "No end is logged."
     node = nodes[0] if len(nodes) == 1 else None
     lasting = "" if is_minor or ended_s < inf else state
     return Finding(
