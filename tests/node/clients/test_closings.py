@@ -12,7 +12,7 @@ from coord.codec import encode
 from coord.etcd.encoding.protobuf import write
 from coord.limits import LINES_OF_SUBJECT
 from coord.mvcc.auth.store import Login
-from coord.node.leases import closings
+from coord.node.clients import closings
 from coord.node.node import Node
 from coord.observe.explain.explainer import Explainer
 from coord.protocol.ops import Method, Op
