@@ -32,10 +32,12 @@ def answer(*events, question=ASKED):
     return found
 
 
-def of_user(user, *events):
+def of_user(user, *events, sees_all=False):
     _, explainer = explained(START, *events)
     explainer.incidents()
-    steps = own_incidents(explainer.read, Viewer(user, lambda prefix: True, ASKED), lambda work: False)
+    steps = own_incidents(
+        explainer.read, Viewer(user, lambda prefix: True, ASKED, sees_all=sees_all), lambda work: False
+    )
     while True:
         try:
             next(steps)
@@ -51,7 +53,7 @@ def of_user(user, *events):
 def test_the_end_of_a_connection_is_shown_unless_a_renewal_came_later(closed_s, counted_from, is_shown):
     found = answer(closed(20), closed(closed_s), at(100, EXPIRY, counted_from=counted_from))
     assert found.facts.losses[0].closed_at_s == (1e9 + closed_s) * is_shown
-    assert ("A connection that had used the lease ff closed at 2001" in found.summary) == is_shown
+    assert ("A connection that had used that lease closed at 2001" in found.summary) == is_shown
     assert (found.facts.cause.why, UNKNOWN in found.summary) == ("unknown", True)
 
 
@@ -91,6 +93,8 @@ def test_a_user_learns_only_of_its_own_other_leases_and_connections():
     of_ann, of_bob = (of_user(user, *events).facts for user in ("ann", "bob"))
     assert (of_ann.other_expiries, bool(of_ann.losses[0].closed_at_s), of_ann.losses[0].holder.user) == (1, True, "ann")
     assert (of_bob.other_expiries, bool(of_bob.losses[0].closed_at_s), of_bob.losses[0].holder.user) == (2, False, "")
+    of_root = of_user("root", *events, sees_all=True).facts
+    assert (of_root.other_expiries, of_root.losses) == (3, of_ann.losses)
 
 
 def test_holders_that_one_outage_has_hit_share_an_entry_even_if_their_ttls_differ():

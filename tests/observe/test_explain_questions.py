@@ -296,6 +296,7 @@ def test_the_history_chooses_the_ranges_and_the_leases_that_count():
         ("key", "client.keys.deleted", True),
         ("lock", "client.keys.deleted", False),
         ("lock", "client.lease.revoked", True),
+        ("lock", "lease.connection.closed", True),
         ("key", "client.access.changed", False),
     ],
 )

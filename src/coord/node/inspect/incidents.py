@@ -190,7 +190,8 @@ class Incidents:
         auth = self.machine.auth
         sees_all = not auth.is_enabled or auth.permissions_of(user).is_root
         if question or not sees_all:
-            viewer = user_incidents.Viewer(user, partial(self._may, Access.READ, user), question, self._may_write)
+            may_read = partial(self._may, Access.READ, user)
+            viewer = user_incidents.Viewer(user, may_read, question, self._may_write, sees_all)
             return (yield from self._own(viewer, limit, has_evidence, [] if question else [_ONLY_OWN]))
         rows = self._encoded.get(has_evidence, [])[-limit:]
         tail = encode(self._count > len(rows)) + encode(sorted(self._silent.values())) + self._besides

@@ -7,7 +7,7 @@ same name are the same client.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final
 
 from coord.helpers.printable import printable
@@ -47,8 +47,8 @@ def summary_of(facts: Facts) -> str:
             sentences.append(f"{_opening(', and '.join(losers))}{': ' if act else ''}{act}.")
         else:
             sentences.append(f"{_opening(act)}.")
-        for one in losses:
-            sentences += _details(one, str(one.holder) if one.is_lost and len(losers) > 1 else "the holder")
+        names = [str(one.holder) if one.is_lost and len(losers) > 1 else "the holder" for one in losses]
+        sentences += dict.fromkeys(chain.from_iterable(map(_details, losses, names)))
     if (count := len(facts.losses) + facts.omitted) > len(shown):
         last = show_second(facts.losses[-1].at_s)
         sentences.append(f"In all, that happened {count:,} times, the last time at {last}.")
@@ -59,7 +59,7 @@ def summary_of(facts: Facts) -> str:
     if facts.other_expiries:
         others = f"{'At least ' if facts.may_have_more_expiries else ''}{counted(facts.other_expiries, 'other lease')}"
         sentences.append(f"{others} with a lock or an instance expired within {TOGETHER_S:.0f} s.")
-    return printable(facts.label + " ".join(dict.fromkeys(sentences)))
+    return printable(facts.label + " ".join(sentences))
 
 
 def advice_of(facts: Facts) -> str:
@@ -184,7 +184,7 @@ def _details(loss: Loss, holder: str) -> Iterator[str]:
     if loss.waited_until_revision:
         yield f"{_opening(holder)} had waited in line until revision {loss.waited_until_revision}."
     if loss.closed_at_s:
-        yield f"A connection that had used the lease {loss.lease} closed at {show_second(loss.closed_at_s)}."
+        yield f"A connection that had used that lease closed at {show_second(loss.closed_at_s)}."
     if loss.report:
         yield f'{_opening(holder)} says: "{loss.report}".'
     if not (loss.was_renewed or loss.locks or loss.services):

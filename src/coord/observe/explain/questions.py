@@ -14,7 +14,7 @@ from coord.observe.explain.incident import Incident
 from coord.observe.explain.keys import key_of
 from coord.observe.explain.logs import Finding
 from coord.observe.explain.rules.actions import AUDITED, KEYS_DELETED, REPORTED
-from coord.observe.explain.rules.holders import EXPIRIES, KINDS, LOCK_DELETED, LOSSES, REVOKED, locks_of
+from coord.observe.explain.rules.holders import CLOSED, EXPIRIES, KINDS, LOCK_DELETED, LOSSES, REVOKED, locks_of
 from coord.observe.lock_names import is_named
 
 ABOUT_NAMES: Final = (*LOSSES, KEYS_DELETED)
@@ -120,8 +120,8 @@ class Question:
     def may_be_answered_by(self, kind: str) -> bool:
         """Return whether suppressed log lines of this `kind` could have been relevant to the question."""
         if self.in_history is not None and not self.in_history.searched_after:
-            return kind in EXPIRIES and bool(self.in_history.leases)
-        return kind in LOSSES or (kind == KEYS_DELETED and self.about == "key")
+            return kind in (*EXPIRIES, CLOSED) and bool(self.in_history.leases)
+        return kind in (*LOSSES, CLOSED) or (kind == KEYS_DELETED and self.about == "key")
 
     def matches(self, event: Event) -> bool:
         """Return whether a log line is relevant to the question.

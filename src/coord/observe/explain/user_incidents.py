@@ -37,13 +37,17 @@ class Viewer:
 
     `may_read(prefix)` says whether this user may read a prefix. With a `question`, only events about that name are
     shown. `may_write(user, prefix)` says whether another user may write to a prefix, and so could have changed its
-    keys.
+    keys. A user with the role root, who `sees_all`, is a viewer too if it asks a question.
     """
 
     user: str
     may_read: Callable[[str], bool]
     question: Question | None = None
     may_write: Callable[[str, str], bool] = lambda user, prefix: True
+    sees_all: bool = False
+
+    def _is_own(self, user: str) -> bool:
+        return self.sees_all or user == self.user
 
     def may_miss(self, counted: Event) -> bool:
         """Return whether the lines that a `log.rate.reached` event suppressed could matter to this user's report."""
@@ -57,13 +61,13 @@ class Viewer:
         """Return the event without what this user may not see, or None if it does not concern the user."""
         if event.name not in ABOUT_NAMES:
             is_wanted = self.question is None or event.name == holders.CLOSED
-            return event if event.text("user") == self.user and is_wanted else None
+            return event if self._is_own(event.text("user")) and is_wanted else None
         view = self._view_of_range(event) if event.name == actions.KEYS_DELETED else self._view_of_loss(event)
         is_asked = self.question is None or event.name == actions.REPORTED or (view and self.question.matches(view))
         if is_asked:
             return view
         # The answer counts the other leases that expired at the same time, but only those of this user.
-        is_counted = event.name in holders.EXPIRIES and event.text("user") == self.user and event.text("lease")
+        is_counted = event.name in holders.EXPIRIES and self._is_own(event.text("user"))
         return evolve(event, name=holders.OTHER_EXPIRY) if is_counted else None
 
     def without_other_users(self, incident: Incident) -> Incident:
@@ -71,7 +75,7 @@ class Viewer:
         if incident.facts is None:
             return incident
         losses = tuple(
-            evolve(one, holder=evolve(one.holder, user="")) if one.holder and one.holder.user != self.user else one
+            evolve(one, holder=evolve(one.holder, user="")) if one.holder and not self._is_own(one.holder.user) else one
             for one in incident.facts.losses
         )
         return incident.with_facts(evolve(incident.facts, losses=losses))
