@@ -155,3 +155,12 @@ def test_a_report_without_an_expiry_is_traced_to_a_lost_quorum_by_the_same_rule(
     story.go_on(200)
     ((_, summary),) = told(story, "lock_lost")
     assert ("The cluster had no quorum in that time" in summary) == is_blamed
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_a_fault_whose_witness_has_no_later_lines_may_have_been_over(is_cut):
+    story = Story(3)
+    story.say(50, "n2", "peer.link.failed", "n3", began=True)
+    if is_cut:
+        story.names.remove("n2")
+    assert ("n3 had a fault around that time" in why_lost(story, 100, 2)) != is_cut

@@ -64,7 +64,7 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
         detail=said if is_reported else "",
         refused_by=refusal.node if refusal else "",
         refusal=detail,
-        faulty=_members_of([one for one in faults if one.ended_s >= since_s or one is outage]),
+        faulty=_members_of([one for one in faults if _has_lasted(logs, one, since_s) or one is outage]),
         lacking=_lacking_lines(logs, faults, since_s, expiry),
     )
     return Reason(cause, change or outage, refusal)
@@ -85,8 +85,18 @@ def reason_of_report(logs: Logs, report: Event) -> Reason:
     if _held_for_s(away, since_s, lost_s) >= report.number("ttl_s") / 2 > 0:
         longest = max(outages, key=lambda one: _held_for_s(list(one.intervals), since_s, lost_s), default=None)
         return Reason(Cause(why=Why.OUTAGE), longest)
-    faults = [one for one in _faults_in(logs, since_s, lost_s) if one.ended_s >= since_s]
+    faults = [one for one in _faults_in(logs, since_s, lost_s) if _has_lasted(logs, one, since_s)]
     return Reason(Cause(why=Why.REPORT, detail=said, faulty=_members_of(faults)), faults[-1] if faults else None)
+
+
+def _has_lasted(logs: Logs, fault: Finding, until_s: float) -> bool:
+    """Return whether the logs show that a fault was not over before `until_s`.
+
+    A fault also has no end if the logs of its witnesses stop early. It may then have been over long before.
+    """
+    if fault.ended_s < inf:
+        return fault.ended_s >= until_s
+    return any(one.at_s >= until_s - _ELECTION_S for one in fault.events) or logs.would_show_end(fault, until_s)
 
 
 def _members_of(faults: list[Finding]) -> tuple[str, ...]:
