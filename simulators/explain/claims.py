@@ -1,4 +1,4 @@
-"""Compares what an incident says with the facts. It reads an incident as a user does, and knows no rule."""
+"""Compares what an incident says with the facts. It reads only what a user gets, and knows no rule."""
 
 from __future__ import annotations
 
@@ -96,10 +96,10 @@ def untruths(incident: Incident, truth: Truth, logs_end_s: float) -> Iterator[st
         return
     if incident.kind in LOSSES:
         yield from false_losses(incident, truth, logs_end_s)
-    elif incident.kind in ACTIONS:
+    elif incident.kind in (*ACTIONS, "large_delete"):
         yield from false_actions(incident, truth)
     elif incident.kind == "quorum_lost":
-        if _longest_gap_s(truth, incident.began_s, incident.ended_s or incident.began_s + 2) < 0.6:
+        if truth.longest_gap_s(incident.began_s, incident.ended_s or incident.began_s + 2) < 0.6:
             yield "the cluster went on committing"
         elif is_lasting and any(incident.began_s + 2 < at_s < logs_end_s - 2 for at_s in truth.commits_s):
             yield "it was over"
@@ -127,15 +127,9 @@ def _has_held(part: Incident, truth: Truth) -> bool:
     return bool(facts) and paused_s > until_s - part.began_s - _PAUSE_ERROR_S
 
 
-def _longest_gap_s(truth: Truth, since_s: float, until_s: float) -> float:
-    return max((end - start for start, end in truth.commit_gaps() if start < until_s and since_s < end), default=0)
-
-
 def _false_pauses(incident: Incident, truth: Truth) -> Iterator[str]:
-    for said in re.findall(r"(?:Writes paused|no leader answered) for (?:at least )?([\d.]+) s", incident.summary):
-        gap_s = _longest_gap_s(
-            truth, incident.began_s - _LATE_S * (incident.kind in LOSSES), (incident.ended_s or inf) + float(said)
-        )
+    for said in re.findall(r"Writes paused for (?:at least )?([\d.]+) s", incident.summary):
+        gap_s = truth.longest_gap_s(incident.began_s, (incident.ended_s or inf) + float(said))
         if float(said) > gap_s + _PAUSE_ERROR_S:
             yield f"writes paused for only {gap_s:.1f} s"
 
@@ -148,11 +142,14 @@ def _false_power_cuts(incident: Incident, truth: Truth) -> Iterator[str]:
         # A simulated host boots in no time, and clocks are aligned only roughly.
         if not truth.find(["booted"], name, began_s - _SAVED_S, ended_s + 0.5):
             yield f"the host of {name} did not boot"
-    for said in re.findall(r"(?:down|answered) for at most ([\d.]+) s", incident.summary):
+    bounds_s = [float(one) for one in re.findall(r"down for at most ([\d.]+) s", incident.summary)]
+    if incident.facts and (cause := incident.facts.cause) and cause.is_upper_bound:
+        bounds_s.append(cause.outage_s)
+    for bound_s in bounds_s:
         cuts = truth.find(["power cut"], None, began_s, ended_s)
-        if any(float(said) < one.ended_s - one.began_s - _PAUSE_ERROR_S for one in cuts):
+        if any(bound_s < one.ended_s - one.began_s - _PAUSE_ERROR_S for one in cuts):
             yield "it was down for longer"
-        elif float(said) > (gap_s := _longest_gap_s(truth, began_s, ended_s)) + _SAVED_S:
+        elif bound_s > (gap_s := truth.longest_gap_s(began_s, ended_s)) + _SAVED_S:
             yield f"it was down for only {gap_s:.1f} s"
 
 

@@ -30,7 +30,7 @@ def endings(cases: Sequence[Case], ledger: Ledger, played: Replay) -> Iterator[A
             continue
         write = by_revision.get(revision)
         write = write if write and write.index == index else None
-        entry = _entry(ledger, index) | {"revision": revision, "keys": len(deleted)}
+        entry = _entry(ledger, index) | {"revision": revision, "keys": len(deleted), "is_expiry": write is None}
         case = next((one for one in cases if deleted[0][0].startswith(one.prefix.encode())), None)
         is_other = bool(case and write and _is_of_other(case, write))
         actor = _actor(case, write, is_other=is_other)
@@ -43,7 +43,9 @@ def endings(cases: Sequence[Case], ledger: Ledger, played: Replay) -> Iterator[A
                     "how": "expiry" if write is None else _how(ledger, write),
                     "name": case.name,
                     "thing": case.what,
+                    "lease": f"{lease:x}",
                     "holder": case.holder,
+                    "holder_user": case.user,
                     "is_calm": case.is_calm,
                     "is_holder_stored": lease in played.model.holders and LEASE_HOLDERS.is_on(played.versions[index]),
                 }  # fmt: skip

@@ -22,6 +22,7 @@ _OF_CLIENTS: Final = {
     "keys end": "deleted keys",
     "history ends": "compaction",
     "quota is set": "changed quota",
+    "holder begins": "holder began",
     "holder leaves": "holder left",
     "holder gives up": "holder gave up",
     "is refused": "refusal",
@@ -97,6 +98,10 @@ class Truth:
     def commit_gaps(self) -> Iterator[tuple[float, float]]:
         """Yield each time in which the cluster committed nothing."""
         return pairwise([self.began_s, *self.commits_s, self.ended_s])
+
+    def longest_gap_s(self, since_s: float, until_s: float) -> float:
+        """Return the whole length of the longest time without a commit that overlaps this period."""
+        return max((end - start for start, end in self.commit_gaps() if start < until_s and since_s < end), default=0)
 
     def _open(self, kinds: Collection[str], *members: str) -> list[Fact]:
         return [one for one in self.find(kinds, None, inf, inf) if members in ((), one.members)]
@@ -204,7 +209,7 @@ class Truth:
             case "commit" if self.find(["power cut"], None, inf, inf) and self._open(["running"]):
                 self._end(at_s, ["power cut"])
             case "deletes" if action["keys"] >= LARGE_DELETE_KEYS:
-                self.facts.append(Fact("large delete", (), at_s, at_s + _LEASE_S, f"{action['keys']:,} keys"))
+                self.facts.append(Fact("large delete", (), at_s, at_s + _LEASE_S, details=action))
             case "takes access":
                 self.facts.append(Fact("lost access", (), at_s, at_s + 1, f"{action['user']} was refused"))
 
@@ -220,6 +225,7 @@ class Truth:
         match action["what"]:
             case "restored":
                 self.replaced.append(self._newest["cluster"])
+                self.facts.append(Fact("restored", (), at_s, at_s))
             case "recovers" if action.get("cluster") in self.replaced:
                 self._begin(at_s, "old member", member)
             case "gives way":

@@ -1,7 +1,7 @@
 """Programs that hold locks, elections, runs and registrations, and the other clients that take those away.
 
-Each case has its own names, users and addresses, so a sentence about it can be checked word by word. The programs trace
-what they try and hear. `endings.py` finds what came of it.
+Each case has its own names, users and addresses, so a finding about it can be checked field by field. The programs
+trace what they try and hear. `endings.py` finds what came of it.
 """
 
 from __future__ import annotations
@@ -162,6 +162,7 @@ class Holders:
     async def _play(self, case: Case, randomness: random.Random, within_s: float) -> None:
         cluster = self.cluster
         await trio.sleep(randomness.uniform(0, within_s))
+        cluster.trace("holder begins", address=case.holder[1])
         holder = cluster.launch(case.holder[1], self._hold, case, fork(randomness))
         with trio.move_on_after(_CALL_S):
             await case.holds.wait()
@@ -190,7 +191,10 @@ class Holders:
                 await self._use(case, session)
             finally:
                 if session.is_lost:
-                    self.cluster.trace("holder gives up", address=case.holder[1])
+                    # A registration goes on after the loss of its session, so the loss may be long ago.
+                    deadline = session.lease_deadline
+                    ago_s = deadline.clock() - deadline.lost_at
+                    self.cluster.trace("holder gives up", address=case.holder[1], cause=deadline.cause, ago_s=ago_s)
 
     async def _use(self, case: Case, session: Session) -> None:
         async def work(_: object = None) -> None:

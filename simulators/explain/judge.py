@@ -12,6 +12,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from coord.observe.explain.explainer import Explainer
+from coord.observe.explain.facts import Facts
 from coord.observe.explain.incident import Incident
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES, shifted
@@ -142,8 +143,17 @@ def _why_invented(incident: Incident, reading: Reading) -> str:
             for began_s, ended_s in ((incident.began_s, incident.ended_s), *incident.intervals)
         )
         moved = evolve(incident, began_s=began_s, ended_s=ended_s, intervals=tuple(intervals))
+        moved = evolve(moved, facts=incident.facts and _earlier(incident.facts, by_s))
         reasons.append(next(untruths(moved, truth, _logs_end_s(incident, reading) - by_s), ""))
     return reasons[0] if all(reasons) else ""
+
+
+def _earlier(facts: Facts, by_s: float) -> Facts:
+    losses = (
+        evolve(one, at_s=one.at_s - by_s, closed_at_s=one.closed_at_s and one.closed_at_s - by_s)
+        for one in facts.losses
+    )
+    return evolve(facts, losses=tuple(losses))
 
 
 def _logs_end_s(incident: Incident, reading: Reading) -> float:

@@ -7,19 +7,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from coord.node.writes.deletion_lines import DeletionLines
 from coord.observe.explain import explainer
+from coord.observe.explain.facts import Actor, Cause, Facts, How, Loss, Why
 from coord.observe.explain.incident import Incident
 from coord.observe.explain.logs import Finding
 from coord.observe.explain.rules import holders
+from coord.observe.explain.rules.lease_causes import Reason
 from simulators.explain import sim
 from simulators.explain.claims import facts_named, untruths
 from simulators.explain.damage import DAMAGES
 from simulators.explain.effects import faults_with_effect
 from simulators.explain.ground_truth import Truth
 from simulators.explain.judge import judge
-from simulators.explain.losses import cause_of
+from simulators.explain.losses import cause_of, tells
 from simulators.explain.record import SUFFIX, Action, Run
 from simulators.explain.runs import play
 
@@ -83,7 +86,6 @@ def test_a_claim_needs_its_fact(kind: str, node: str | None, at_s: float, summar
         ("one_way_link", "Messages from n2 did not reach n3.", [(20, 25), (30, 35)], "not that direction alone"),
         ("member_paused", "", [(50, 53)], ""),
         ("member_paused", "", [(45, 53)], "not in each of its intervals"),
-        ("lock_lost", "No: no leader answered for 9.0 s.", [(9, 20)], "writes paused for only 2.0 s"),
     ],
 )
 def test_a_claim_must_hold_in_each_interval(kind: str, summary: str, intervals: list, why: str) -> None:
@@ -101,40 +103,163 @@ def test_only_faults_with_an_effect_must_be_named() -> None:
     assert faults == [("died", "n1"), ("paused", "n3")]
 
 
-def lost(at_s: float, number: int, how: str, thing: str = "lock") -> Action:
+def lost(at_s: float, number: int, how: str, **fields: Any) -> Action:
     actor = None if how == "expiry" else (f"other{number}", f"10.2.0.{number}:5000")
     holder = f"holder{number}", f"10.1.0.{number}:4000"
-    who = {"actor": actor, "user": "root", "holder": holder, "origin": 1, "term": 1, "index": 1}
-    return did(at_s, "holding ends", name=f"case{number}/own/x", how=how, thing=thing, **who)
+    who = {"actor": actor, "user": "root" if actor else "", "holder": holder, "holder_user": f"user{number}"}
+    entry = {"origin": 1, "term": 1, "index": 1, "revision": 20 + number, "keys": 1, "lease": f"a{number}"}
+    what = {"name": f"case{number}/own/x", "how": how, "thing": "lock", "is_calm": False, "is_holder_stored": True}
+    return did(at_s, "holding ends", **who | entry | what | fields)
 
 
-REVOKE = "The user root (other1) at 10.2.0.1:5000 revoked the lease 7, so holder1 lost the lock case1/own/x."
-EXPIRY = "holder2 at 10.1.0.2:4000 lost the lock case2/own/x: no renewal came for 3.0 s."
-REFUSAL = EXPIRY.replace("no renewal came", "its renewals were refused")
+def of_holder(at_s: float, what: str, number: int, **fields: Any) -> Action:
+    return did(at_s, what, address=f"10.1.0.{number}:4000", **fields)
+
+
+def loss(number: int, how: How = How.EXPIRY, at_s: float = 10, **fields: Any) -> Loss:
+    """Return the true record of what `lost` did."""
+    author = Actor(f"other{number}", "root", f"10.2.0.{number}:5000") if how not in (How.EXPIRY, How.REPORT) else None
+    holder = Actor(f"holder{number}", f"user{number}", f"10.1.0.{number}:4000")
+    true = Loss(how=how, at_s=at_s, author=author, holder=holder, lease=f"a{number}", silent_s=3, is_lost=True)
+    return evolve(true, **{"locks": (f"case{number}/own/x",)} | fields)
+
+
+def entry(*losses: Loss, kind: str = "lock_lost", other_expiries: int = 0, **cause: Any) -> Incident:
+    facts = Facts(losses=losses, cause=Cause(**cause) if cause else None, other_expiries=other_expiries)
+    return Incident(kind, None, losses[0].at_s - 3, losses[-1].at_s, "", "", (), facts=facts)
+
+
+LOSSES = [
+    *(of_holder(0, "holder begins", number) for number in range(1, 7)),
+    *(lost(10, 1, "revoke"), of_holder(9, "is refused", 2), lost(10, 2, "expiry")),
+    *(of_holder(7, "holder leaves", 3), lost(10, 3, "expiry", is_calm=True)),
+    # Nothing is committed from 20 to 22 s, and from 40 to 41 s.
+    *(did(0, "process", "n1"), did(20, "kill", "n1"), did(22, "serves", "n1")),
+    *(of_holder(22, "holder gives up", 4, cause="unanswered", ago_s=0), lost(25, 4, "expiry")),
+    *(did(40, "restored"), lost(44, 5, "expiry"), of_holder(41, "holder begins", 7), lost(44, 7, "expiry")),
+    of_holder(50, "holder gives up", 6, cause="blocked", ago_s=0),
+    *(did(tick / 4, "commit") for tick in range(240) if not (80 < tick < 88 or 160 < tick < 164)),
+    did(60, "end"),
+]
+REVOKE = loss(1, How.REVOKE)
+AFTER_OUTAGE = loss(4, at_s=25)
+REPORT = loss(6, How.REPORT, 50)
+
+
+def why_false(incident: Incident, actions: list[Action] = LOSSES, logs_end_s: float = 60) -> str:
+    return next(untruths(incident, Truth(actions), logs_end_s), "")
 
 
 @pytest.mark.parametrize(
-    ("kind", "summary", "why"),
+    ("incident", "why"),
     [
-        ("lock_lost", REVOKE, ""),
-        ("lock_lost", REVOKE.replace("revoked the lease 7", "broke the lock case1/own/x"), "another cause"),
-        ("lock_lost", REVOKE.replace("other1", "holder1"), "another actor"),
-        ("lock_lost", REVOKE.replace("root", "user1"), "another actor"),
-        ("lock_lost", REVOKE.replace("10.2.0.1", "10.1.0.1"), "another actor"),
-        ("lock_lost", REVOKE.replace("holder1", "holder2"), "another holder"),
-        ("lock_lost", REVOKE.replace("case1", "case4"), "no such loss"),
-        ("service_lost", REVOKE, "another kind"),
-        ("lock_lost", REFUSAL, ""),
-        ("lock_lost", f"{EXPIRY} The cluster had a leader, so the client was away.", "its renewals were refused"),
-        ("lock_lost", REFUSAL.replace("2", "3"), "its renewals were not refused"),
-        ("lock_lost", "holder1 reports that it lost the lock case1/own/x.", "it has lost no session"),
-        ("action", "A client compacted the history (revision: 9).", "no such action"),
+        (entry(REVOKE), ""),
+        (entry(evolve(REVOKE, author=Actor(address="10.2.0.1"), holder=None, revision=21)), ""),
+        (evolve(entry(REVOKE), facts=None), "it has no facts"),
+        (entry(evolve(REVOKE, how=How.BREAK)), "another cause"),
+        (entry(REVOKE, why=Why.RESTORE), "another cause"),
+        (entry(evolve(REVOKE, author=Actor(name="holder1"))), "another actor"),
+        (entry(evolve(REVOKE, author=Actor(user="user1"))), "another actor"),
+        (entry(evolve(REVOKE, author=Actor(address="10.1.0.1"))), "another actor"),
+        (entry(evolve(REVOKE, holder=Actor(name="holder2"))), "another holder"),
+        (entry(evolve(REVOKE, holder=Actor(user="root"))), "another holder"),
+        (entry(evolve(REVOKE, locks=("case9/own/x",))), "no such loss"),
+        (entry(evolve(REVOKE, revision=22)), "another write"),
+        (entry(evolve(REVOKE, lease="a2")), "another lease"),
+        (entry(REVOKE, kind="service_lost"), "another kind"),
+        (entry(evolve(REVOKE, locks=(), services=REVOKE.locks), kind="service_lost"), "another kind"),
+        (entry(REVOKE, loss(3, How.REVOKE)), "another cause"),
+        (entry(loss(3, closed_at_s=7.1)), ""),
+        (entry(loss(3, closed_at_s=4)), "no connection closed then"),
+        (entry(loss(3), other_expiries=1), ""),
+        (entry(loss(3), other_expiries=2), "fewer other leases expired"),
+        (entry(loss(3, report="I was paused")), "it has lost no session"),
+        (entry(loss(1, How.REPORT)), "it has lost no session"),
+        (entry(evolve(REPORT, holder=REVOKE.holder)), "another holder"),
+        (Incident("action", None, 7, 10, "A client compacted the history (revision: 9).", "", ()), "no such action"),
     ],
 )
-def test_a_loss_needs_its_cause_its_actor_and_its_holder(kind: str, summary: str, why: str) -> None:
-    actions = [did(9, "is refused", address="10.1.0.2:4000"), lost(10, 1, "revoke")]
-    actions += [lost(10, 2, "expiry"), lost(10, 3, "expiry"), did(60, "end")]
-    assert next(untruths(Incident(kind, None, 7, 10, summary, "", ()), Truth(actions), 60), "") == why
+def test_a_loss_needs_its_write_its_actor_and_its_holder(incident: Incident, why: str) -> None:
+    assert why_false(incident) == why
+
+
+@pytest.mark.parametrize(
+    ("incident", "why"),
+    [
+        (entry(loss(2), why=Why.REFUSED), ""),
+        (entry(loss(3), why=Why.REFUSED), "its renewals were not refused"),
+        (entry(loss(2), loss(3), why=Why.REFUSED), "its renewals were not refused"),
+        (entry(loss(5, at_s=44), why=Why.RESTORE), ""),
+        (entry(loss(3), why=Why.RESTORE), "its lease went through no restore"),
+        (entry(loss(5, at_s=44), loss(7, at_s=44), why=Why.RESTORE), "its lease went through no restore"),
+        (entry(AFTER_OUTAGE, why=Why.OUTAGE, outage_s=2), ""),
+        (entry(AFTER_OUTAGE, why=Why.OUTAGE), ""),
+        (entry(AFTER_OUTAGE, why=Why.OUTAGE, outage_s=4), "writes paused for only 2.0 s"),
+        (entry(AFTER_OUTAGE, why=Why.OUTAGE, outage_s=4, is_upper_bound=True), ""),
+        (entry(AFTER_OUTAGE, why=Why.OUTAGE, outage_s=10, is_upper_bound=True), "it was down for only 2.0 s"),
+        (entry(loss(5, at_s=44), why=Why.OUTAGE, outage_s=1.5), "writes paused for only 1.0 s"),
+        (entry(AFTER_OUTAGE, loss(5, at_s=44), why=Why.OUTAGE, outage_s=2), "writes paused for only 1.0 s"),
+        (entry(loss(3), why=Why.OUTAGE), "writes paused for only 0.0 s"),
+        (entry(REPORT, why=Why.OUTAGE), "writes paused for only 0.2 s"),
+        (entry(AFTER_OUTAGE, why=Why.REPORT, detail="unanswered"), ""),
+        (entry(REPORT, why=Why.REPORT, detail="blocked"), ""),
+        (entry(REPORT, why=Why.REPORT, detail="paused"), "it has reported no such cause"),
+        (entry(loss(3), why=Why.REPORT, detail="unanswered"), "it has reported no such cause"),
+        (entry(loss(3), why="away"), "a cause that the judge does not know"),
+        (entry(loss(3), why=Why.UNKNOWN), ""),
+        (entry(loss(2), why=Why.UNKNOWN), "its renewals were refused"),
+        (entry(loss(2), why=Why.UNKNOWN, lacking=("n2",), refused_by="n1"), ""),
+        (entry(loss(3), refused_by="n1"), "no client of its user and host was refused"),
+        (entry(AFTER_OUTAGE, faulty=("n1",)), ""),
+        (entry(AFTER_OUTAGE, faulty=("n1", "n2")), "n2 had no fault then"),
+        (entry(loss(5, at_s=44), faulty=("n1",)), "n1 had no fault then"),
+    ],
+)
+def test_a_cause_must_have_happened_to_each_holder_of_its_entry(incident: Incident, why: str) -> None:
+    assert why_false(incident) == why
+
+
+def test_logs_that_end_before_an_expiry_need_not_show_its_refusal() -> None:
+    assert why_false(entry(loss(2), why=Why.UNKNOWN), logs_end_s=8) == ""
+
+
+@pytest.mark.parametrize(
+    ("number", "incident", "is_told"),
+    [
+        (1, entry(REVOKE), True),
+        (1, entry(evolve(REVOKE, holder=None)), False),
+        (1, entry(evolve(REVOKE, author=None)), False),
+        (2, entry(loss(2), why=Why.REFUSED, other_expiries=1), True),
+        (2, entry(loss(2), why=Why.UNKNOWN, lacking=("n1",), other_expiries=1), False),
+        (3, entry(loss(3), why=Why.UNKNOWN, other_expiries=1), True),
+        (3, entry(loss(3), why=Why.UNKNOWN), False),
+        (3, entry(loss(3), why=Why.UNKNOWN, lacking=("n1",), other_expiries=1), False),
+    ],
+)
+def test_an_answer_must_drop_no_fact(number: int, incident: Incident, is_told: bool) -> None:
+    truth = Truth([did(0, "begin"), *(one | {"is_calm": True} for one in LOSSES)])
+    (fact,) = (one for one in truth.facts if one.details.get("name") == f"case{number}/own/x")
+    assert tells(incident, fact, truth) == is_told
+
+
+@pytest.mark.parametrize("kind", ["keys_deleted", "large_delete"])
+@pytest.mark.parametrize(
+    ("lie", "whys"),
+    [
+        ({}, {""}),
+        ({"revision": 8}, {"no such action"}),
+        ({"keys": 4_999}, {"no such action", "no such fault"}),
+        ({"prefix": "case2/"}, {"no such action"}),
+        ({"how": How.EXPIRY}, {"no such action"}),
+        ({"author": Actor("other2")}, {"another actor"}),
+        ({"last_revision": 9}, {"another last revision"}),
+    ],
+)
+def test_each_delete_of_an_entry_needs_its_write(kind: str, lie: dict[str, Any], whys: set[str]) -> None:
+    true = Loss(how=How.DELETE, at_s=10, author=REVOKE.author, revision=9, keys=5_000, prefix="case1/", last_revision=8)
+    write = lost(10, 1, "range", name="case1/", revision=9, keys=5_000, is_expiry=False) | {"what": "keys end"}
+    actions = [did(10, "deletes", keys=5_000), write, did(60, "end")]
+    assert why_false(entry(true, evolve(true, **lie), kind=kind), actions) in whys
 
 
 @pytest.mark.parametrize(
@@ -142,13 +267,11 @@ def test_a_loss_needs_its_cause_its_actor_and_its_holder(kind: str, summary: str
     [(8, "expiry in a fault", "its renewals were not refused"), (9.5, "refused renewals", "")],
 )
 def test_a_refusal_after_the_holder_gave_up_is_no_refused_renewal(gave_up_s: float, cause: str, why: str) -> None:
-    actions = [
-        did(9, "is refused", address="10.1.0.2:4000"),
-        did(gave_up_s, "holder gives up", address="10.1.0.2:4000"),
-    ]
-    truth = Truth([did(0, "begin"), *actions, lost(10, 2, "expiry") | {"is_calm": False}, did(60, "end")])
+    actions = [did(0, "begin"), of_holder(9, "is refused", 2), of_holder(gave_up_s, "holder gives up", 2)]
+    actions += [lost(10, 2, "expiry"), did(60, "end")]
+    truth = Truth(actions)
     assert [cause_of(one, truth) for one in truth.find(["lost lock"], None, 0, 60)] == [cause]
-    assert next(untruths(Incident("lock_lost", None, 7, 10, REFUSAL, "", ()), truth, 60), "") == why
+    assert why_false(entry(loss(2), why=Why.REFUSED), actions) == why
 
 
 @pytest.mark.parametrize(
@@ -220,10 +343,19 @@ def test_a_node_that_takes_each_delete_for_the_holders_own_fails(monkeypatch: py
 
 @pytest.mark.slow
 def test_a_rule_that_names_the_actor_as_the_holder_fails(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holders, "_client", lambda name, peer: "other1")
+    true = holders._loss
+    monkeypatch.setattr(holders, "_loss", lambda event, how: evolve(true(event, how), holder=Actor("other1")))
     verdict = judge(run)
     assert any("another holder" in text for text in verdict.invented)
     assert verdict.unanswered
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("why", [one for one in Why if one != Why.UNKNOWN])
+def test_a_rule_that_guesses_why_a_lease_expired_fails(run: Run, why: Why, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holders, "reason_of_expiry", lambda *arguments: Reason(Cause(why=why)))
+    truth = Truth(run.actions)
+    assert any(any(untruths(one, truth, truth.ended_s)) for one in fed(run).incidents() if one.facts)
 
 
 @pytest.mark.slow
