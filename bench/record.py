@@ -34,7 +34,7 @@ COMMANDS: Final = {
     "sizing": "sizing.py",
     "rolling": "failover.py --rolling 2 --clients 10",
     "clients": "clients.py --sides asyncio,threads,aetcd,kazoo,redis --rounds 3 --seconds 0.7 --rows put-1000,get-1000",
-    "counters": "clients.py --sides threads,kazoo,redis-threads --rows put-1,count-1,count-100,count-8x1 "
+    "counters": "clients.py --sides threads,kazoo,redis-threads --rows count-1,count-100,count-8x1 "
     "--rounds 3 --seconds 3",
     "one_thread": "clients.py --sides threads,etcd3,kazoo,redis-threads --rows put-1,get-1,lock --rounds 6 --seconds 5",
 }

@@ -117,3 +117,15 @@ def test_only_the_newest_losses_of_a_long_series_are_exported():
     deletes = [("client.keys.deleted", {"peer": "h", "keys": 2, "prefix": "a/", "revision": n}) for n in range(1, 131)]
     exported = explained(*deletes)[1].changes[0].as_json()["facts"]
     assert (exported["omitted"], exported["losses"][0]["revision"], len(exported["losses"])) == (30, 31, 100)
+
+
+@pytest.mark.parametrize(("counted_from", "says"), [("renewal", "after 10.0 s"), ("election", "after at least 10.0 s")])
+def test_the_silence_under_a_new_leader_is_a_lower_bound(counted_from, says):
+    assert says in answer(at(100, EXPIRY, counted_from=counted_from)).summary
+
+
+@pytest.mark.parametrize(("reports", "why"), [([], "unknown"), ([at(101, REPORT, cause="refused")], "refused")])
+def test_a_refused_connection_from_the_holders_host_counts_only_with_its_report(reports, why):
+    refused = at(95, ("client.connection.refused", {"level": "warn", "peer": "10.0.0.1:9", "reason": "too slow"}))
+    cause = answer(refused, at(100, EXPIRY), *reports).facts.cause
+    assert (cause.why, cause.refused_by) == (why, "")

@@ -169,7 +169,7 @@ def test_many_routine_ranges_do_not_hide_one_elsewhere():
     routine = [delete_of(f"tmp/{number}/", 9, number) for number in range(2, 30)]
     _, explainer = explained(delete_of("config/", 2, 1), *routine)
     assert [("config/" in one.summary, len(one.facts.losses)) for one in explainer.changes] == [(True, 1), (False, 28)]
-    assert explainer.changes[1].summary.count("deleted") == 10
+    assert explainer.changes[1].summary.count("deleted") == 3
 
 
 def test_changes_of_different_users_are_not_folded():

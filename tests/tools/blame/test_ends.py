@@ -397,4 +397,32 @@ def test_the_summary_of_an_older_node_is_shown_as_it_is_and_without_its_advice_t
     evidence = [Evidence("n1", 1, event, "", 2, "1") for event in ("client.lock.deleted", "client.keys.deleted")]
     sent = incidents.Incident("lock_lost", "", 1, 2, "Its words.", "Try 'coord revert'.", evidence)
     older = incidents_of(incidents.IncidentsResponse(Header(1, 1, 1, 1), [sent], False, {}))
-    assert [(one.summary, one.advice) for one in store.answer(*older, about="lock").incidents] == [("Its words.", "")]
+    (told,) = store.answer(*older, about="lock").incidents
+    assert told.summary.endswith('deleted its key (revision 2). A node of an older release says: "Its words."')
+    assert told.advice == ""
+    assert [one.summary for one in Store().answer(*older, about="lock").incidents] == ["Its words."]
+
+
+def test_a_release_that_only_the_logs_still_have_is_a_change():
+    told = Store().answer(*logged(taken()), about="lock", searched_after=7)
+    (change,) = told.changes
+    assert change.summary.startswith("app[1]@h at 10.0.0.1 deleted a key of the lock a in a transaction (revision 2).")
+    assert (told.incidents, any("Neither" in one for one in told.unseen)) == ([], False)
+
+
+def test_the_routine_deletes_of_one_program_do_not_hide_the_delete_of_another():
+    store = Store()
+    for number, author in enumerate([GO, *[TOOL] * 20]):
+        store.put(b"a/%d" % number)
+        store.delete(b"a/%d" % number, by=author)
+    assert [one.facts.losses[0].author.name for one in store.answer().incidents] == [GO.name, TOOL.name]
+
+
+def test_no_compacted_revision_is_given_for_the_last_values():
+    store = Store()
+    for key in (b"a", b"b", b"b"):
+        store.put(key)
+    store.delete(b"a", by=TOOL)
+    assert store.answer(compact_revision=3).incidents[0].facts.losses[0].last_revision == 3
+    (told,) = Store().answer(*logged(RANGE), searched_after=7, compact_revision=7).incidents
+    assert "last value" not in told.summary

@@ -46,6 +46,7 @@ def test_the_present_holders_of_a_semaphore_are_told_from_its_waiters():
                 await app.put(f"a/{lease:x}", b"", lease=lease)
                 found = await ask(app, "lock", "a")
                 assert ([one.grantee.name for one in found.holders], found.waiter_count) == (["app", "app"], 1)
+                assert now(found).count("holds one of the 2 permits of the lock a") == 2
                 await app.lease_revoke(lease)
                 assert (await ask(app, "key", f"a/{lease:x}")).ends[0].main.is_waiter
 

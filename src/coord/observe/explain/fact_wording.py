@@ -10,6 +10,8 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, groupby
 from typing import Final
 
+from attrs import evolve
+
 from coord.helpers.printable import printable
 from coord.observe.explain.event import counted, listed, show_second, span
 from coord.observe.explain.facts import NO_QUORUM, Actor, Cause, Facts, How, Loss, Why
@@ -40,6 +42,9 @@ _ADVICE_BY_REPORT: Final = {
 def summary_of(facts: Facts) -> str:
     """Return the sentences that say what happened, to whom, and why."""
     shown = _shown(facts.losses)
+    # In a long entry, one sentence about the last values stands for those of all its writes.
+    is_long = sum(bool(one.last_revision) for one in shown) > _EXAMPLES
+    shown = [evolve(one, last_revision=0) for one in shown] if is_long else shown
     sentences = []
     for act, group in groupby(shown, _act):
         losses = list(group)
@@ -52,6 +57,10 @@ def summary_of(facts: Facts) -> str:
     if (count := len(facts.losses) + facts.omitted) > len(shown):
         last = show_second(facts.losses[-1].at_s)
         sentences.append(f"In all, that happened {count:,} times, the last time at {last}.")
+    if is_long:
+        sentences.append("The revision before each write has the last values.")
+    if facts.older_summary:
+        sentences.append(f'A node of an older release says: "{facts.older_summary}"')
     if emptied := [name for one in facts.losses for name in one.emptied]:
         sentences.append(f"No instance of {listed(emptied)} was left.")
     if facts.cause is not None:
@@ -97,7 +106,10 @@ def _shown(losses: Sequence[Loss]) -> list[Loss]:
             largest[subject] = place
     places = {*newest.values(), *largest.values()}
     # What the history has found is what the user asked about, so that comes before all that only the logs have.
-    places = set(sorted(places, key=lambda place: (bool(losses[place].key), losses[place].keys, place))[-_SHOWN_MAX:])
+    ranked = sorted(places, key=lambda place: (bool(losses[place].key), losses[place].keys, place))
+    # A routine with too many ranges to name them all gets only some examples.
+    is_routine = len(ranked) > _SHOWN_MAX and not any(one.is_lost for one in losses)
+    places = set(ranked[-(_EXAMPLES if is_routine else _SHOWN_MAX) :])
     return [losses[place] for place in sorted(places)]
 
 
@@ -110,8 +122,8 @@ def _holder(loss: Loss) -> str:
     return listed(loss.clients) if loss.clients else str(loss.holder or "an unknown client")
 
 
-def _lost(loss: Loss) -> str:
-    """Return a phrase such as "lost the lock a and the job b"."""
+def _things(loss: Loss) -> str:
+    """Return a phrase such as "the lock a and the job b", or an empty string."""
     things = [thing_of(name, is_election=name in loss.elections) for name in loss.locks]
     if len(things) > 1 and things == [f"the lock {name}" for name in loss.locks]:
         things = [f"the locks {listed(loss.locks)}"]
@@ -119,7 +131,12 @@ def _lost(loss: Loss) -> str:
     if loss.has_more_locks:
         amount = f"the locks of {loss.holders} sessions" if loss.holders > 1 else "many locks"
         things = [f"{amount}, such as {listed([*loss.locks, *loss.services][:_EXAMPLES])}"]
-    what = listed(things) if things else _keys(loss) or "its session"
+    return listed(things) if things else ""
+
+
+def _lost(loss: Loss) -> str:
+    things = _things(loss)
+    what = things or _keys(loss) or "its session"
     if things and loss.key:
         what += f" (with {_keys(loss)})"
     if loss.how == How.REPORT:
@@ -153,7 +170,8 @@ def _act(loss: Loss) -> str:
         case How.REPORT:
             return ""
         case How.EXPIRY:
-            silence = f" after {'up to ' if loss.leases else ''}{span(loss.silent_s)} without a renewal"
+            bound = "at least " if loss.is_inherited else "up to " if loss.leases else ""
+            silence = f" after {bound}{span(loss.silent_s)} without a renewal"
             act = counted(loss.leases, "lease") if loss.leases else f"the lease {loss.lease}".rstrip()
             act += f" expired{silence if loss.silent_s else ''}{effect}"
         case How.REVOKE:
@@ -167,7 +185,8 @@ def _act(loss: Loss) -> str:
                 f" and took it from the lease {loss.lease}" if loss.lease else ""
             )
         case _:
-            act = f"{who} deleted {keys or ('its key' if loss.locks or loss.services else 'it')}"
+            own = "its key" if loss.is_lost else f"a key of {_things(loss)}"
+            act = f"{who} deleted {keys or (own if _things(loss) else 'it')}"
             act += _BY.get(loss.operation, "")
     return f"{act} (revision {loss.revision})" if loss.revision else act
 

@@ -117,6 +117,8 @@ class Loss:
     """True if the write deleted a range or the keys of several leases, which no release does."""
 
     silent_s: float = 0.0
+    is_inherited: bool = False
+    """True if a new leader had taken over the lease. `silent_s` then counts from that, and is only a lower bound."""
     ttl_s: int = 0
     was_renewed: bool = True
     closed_at_s: float = 0.0
@@ -164,6 +166,8 @@ class Facts:
     other_expiries: int = 0
     """The number of other leases with a lock or an instance that expired within five seconds."""
     may_have_more_expiries: bool = False
+    older_summary: str = ""
+    """What a node that is too old to send facts has said about these losses."""
     label: str = ""
     """The text before the summary, which names the cluster if a report covers several."""
 

@@ -89,20 +89,30 @@ def answer(words: Wording, logs: Logged, cluster: str) -> Answer:
         matches = [(one, loss) for one in logged for loss in _losses(one) if _belongs_to(loss, stored)]
         told.update(loss for _, loss in matches)
         end = evolve(stored, holdings=[_corrected(words, one, matches) for one in stored.holdings])
-        if not any(_tells(one, end) for one in of_name if one.facts is None):
-            _add(entries, words, end, matches)
+        older = next((one for one in logged if one.facts is None and _tells(one, end)), None)
+        _add(entries, words, end, [loss for _, loss in matches], matches[0][0] if matches else older)
         if end.main.pair.lease and end.time_ms and not end.main.is_waiter:
             near |= _coincidences(found, end, [loss.ttl_s for _, loss in matches if loss.ttl_s], logs.faults)
+    # The history no longer has the releases from before the compaction, so their lines stand in for it.
+    for one in logs.of_name:
+        for loss in _losses(one) if one.kind in KINDS else ():
+            if 0 < loss.revision <= found.searched_after and _is_release(loss, found):
+                entry = entries.setdefault(id(one), _Entry("holding_ended", False, None))
+                entry.losses.append(evolve(loss, is_lost=False))
     left = []
     for one in of_name:
-        losses = [loss for loss in _losses(one) if loss not in told and _still_counts(one.kind, loss.revision, found)]
-        if entry := next((entry for entry in entries.values() if entry.logged is one and one.kind in KINDS), None):
-            entry.losses += losses
+        losses = [
+            evolve(loss, last_revision=0) if loss.last_revision < found.compact_revision else loss
+            for loss in _losses(one)
+            if loss not in told and _still_counts(one.kind, loss.revision, found)
+        ]
+        if shared := next((entry for entry in entries.values() if entry.logged is one and one.kind in KINDS), None):
+            shared.losses += losses
         elif one.facts is not None and losses:
             left.append(one.with_facts(evolve(one.facts, losses=tuple(losses))))
         elif one.facts is None and _is_shown_as_it_is(one, found):
             left.append(one)
-    if not (found.ends or found.holders or found.ignored or left):
+    if not (entries or found.holders or found.ignored or left):
         hint = "" if words.namespace else f" {NAMESPACE_HINT}"
         result.unseen.append(f"Neither the history nor the logs have such a {words.subject.about} in that time.{hint}")
     for entry in entries.values():
@@ -135,9 +145,11 @@ def _belongs_to(loss: Loss, end: End) -> bool:
 
 def _tells(logged: Incident, end: End) -> bool:
     """Return whether an incident that an older node has sent, without facts, is about the write `end`."""
-    lease = f"{end.main.pair.lease:x}" if end.main.is_loss and end.may_end_lease else None
-    return logged.kind in KINDS and any(
-        line.get("revision") == end.revision or line.get("lease", "") == lease for line in logged.evidence
+    lease = f"{end.main.pair.lease:x}" if end.may_end_lease else None
+    return (
+        logged.kind in KINDS
+        and end.main.is_loss
+        and any(line.get("revision") == end.revision or line.get("lease", "") == lease for line in logged.evidence)
     )
 
 
@@ -211,8 +223,11 @@ def _corrected(words: Wording, holding: Holding, matches: list[tuple[Incident, L
     return holding
 
 
-def _add(entries: dict[object, _Entry], words: Wording, end: End, matches: list[tuple[Incident, Loss]]) -> None:
-    """Add the losses of one write to the entry for their cause, or for their author's repeats of that operation."""
+def _add(entries: dict[object, _Entry], words: Wording, end: End, lines: list[Loss], logged: Incident | None) -> None:
+    """Add the losses of one write to the entry for their cause, or for their author's repeats of that operation.
+
+    `lines` is what the logs record about the write, and `logged` is the incident that has the first of them.
+    """
     main = end.main
     is_plain = not main.pair.lease and words.subject.about == "key"
     if is_plain or main.is_overwrite:
@@ -222,8 +237,9 @@ def _add(entries: dict[object, _Entry], words: Wording, end: End, matches: list[
     else:
         kind = f"{words.subject.about}_lost" if main.is_loss else "holding_ended"
     is_incident = main.is_loss or (is_plain and any(one.is_deleted and one.is_last for one in end.holdings))
-    losses = list(_merged(words, end, [loss for _, loss in matches]))
-    logged = matches[0][0] if matches and (main.is_loss or matches[0][0].kind not in KINDS) else None
+    losses = list(_merged(words, end, lines))
+    if logged is not None and logged.kind in KINDS and not main.is_loss:
+        logged = None
     if logged is not None and logged.kind in KINDS:
         cause: object = id(logged)
     else:
@@ -257,6 +273,8 @@ def _from_history(words: Wording, end: End) -> Loss:
     recipe = recipe_of(pair)
     names = (words.key(recipe.name),) if recipe else ()
     kind = end.author.kind if end.author else ""
+    # After a compaction, the value can be read only from the compaction's revision on.
+    last_revision = end.revision - 1 if len(end.holdings) > 1 else max(pair.mod_revision, words.found.compact_revision)
     return Loss(
         how={EXPIRY: How.EXPIRY, REVOKE: How.REVOKE}.get(kind, How.DELETE if main.is_deleted else How.OVERWRITE),
         at_s=(end.time_ms or 0) / 1000,
@@ -267,7 +285,7 @@ def _from_history(words: Wording, end: End) -> Loss:
         other_keys=len(end.holdings) - 1,
         has_more_keys=not end.is_whole,
         # The value of a lock's key or an instance is of no use without the holder's session.
-        last_revision=0 if recipe else end.revision - 1 if len(end.holdings) > 1 else pair.mod_revision,
+        last_revision=0 if recipe else last_revision,
         is_lost=main.is_loss and bool(pair.lease),
         holder=_actor(main.holder),
         role="waiter" if main.is_waiter else "holder" if pair.lease else "previous writer",
@@ -294,7 +312,14 @@ def _with_line(loss: Loss, line: Loss | None, *, is_of_lease: bool) -> Loss:
         loss = evolve(loss, how=line.how, operation=line.operation, broken=line.broken, at_s=line.at_s)
     if not is_of_lease:
         return loss
-    loss = evolve(loss, silent_s=line.silent_s, ttl_s=line.ttl_s, was_renewed=line.was_renewed, report=line.report)
+    loss = evolve(
+        loss,
+        silent_s=line.silent_s,
+        ttl_s=line.ttl_s,
+        is_inherited=line.is_inherited,
+        was_renewed=line.was_renewed,
+        report=line.report,
+    )
     loss = evolve(loss, closed_at_s=line.closed_at_s, is_other_client=line.is_other_client, is_swept=line.is_swept)
     if loss.is_lost:
         loss = loss.with_things_of(line)
@@ -314,6 +339,10 @@ def _incident(entry: _Entry, cluster: str) -> Incident:
     if logged is not None and logged.facts is not None and logged.kind in KINDS:
         facts = evolve(logged.facts, losses=losses)
         advice = logged.advice if facts.cause else advice
+        times = logged.began_s, logged.ended_s
+    elif logged is not None and logged.facts is None:
+        facts = evolve(facts, older_summary=logged.summary)
+        advice = logged.advice
         times = logged.began_s, logged.ended_s
     elif losses[0].is_lost and losses[0].how == How.EXPIRY:
         facts = evolve(facts, cause=Cause(has_no_line=True))

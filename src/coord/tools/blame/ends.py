@@ -285,11 +285,17 @@ def worth_telling(ends: Sequence[End]) -> list[End]:
     """
     removals = [end for end in ends if not end.main.is_overwrite]
     held = [end for end in removals if not end.main.is_waiter]
+    by_program: dict[object, End] = {}
+    for end in held:
+        if end.main.is_loss and (author := end.author) is not None:
+            by_program.setdefault((author.kind, program_of(author.name), author.user, author.address), end)
     sorts = (
         (ends, 1),
         (removals, 1),
         (held, 1),
         ((end for end in held if end.main.is_loss), LOSSES_SHOWN),
+        # Also report the newest loss by each program, so that the routine deletes of one cannot hide another's.
+        (by_program.values(), LOSSES_SHOWN),
         # Also report the newest lease revocation by an etcd client that merely looks like the holder (same user agent,
         # user and host). etcd's clients release a lock with a delete, not a revoke, so the holder may have lost the
         # lock to another process, and nothing else would reveal that.

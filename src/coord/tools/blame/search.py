@@ -55,7 +55,7 @@ class Subject:
 class Held:
     """A key that currently exists, with the clients involved.
 
-    `taker` attached the lease to the key, and `writer` made the last put. `request` is the key's row in `coord locks`.
+    `taker` attached the lease to the key, and `writer` made the last put. `request` and `lock` come from `coord locks`.
     """
 
     pair: KeyValue
@@ -63,6 +63,7 @@ class Held:
     taker: Author | None = None
     request: locks.LockRequest | None = None
     lease: locks.LeaseStatus | None = None
+    lock: locks.LockStatus | None = None
     waited_until: int = 0
     is_connected: bool | None = None
     """Whether the connection that asked for the lease is still open, or None if that is not known."""
@@ -185,7 +186,8 @@ class Search:
         contenders = {one.key: one for lock in listed for one in (*lock.holders, *lock.waiters)}
         for pair in shown:
             held = Held(pair, authors.get(pair.mod_revision), authors.get(taken_at[pair.key]), contenders.get(pair.key))
-            held = evolve(held, waited_until=waited_until.get((pair.key, pair.create_revision), 0))
+            lock = next((lock for lock in listed if held.request in (*lock.holders, *lock.waiters)), None)
+            held = evolve(held, lock=lock, waited_until=waited_until.get((pair.key, pair.create_revision), 0))
             found.holders.append((yield from _with_lease(held)))
         found.ignored = [Held(pair, authors.get(pair.mod_revision)) for pair in ignored[:_HOLDERS_SHOWN]]
         found.ignored_count = len(ignored)

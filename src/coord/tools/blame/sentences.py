@@ -33,14 +33,14 @@ class Wording:
         """Return a key as text, with its namespace."""
         return _text_of(self.namespace + key)
 
-    def thing(self, pair: KeyValue) -> str:
+    def thing(self, pair: KeyValue, *, is_election: bool = False) -> str:
         """Return a phrase that names what the key represents: a plain key, a lock or a service instance."""
         recipe = recipe_of(pair)
         if recipe is None:
             return f"the key {self.key(pair.key)}"
         if recipe.is_service:
             return f"an instance of the service {self.key(recipe.name)}"
-        return thing_of(self.key(recipe.name))
+        return thing_of(self.key(recipe.name), is_election=is_election)
 
     def present(self) -> Iterator[str]:
         """Yield the "Now: ..." sentences, which say who currently holds the key, lock or service."""
@@ -75,7 +75,10 @@ class Wording:
         # `taker` attached the lease to the key, and `grantee` was granted the lease. If they are different clients,
         # name `taker` as the holder. Otherwise prefer `grantee`, whose address includes the port.
         holder = taker if is_lent else grantee or taker
-        said = f"Now: {holder or 'an unknown client'} holds {self.thing(pair)}"
+        thing = self.thing(pair, is_election=held.lock is not None and held.lock.kind == "election")
+        if held.lock is not None and held.lock.permits > 1:
+            thing = f"one of the {held.lock.permits} permits of {thing}"
+        said = f"Now: {holder or 'an unknown client'} holds {thing}"
         if (request := held.request) is not None:
             said += f" for {request.mode[:4]}ing" if request.mode else ""
             said += f" since {show_second(request.since_ms / 1000)}" if request.since_ms else ""
@@ -116,7 +119,7 @@ class Wording:
         if found.searched_after:
             yield "For the time before that, only the logs answer, so a later change may be missing."
         if found.loss_count > LOSSES_SHOWN:
-            yield f"The history has {found.loss_count:,} losses. These are the newest, and --until shows others."
+            yield f"The history has {found.loss_count:,} losses. --until shows those before the newest ones here."
         if found.denied:
             yield f"You may not read {listed(map(self.key, found.denied))}, so that was not searched."
         if any(end.author is None or end.main.holder is None for end in found.ends):

@@ -53,7 +53,10 @@ class Explanations:
             # Skip plain warnings and errors, because their log lines are already on the screen.
             is_raw = incident.kind in ("warning", "error")
             if not is_raw and (incident.ended_s is None or incident.ended_s >= self._since_s):
-                wording = (incident.kind, incident.node, _NUMBER.sub("", incident.summary))
+                # A loss is known by its first lease and its cause. Other incidents have no such fields.
+                facts = incident.facts
+                what = f"{facts.losses[0].lease} {facts.cause}" if facts else _NUMBER.sub("", incident.summary)
+                wording = (incident.kind, incident.node, what)
                 counts[wording] += 1
                 found[wording, counts[wording]] = incident
         news = [incident for key, incident in found.items() if key in self._before and key not in self._shown]

@@ -160,6 +160,7 @@ def _expired(expiry: Event, report: Event | None, closing: Event | None) -> Loss
         leases=int(expiry.number("leases")),
         holders=int(expiry.number("holders")),
         silent_s=expiry.seconds("silent_ms"),
+        is_inherited=expiry.text("counted_from") in ("election", "checkpoint"),
         was_renewed=expiry.line.get("was_renewed") is not False,
         closed_at_s=closing.at_s if closing else 0.0,
         report=report.text("reason") if report else "",

@@ -39,7 +39,9 @@ def reason_of_expiry(logs: Logs, expiry: Event, report: Event | None) -> Reason:
     """Return why a lease expired. `report` is what its holder has said about that, if anything."""
     said = report.text("cause") if report else ""
     refusal, is_certain = _refusal_of(logs, expiry)
-    if not is_certain and said not in ("", "refused", "unanswered"):
+    # A refused connection has no user, and may only have timed out. So it counts only if the holder says the same.
+    is_vague = refusal is not None and refusal.name == "client.connection.refused"
+    if not is_certain and said not in (("refused",) if is_vague else ("", "refused", "unanswered")):
         refusal = None
     detail = refusal.text("reason").removeprefix("etcdserver: ").rstrip(".") if refusal else ""
     change = next((one for one in logs.findings if one.kind == "access_lost" and refusal in one.events), None)

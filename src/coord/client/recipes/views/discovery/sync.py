@@ -15,6 +15,11 @@ from coord.client.txn import Key, integer
 from coord.runtime import forks, real_time
 
 
+def _now() -> float:
+    """Return the real time. `pickle` would stumble over the clock itself, before it gives the client's own error."""
+    return real_time.monotonic()
+
+
 class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]):
     """A live view of a service's instances; made by `BlockingClient.discover`.
 
@@ -31,7 +36,7 @@ class BlockingDiscovery(ServiceView, AbstractContextManager["BlockingDiscovery"]
     """
 
     def __init__(self, driver: BlockingDriver, service: Key, random: Random, timeout: float | None) -> None:
-        super().__init__(service, random, real_time.monotonic)
+        super().__init__(service, random, _now)
         self._how_to_enter = "with client.discover(…) as view:"
         name = f"coord discover {self.service}"
         self._informer = BlockingInformer(
