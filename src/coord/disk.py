@@ -21,7 +21,9 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -43,6 +45,8 @@ _WRITE_AND_SYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 _FULL_SYNC: Final[int] = getattr(fcntl, "F_FULLFSYNC", 0)
 _BUFFERS_MAX: Final = 1024
 """The most buffers that one `pwritev` call accepts (IOV_MAX on Linux and macOS)."""
+_OWNER: Final[ContextVar[tuple[int, int] | None]] = ContextVar("owner", default=None)
+"""The user and the group that get each new file, within `creating_for_owner`."""
 
 
 class File(Protocol):
@@ -164,6 +168,44 @@ def remove_if_there(disk: Disk, path: Path) -> None:
     """Remove a file if it exists, for example one from an earlier attempt."""
     if disk.exists(path):
         disk.remove(path)
+
+
+@contextmanager
+def creating_for_owner(directory: Path) -> Iterator[None]:
+    """If this runs as root, give each file and directory that the block creates to the owner of `directory`.
+
+    Root often runs a restore or a recovery for a node that runs as another user. Changing the owners at the end is not
+    enough: the command can be cut off before that, and the node then starts with files that it cannot read.
+    """
+    owner = None
+    if os.geteuid() == 0:
+        try:
+            status = directory.stat()
+        except OSError as error:
+            raise disk_error("look for", directory, error) from error
+        owner = status.st_uid, status.st_gid
+    token = _OWNER.set(owner)
+    try:
+        yield
+    finally:
+        _OWNER.reset(token)
+
+
+def give_to_owner(path: Path) -> None:
+    """Within `creating_for_owner`, change the owner of `path`, which was just created. Raises `OSError`."""
+    if (owner := _OWNER.get()) is not None:
+        status = path.lstat()
+        if (status.st_uid, status.st_gid) != owner:
+            os.chown(path, *owner, follow_symlinks=False)
+
+
+def create_for_owner(path: Path) -> None:
+    """Within `creating_for_owner`, create an empty file if it is missing. Raises `DiskError`.
+
+    Call this before a library opens the file, because the library would create it and write to it in one step.
+    """
+    if _OWNER.get() is not None and not os.path.lexists(path):
+        RealDisk().create(path).close()
 
 
 def disk_error(operation: str, path: Path, error: OSError) -> DiskError:
@@ -295,7 +337,7 @@ class RealDisk:
 
     def _open(self, operation: str, path: Path, flags: int) -> RealFile:
         try:
-            descriptor = os.open(path, flags, FILE_MODE)
+            descriptor = open_descriptor(path, flags)
         except OSError as error:
             raise disk_error(operation, path, error) from error
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
@@ -329,6 +371,7 @@ class RealDisk:
         """Create the directory if it is missing, with permissions for its owner only."""
         try:
             path.mkdir(DIRECTORY_MODE, exist_ok=True)
+            give_to_owner(path)
         except OSError as error:
             raise disk_error("make directory", path, error) from error
 
@@ -360,7 +403,7 @@ class RealDisk:
         Write this process's id and `command` into the file, so that others can report who has the lock.
         """
         try:
-            descriptor = os.open(path, _OPEN_FLAGS | os.O_CREAT, FILE_MODE)
+            descriptor = open_descriptor(path, _OPEN_FLAGS | os.O_CREAT)
         except OSError as error:
             raise disk_error("open", path, error) from error
         _flock(descriptor, path)
@@ -405,6 +448,18 @@ class RealLock:
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
+
+
+def open_descriptor(path: Path, flags: int) -> int:
+    """Open a file with `os.open`. If `flags` may create the file, also `give_to_owner`. Raises `OSError`."""
+    descriptor = os.open(path, flags, FILE_MODE)
+    try:
+        if flags & os.O_CREAT:
+            give_to_owner(path)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return descriptor
 
 
 def _flock(descriptor: int, path: Path) -> None:

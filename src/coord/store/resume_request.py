@@ -78,8 +78,8 @@ def requesting(disk: Disk, path: Path, nonce: int, *, is_forced: bool = False) -
 
 def read_request(directory: DataDirectory) -> ResumeRequest | None:
     """Return the pending request to resume the cluster, or None if there is none for the node's current start."""
-    # Ignore a request file that cannot be read yet. If root has just written it, the command has not yet handed it over
-    # to the node's user.
+    # Ignore a request file that cannot be read yet. If root runs an earlier release's command, that hands the file to
+    # the node's user only after it has written it.
     with suppress(DiskError):
         items = read_items(directory.disk, directory.path / RESUME_NAME, _FORMAT)
         if items and (request := ResumeRequest(*items[:3])).boot == directory.identity.boot:

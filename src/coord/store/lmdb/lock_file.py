@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from coord.disk import FILE_MODE, RealLock, disk_error
+from coord.disk import RealLock, create_for_owner, disk_error, give_to_owner, open_descriptor
 from coord.errors import DataDirError
 from coord.reasons import Reason, ReasonCode
 
@@ -36,7 +36,7 @@ def lock_store(directory: Path) -> RealLock:
     path = directory / _LOCK_FILE
     with ExitStack() as undo:
         try:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, FILE_MODE)
+            descriptor = open_descriptor(path, os.O_RDWR | os.O_CREAT)
             undo.callback(os.close, descriptor)
             if not _try_lock(descriptor):
                 remedy = "stop it, or choose another data directory if this is to be another node"
@@ -74,7 +74,12 @@ def with_private_table(path: Path) -> Iterator[Path]:
             for name in (alias, _table_of(alias), _table_of(path)):
                 name.unlink(missing_ok=True)
                 cleanup.callback(name.unlink, missing_ok=True)
-            yield alias if _link_to_memory(alias, path, cleanup) else path
+            create_for_owner(path)
+            if _link_to_memory(alias, path, cleanup):
+                yield alias
+            else:
+                create_for_owner(_table_of(path))
+                yield path
     except OSError as error:
         raise disk_error("open", path, error) from error
 
@@ -91,7 +96,9 @@ def _link_to_memory(alias: Path, path: Path, cleanup: ExitStack) -> bool:
         descriptor = os.memfd_create("lmdb-readers")
         cleanup.callback(os.close, descriptor)
         _table_of(alias).symlink_to(_DESCRIPTORS / str(descriptor))
+        give_to_owner(_table_of(alias))
         alias.symlink_to(path.name)
+        give_to_owner(alias)
         # Check that the new symbolic link can be followed. A `nosymfollow` mount lets links be created, but not
         # followed.
         _table_of(alias).stat()

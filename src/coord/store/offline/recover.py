@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from attrs import evolve
 
-from coord.disk import Disk
+from coord.disk import Disk, creating_for_owner
 from coord.errors import DataDirError
 from coord.protocol.entries import Member, Membership
 from coord.raft.types import HardState
@@ -54,36 +54,36 @@ def force_new_cluster(
     to the old cluster, unless the log record that commits the recovery was already written.
     """
     check_recoverable(survivor)
-    finish_lineage(disk, survivor.path, survivor.path / LOG_NAME, survivor.identity.member)
-    lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
-    survivor.engine.finish_install()
-    index, term = survivor.applied
-    stage = survivor.engine.stage()
-    try:
-        writer = NewClusterWriter.begin(stage, random64, policy, wall_clock())
-        copy_pairs(survivor, writer)
-        index = writer.finish(_membership(survivor, policy.keeps_others, on_this_host), index, term)
-    finally:
-        stage.close()
-    # S49: the new lineage must be durable before the commit, because nothing else records which cluster was replaced.
-    # But it must not take effect yet, since it clears the flag that keeps a member of a replaced cluster from serving.
-    stage_lineage(disk, survivor.path, writer.lineage(lineage, survivor.committed_revision))
-    wal, log = recover_log(
-        disk, survivor.path / LOG_NAME, survivor.identity.member, salt=lambda: random64() & 0xFFFFFFFF
-    )
-    try:
-        if (spare := wal.prepare_job()) is not None:
-            spare.run()
-        # Fix the files' owner now, in case this runs as root. The next step commits the recovery, and may start to use
-        # the spare log file just created. From then on, the node must be able to read all files.
-        chown_to_owner(survivor.path)
-        state = HardState(max(log.hard_state.term, term), log.hard_state.vote, index)
-        wal.plan((), state, SnapshotMark(index, term, b"")).run()
-    finally:
-        wal.close()
-    survivor.engine.install()
-    switch_lineage(disk, survivor.path)
-    chown_to_owner(survivor.path)
+    with creating_for_owner(survivor.path):
+        finish_lineage(disk, survivor.path, survivor.path / LOG_NAME, survivor.identity.member)
+        lineage = read_lineage(disk, survivor.path / LINEAGE_NAME)
+        survivor.engine.finish_install()
+        index, term = survivor.applied
+        stage = survivor.engine.stage()
+        try:
+            writer = NewClusterWriter.begin(stage, random64, policy, wall_clock())
+            copy_pairs(survivor, writer)
+            index = writer.finish(_membership(survivor, policy.keeps_others, on_this_host), index, term)
+        finally:
+            stage.close()
+        # S49: the new lineage must be durable before the commit, because nothing else records which cluster was
+        # replaced. But it must not take effect yet, since it clears the flag that keeps a member of a replaced cluster
+        # from serving.
+        stage_lineage(disk, survivor.path, writer.lineage(lineage, survivor.committed_revision))
+        wal, log = recover_log(
+            disk, survivor.path / LOG_NAME, survivor.identity.member, salt=lambda: random64() & 0xFFFFFFFF
+        )
+        try:
+            if (spare := wal.prepare_job()) is not None:
+                spare.run()
+            # The next step commits the recovery. From then on, the node must also be able to read the older files.
+            chown_to_owner(survivor.path)
+            state = HardState(max(log.hard_state.term, term), log.hard_state.vote, index)
+            wal.plan((), state, SnapshotMark(index, term, b"")).run()
+        finally:
+            wal.close()
+        survivor.engine.install()
+        switch_lineage(disk, survivor.path)
     return writer.revision, writer.notes
 
 

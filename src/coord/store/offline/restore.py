@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from coord.disk import Disk
+from coord.disk import Disk, creating_for_owner
 from coord.errors import DataDirError
 from coord.mvcc.auth.rows import outlasts_restore, with_token_key
 from coord.mvcc.backend import Table
@@ -224,14 +224,14 @@ def restore(
     _clear(disk, path)
     try:
         member = 0 if cluster.is_restored_by_each else cluster.own.id
-        directory = open_data_directory(disk, part, member=member, token=cluster.token, random64=random64)
-        try:
-            contents, writer = _fill(disk, read, name, directory, cluster, random64, wall_clock())
-            directory.remember_lineage(writer.lineage(Lineage()))
-            chown_to_owner(path)
-            _move_up(disk, part, path)
-        finally:
-            directory.close()
+        with creating_for_owner(path):
+            directory = open_data_directory(disk, part, member=member, token=cluster.token, random64=random64)
+            try:
+                contents, writer = _fill(disk, read, name, directory, cluster, random64, wall_clock())
+                directory.remember_lineage(writer.lineage(Lineage()))
+                _move_up(disk, part, path)
+            finally:
+                directory.close()
     except BaseException:
         if not disk.exists(path / IDENTITY_NAME):
             _clear(disk, path)
@@ -317,7 +317,8 @@ def _fill(
 def chown_to_owner(path: Path) -> None:
     """If this runs as root, make the owner of the directory `path` the owner of the member's files in it.
 
-    Root often runs a restore or a recovery for a node that runs as another user.
+    This is for files that exist already, such as those that root has copied there. New files get their owner from
+    `creating_for_owner`.
     """
     owner = path.stat()
     if os.geteuid() == 0:

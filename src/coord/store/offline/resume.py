@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from coord.disk import RealDisk
+from coord.disk import RealDisk, creating_for_owner
 from coord.errors import DataDirError
 from coord.store.data_directory import LINEAGE_NAME, LOCK_NAME, read_lineage
 from coord.store.offline.restore import chown_to_owner
@@ -30,7 +30,7 @@ def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
         hint = "start it and the other members of its cluster, and run this again. They serve nobody until then"
         raise DataDirError(f"nothing was changed, because the node of {path} does not run: {hint}")
     deadline = time.monotonic() + ANSWER_TIMEOUT_S
-    with requesting(disk, path, nonce, is_forced=is_forced) as answer:
+    with creating_for_owner(path), requesting(disk, path, nonce, is_forced=is_forced) as answer:
         chown_to_owner(path)
         # Wait until the `lineage` file no longer marks the cluster as stopped, instead of waiting for the node's
         # answer. The cluster may be resumed through another member meanwhile, and then this node never reads the
@@ -47,7 +47,8 @@ def resume_cluster(path: Path, nonce: int, *, is_forced: bool) -> int:
 
 def _is_in_use(path: Path) -> bool:
     try:
-        RealDisk().lock(path / LOCK_NAME, "coord recover").release()
+        with creating_for_owner(path):
+            RealDisk().lock(path / LOCK_NAME, "coord recover").release()
     except DataDirError:
         return True
     return False

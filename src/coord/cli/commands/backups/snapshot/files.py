@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 
 from coord.cli.commands.backups.snapshot.bucket import Stored, list_hint, pointing_to_list
 from coord.cli.flags import Parsed
-from coord.disk import RealDisk
+from coord.disk import RealDisk, creating_for_owner
 from coord.errors import DamageError
 from coord.etcd.files.bolt_pages import is_like_meta
 from coord.etcd.files.bolt_reader import open_bolt, size_of
@@ -148,7 +148,7 @@ def compare(read: Read, path: Path) -> list[str]:
     if not isinstance(read, EtcdSnapshot):
         return []
     disk = RealDisk()
-    with ExitStack() as cleanup:
+    with creating_for_owner(path), ExitStack() as cleanup:
         # The restored directory is already complete, so a supervisor may start a node on it at any time. Hold the
         # directory's lock, so that the node waits until this comparison is done.
         cleanup.callback(disk.lock(path / LOCK_NAME, "coord snapshot restore").release)

@@ -8,7 +8,7 @@ import random
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from coord.cli.output.printer import Report
 from coord.cli.stdio import show, show_message, show_progress
 from coord.config import ServeConfig, load, read_file
 from coord.config.etcd.data_directory import MEMBER_DATA
-from coord.disk import RealDisk
+from coord.disk import RealDisk, creating_for_owner
 from coord.errors import NodeError
 from coord.etcd.files.from_etcd import EtcdSnapshot
 from coord.helpers.moments import TIME_EXAMPLES, parse_time_ms, understood
@@ -117,7 +117,9 @@ def replayed(line: Parsed, read: Read, name: str, path: Path) -> Iterator[tuple[
     path = path.resolve()
     # Check that the target directory is unused before starting the replay, which can take a long time.
     check_free(disk, path)
-    with _work_beside(disk, path) as work:
+    # With etcd's layout, the work directory beside `path` is still inside the node's directory.
+    ownership = creating_for_owner(path.parent) if path.match(str(MEMBER_DATA)) else nullcontext()
+    with ownership, _work_beside(disk, path) as work:
         gc.disable()  # the replay makes no cycles, and each collection would scan the whole key index
         try:
             reached = replay(disk, read, name, directory, moment or RestorePoint(), work, _show)
