@@ -103,8 +103,13 @@ def restore(shop: Shop) -> None:
         first.coord(f"snapshot save {saved}/backup.snap")
         for member in members:
             member.node.kill()
-    shop.cluster.found(f"coord init --from {saved}/backup.snap --ca {saved}")
-    refresh(shop, shop.cluster.members[0])
+    restored = Member(shop.cluster)
+    restored.set_up(f"coord init --from {saved}/backup.snap --ca {saved}")
+    restored.wait_for("coord join ")
+    # The restored leases run out from now on. If the shop found the new cluster only after the other hosts had joined,
+    # its instances could have expired by then, and nginx would briefly get an empty list.
+    refresh(shop, restored)
+    shop.cluster.join_all(restored)
     shop.excuse(503)
 
 
