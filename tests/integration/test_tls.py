@@ -41,6 +41,7 @@ from .certificates import Files
 from .cluster import NodeProcess
 from .conftest import MakeCluster
 from .processes import ProcessCluster
+from .releases import NINTH, TODAY, unpack
 
 pytestmark = pytest.mark.slow
 
@@ -112,6 +113,27 @@ def test_a_running_cluster_moves_to_tls_and_back_while_clients_write(cluster: Pr
         for node in cluster.nodes.values():
             assert node.terminate() == 0
             node.start()
+    cluster.check_agreement()
+
+
+@pytest.mark.nightly
+def test_members_that_prefer_tls_probe_a_member_of_the_last_release_without_it(
+    make_cluster: MakeCluster, files: Files, tmp_path: Path
+) -> None:
+    """A member probes the others after each start."""
+    cluster = make_cluster()
+    earlier = unpack(NINTH, tmp_path / "earlier")
+    for node in cluster.nodes.values():
+        earlier.put_on(node)
+    cluster.start()
+    with writing(cluster.endpoints, None):
+        for name in ("n2", "n3"):
+            node = cluster[name]
+            assert node.terminate() == 0
+            TODAY.put_on(node)
+            node.start(*files.flags(name), f"--listen-client-urls=http://{node.endpoint}", "--peer-tls=prefer")
+        assert cluster["n1"].terminate() == 0
+        cluster["n1"].start()
     cluster.check_agreement()
 
 
