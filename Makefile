@@ -131,6 +131,11 @@ torture: $(VENV)/.dev ## kill, pause and cut off real nodes under load, and fail
 		echo 'In a container, use --privileged. To run the rest: $(BIN)/python -m pytest --stage $@ -k "not frozen"'; exit 1; }
 	SEED=$(SEED) ROUNDS=$(ROUNDS) $(BIN)/python -m pytest -q --stage=$@
 
+# The default of ROUNDS above is that of `torture`.
+.PHONY: robustness
+robustness: $(VENV)/.dev ## let etcd's robustness checker judge three real nodes through six faults; needs Go; ROUNDS=n, AGAIN=directory
+	@$(BIN)/python -m tests.robustness.run $(if $(filter file,$(origin ROUNDS)),,--rounds '$(ROUNDS)') $(if $(AGAIN),--again '$(AGAIN)') </dev/null
+
 lifecycle: $(VENV)/.dev ## take the manual's example through deploys, outages and upkeep; STEPS="deploy ca" runs some (half an hour)
 	@$(BIN)/python -m tests.lifecycle.run $(STEPS)
 

@@ -40,6 +40,7 @@ STAGES: Final = {
     "conformance": ("ps", "etcd", "etcdctl", "go", "systemd-analyze"),
     "dns": ("ps", "dnsmasq", "haproxy", "unbound"),
     "torture": ("ps", "strace", "fsfreeze", "mke2fs", "mount"),
+    "robustness": ("go",),
     "lifecycle": ("ps", "nginx", "postgres"),
     "frameworks": ("ps", "cc", "postgres", "redis-server"),
     "old-manuals": (*_OF_TESTS, "cc", "postgres", "redis-server"),
