@@ -30,6 +30,10 @@ spec:
       annotations: {{ list .Values.jobAnnotations | include "coord.strings" }}
     spec:
       backoffLimit: 2
+      # Status 90 means that the backup is saved, but that the old ones were not removed. A retry would only add another.
+      podFailurePolicy:
+        rules:
+          - {action: FailJob, onExitCodes: {containerName: coord, operator: In, values: [90]}}
       # A pod that cannot start would otherwise hold up all later backups, and never fail.
       activeDeadlineSeconds: 21600
       template:
@@ -46,7 +50,22 @@ spec:
           containers:
             - name: coord
               {{- include "coord.container" . | nindent 14 }}
-              command: [coord, snapshot, save]
+              # A save prints its result once the backup is in the bucket. The wrapper is no shell script, because a
+              # shell that waits for output does not pass on SIGTERM, which lets the save abort its upload.
+              command:
+                - python3
+                - -c
+                - |
+                  import signal, subprocess, sys
+                  save = subprocess.Popen(["coord", "snapshot", "save", *sys.argv[1:]], stdout=subprocess.PIPE)
+                  signal.signal(signal.SIGTERM, lambda *_: save.terminate())
+                  has_result = False
+                  for line in save.stdout:
+                      has_result = True
+                      sys.stdout.buffer.write(line)
+                      sys.stdout.buffer.flush()
+                  status = save.wait()
+                  sys.exit(90 if status and has_result else 128 - status if status < 0 else status)
               args:
                 - {{ include "coord.argument" $bucket.url }}
                 - --keep={{ $bucket.keep | default 7 | int64 }}

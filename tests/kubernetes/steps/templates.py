@@ -67,6 +67,9 @@ def _check_bucket() -> None:
     pod = objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]
     (container,) = pod["spec"]["containers"]
     assert container["args"][:2] == ["s3://vault/coord/", "--keep=7"]
+    (rule,) = objects["CronJob"]["spec"]["jobTemplate"]["spec"]["podFailurePolicy"]["rules"]
+    assert (rule["action"], rule["onExitCodes"]["values"]) == ("FailJob", [90])
+    assert "sys.exit(90 " in container["command"][-1]
     assert container["envFrom"] == [{"secretRef": {"name": "cloud"}}]
     assert pod["spec"]["volumes"][0]["secret"]["secretName"] == "coord-bucket-backup"
     assert '"bucket-backup":{"roles":["backup"]}' in str(objects["Job"])
