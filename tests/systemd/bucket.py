@@ -37,6 +37,7 @@ def start_timer(members: list[Host], variables: str, make_profile: str = "") -> 
     metrics = f"curl -sk https://{{{','.join(one.address for one in members)}}}:7379/metrics"
     host.until(f"{metrics} | grep -Fx 'coord_backup_expected_every_seconds 86400'")
     assert "coord-backup.service" in host.run("systemctl list-timers coord-backup.timer")
+    assert "04:00:00" in host.run("systemctl show coord-backup.timer -p TimersCalendar")
 
 
 def check_failure_fails_the_unit(host: Host) -> None:

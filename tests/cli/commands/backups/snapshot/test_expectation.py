@@ -83,6 +83,10 @@ def test_the_cronjob_is_not_retried_if_only_the_pruning_fails(program, status, o
     assert (ended.returncode, ended.stdout) == (status, output)
 
 
+def test_the_timer_runs_at_an_hour_that_daylight_saving_never_skips():
+    assert re.findall(r"(?m)^OnCalendar=(.*)", UNIT.with_suffix(".timer").read_text()) == ["04:00"]
+
+
 def test_no_start_limit_lets_the_timer_skip_a_save():
     assert "\nStartLimit" not in UNIT.read_text()
 
