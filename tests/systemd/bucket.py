@@ -32,10 +32,12 @@ def start_timer(members: list[Host], variables: str, make_profile: str = "") -> 
     settings = re.sub(r"AWS_.*KEY.*\n", "", settings).replace("YOUR-BUCKET", BUCKET)
     host.run(settings.replace("AWS_REGION=YOUR-REGION", "\n".join(variables.split())))
     host.run(make_profile or add_user)
-    host.run(re.sub(r".*# not with the Debian package\n", "", start))
-    host.until(f"journalctl -u coord-backup | grep -F 'Snapshot saved at {URL}coord-'")
+    host.run("test ! -e first.snapshot")
+    # The alert is on before the timer has ever run.
     metrics = f"curl -sk https://{{{','.join(one.address for one in members)}}}:7379/metrics"
     host.until(f"{metrics} | grep -Fx 'coord_backup_expected_every_seconds 86400'")
+    host.run(re.sub(r".*# not with the Debian package\n", "", start))
+    host.until(f"journalctl -u coord-backup | grep -F 'Snapshot saved at {URL}coord-'")
     assert "coord-backup.service" in host.run("systemctl list-timers coord-backup.timer")
     assert "04:00:00" in host.run("systemctl show coord-backup.timer -p TimersCalendar")
 

@@ -87,6 +87,12 @@ def test_the_timer_runs_at_an_hour_that_daylight_saving_never_skips():
     assert re.findall(r"(?m)^OnCalendar=(.*)", UNIT.with_suffix(".timer").read_text()) == ["04:00"]
 
 
+@pytest.mark.parametrize("command", ["grant-role backups backup", "passwd backups --end-old"])
+def test_the_guide_turns_the_alert_on_before_the_timer_has_worked(command):
+    ending = f"coord user {command}\ncoord snapshot save first.snapshot --expect-every 24h\nrm first.snapshot\n```"
+    assert ending in (UNIT.parents[1] / "docs/backups.md").read_text()
+
+
 def test_no_start_limit_lets_the_timer_skip_a_save():
     assert "\nStartLimit" not in UNIT.read_text()
 
