@@ -20,6 +20,7 @@ import shutil
 import signal
 import stat
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -137,6 +138,24 @@ class Disk(Protocol):
         its name as `command`. Other processes then get the subclass `DataDirBusyError`, which tells them to wait for
         that tool.
         """
+
+
+class _WriteWatcher(threading.local):
+    on_end: Callable[[], None] | None = None
+
+
+_WATCHER: Final = _WriteWatcher()
+
+
+def watch_writes(on_end: Callable[[], None]) -> None:
+    """Call `on_end` whenever the current thread has finished a write, a sync or another change on the disk."""
+    _WATCHER.on_end = on_end
+
+
+def note_write_ended() -> None:
+    """Report that the disk has answered the current thread, so that a job of many writes does not count as hung."""
+    if (on_end := _WATCHER.on_end) is not None:
+        on_end()
 
 
 def write_zeros(file: File, start: int, stop: int) -> None:
@@ -257,6 +276,7 @@ class RealFile:
         try:
             while True:
                 written = os.pwritev(self._descriptor, buffers[:_BUFFERS_MAX], offset)
+                note_write_ended()
                 buffers = _remaining(buffers, written)
                 if not buffers:
                     return
@@ -273,6 +293,7 @@ class RealFile:
             except OSError as error:
                 if error.errno not in _NOT_SUPPORTED:
                     raise disk_error("write and sync", self.path, error) from error
+            note_write_ended()
         rest = _remaining(buffers, written)
         if rest:
             self.write(offset + written, rest)
@@ -283,6 +304,7 @@ class RealFile:
             _sync(self._descriptor)
         except OSError as error:
             raise DiskError(f"sync {self.path}: {error.strerror or error}") from error
+        note_write_ended()
 
     def size(self) -> int:
         return self._stat().st_size
@@ -301,6 +323,7 @@ class RealFile:
             os.ftruncate(self._descriptor, size)
         except OSError as error:
             raise disk_error("truncate", self.path, error) from error
+        note_write_ended()
 
     def is_open_elsewhere(self) -> bool | None:
         """Return whether the file is open through another descriptor, or None if that is unknown.
@@ -343,6 +366,7 @@ class RealDisk:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             os.close(descriptor)
             raise DiskError(f"{operation} {path}: not a regular file")
+        note_write_ended()
         return RealFile(path, descriptor)
 
     def exists(self, path: Path) -> bool:
@@ -360,12 +384,14 @@ class RealDisk:
             source.rename(target)
         except OSError as error:
             raise disk_error(f"rename to {target.name}", source, error) from error
+        note_write_ended()
 
     def remove(self, path: Path) -> None:
         try:
             path.unlink()
         except OSError as error:
             raise disk_error("remove", path, error) from error
+        note_write_ended()
 
     def make_directory(self, path: Path) -> None:
         """Create the directory if it is missing, with permissions for its owner only."""
@@ -374,6 +400,7 @@ class RealDisk:
             give_to_owner(path)
         except OSError as error:
             raise disk_error("make directory", path, error) from error
+        note_write_ended()
 
     def sync_directory(self, path: Path) -> None:
         try:
@@ -384,6 +411,7 @@ class RealDisk:
                 os.close(descriptor)
         except OSError as error:
             raise DiskError(f"sync directory {path}: {error.strerror or error}") from error
+        note_write_ended()
 
     def list(self, path: Path) -> list[str]:
         try:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from coord.disk import File
+from coord.disk import File, note_write_ended
 from coord.errors import DiskError, DiskFullError
 from coord.limits import MIB
 
@@ -57,7 +57,7 @@ def copy_gradually(copy: Callable[[int], None], file: File, is_wanted: Callable[
             file.write_synced(offset, chunks)
             offset += sum(map(len, chunks))
             # Sleep for as long as the write took, so that the log and the store get half of the disk's time.
-            time.sleep(time.monotonic() - began)
+            _pause(time.monotonic() - began)
     finally:
         # Close the pipe's read end first. If the copying was aborted, the thread that runs `copy` then fails at its
         # next write to the pipe, and ends instead of blocking forever.
@@ -102,7 +102,13 @@ def _free(file: File) -> None:
             began = time.monotonic()
             file.truncate(size)
             file.sync()
-            time.sleep(time.monotonic() - began)
+            _pause(time.monotonic() - began)
+
+
+def _pause(duration_s: float) -> None:
+    """Leave the disk to others for a while. The pause does not count towards the time of the next write."""
+    time.sleep(duration_s)
+    note_write_ended()
 
 
 def _read(source: int) -> list[bytes]:

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 import trio
 
-from coord.node.storage.worker import ThreadWorker
+from coord.disk import RealDisk, write_zeros
+from coord.limits import MIB
+from coord.node.storage.worker import ThreadWorker, run_on_worker
 from coord.runtime.poller import current_poller
+from coord.store.lmdb.engine import open_engine
 
 
 @pytest.mark.parametrize("poller", [current_poller, lambda: None], ids=["epoll", "no epoll"])
@@ -56,6 +62,47 @@ def test_a_job_is_timed_in_its_thread_and_a_busy_loop_adds_nothing(monkeypatch: 
 
     trio.run(main)
     assert seen == [2, 0, 2]
+
+
+def test_each_write_of_a_job_is_timed_by_itself(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    now = [100.0]
+    seen = []
+    monkeypatch.setattr("coord.node.storage.worker.perf_counter", lambda: now[0])
+
+    async def main() -> None:
+        worker = ThreadWorker("test")
+
+        def take_a_second() -> None:
+            now[0] += 1
+            seen.append(worker.busy_for_s)
+
+        def slow(call: Callable[..., object]) -> Callable[..., object]:
+            return lambda *arguments: (take_a_second(), call(*arguments))[1]
+
+        def job() -> None:
+            disk = RealDisk()
+            with closing(disk.create(tmp_path / "file")) as file:
+                write_zeros(file, 0, 3 * MIB)
+                file.write(0, [b"a"])
+                file.truncate(1)
+            disk.sync_directory(tmp_path)
+            with closing(open_engine(disk, tmp_path / "store")) as engine, closing(engine.stage()) as stage:
+                for key in (b"a", b"b"):
+                    take_a_second()
+                    stage.put("leases", [key], [b"value"])
+                take_a_second()
+                engine.sync()
+                take_a_second()
+
+        for name in ("pwritev", "fsync", "fdatasync", "ftruncate"):
+            monkeypatch.setattr(os, name, slow(getattr(os, name)))
+        await run_on_worker(worker, job)
+        assert (worker.took_s, worker.busy_for_s) == (len(seen), 0)
+        assert worker.close()
+
+    trio.run(main)
+    assert len(seen) > 10
+    assert set(seen) == {1}
 
 
 def test_the_poller_counts_each_job_until_its_completion() -> None:

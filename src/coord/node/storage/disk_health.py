@@ -26,7 +26,7 @@ class TimedWorker:
 
     @property
     def busy_for_s(self) -> float:
-        """How long the worker has been running this wrapper's job, or the job ahead of it. 0 if none is pending."""
+        """How long the current write of this wrapper's job, or of the job ahead of it, has taken. 0 without a job."""
         return self.worker.busy_for_s if self._has_job else 0.0
 
     @property

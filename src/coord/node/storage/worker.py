@@ -19,6 +19,7 @@ from typing import TypeVar
 
 import trio
 
+from coord.disk import watch_writes
 from coord.node.core.ports import Done, Job, Worker
 from coord.runtime.poller import current_poller
 
@@ -71,7 +72,7 @@ class ThreadWorker:
 
     @property
     def busy_for_s(self) -> float:
-        """How long the current job has been running, or 0 if there is none."""
+        """How long the current job has been running since its last write ended, or 0 if there is no job."""
         began = self._began
         return 0.0 if began is None else perf_counter() - began
 
@@ -87,7 +88,14 @@ class ThreadWorker:
         self._thread.join(CLOSE_TIMEOUT_S)
         return not self._thread.is_alive()
 
+    def _restart_clock(self) -> None:
+        # Filling a segment of the log takes 64 writes. Timed as one, they would look like a hung write on a disk that
+        # is only slow. A file can also be closed between two jobs, which must not make the worker look busy.
+        if self._began is not None:
+            self._began = perf_counter()
+
     def _run(self) -> None:
+        watch_writes(self._restart_clock)
         while (item := self._jobs.get()) is not None:
             job, done = item
             began = self._began = perf_counter()

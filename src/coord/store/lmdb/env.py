@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import lmdb
 
+from coord.disk import note_write_ended
 from coord.errors import ConfigError, DamageError, DiskError, DiskFullError, NodeError
 from coord.limits import GIB, MIB
 from coord.store.layout import DATABASES, REMEDY
@@ -63,6 +64,7 @@ def translated(operation: str) -> Iterator[None]:
         yield
     except lmdb.Error as error:
         raise translate(operation, error) from error
+    note_write_ended()
 
 
 def map_bytes_allowed(wanted: int = MAP_BYTES) -> int:
