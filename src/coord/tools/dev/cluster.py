@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC
 from pathlib import Path
@@ -38,6 +39,9 @@ _STATUS_INTERVAL_S: Final = 0.25
 """How often each node's status is polled. This is short enough to show a new leader about as soon as it is elected."""
 _STATUS_TIMEOUT_S: Final = 1.0
 """The timeout of a status poll. It is short because the nodes are local, and a paused node should be noticed soon."""
+HOLD_S: Final = 30.0
+"""How long the log lines of the start are held back at most. After that, they help to see why the start is slow."""
+_HELD_LINES_MAX: Final = 10_000
 _LINE_BYTES_MAX: Final = 1024 * 1024
 _BOLD: Final = "1"
 _SILENT: Final = LinkFault(is_silent=True)
@@ -128,10 +132,14 @@ class DevCluster:
     on_change: Callable[[], None]
     is_colored: bool
     extra_flags: Sequence[str] = ()
+    is_holding: bool = False
+    """True while log lines other than errors are held back, so that the votes and links of the start do not bury the
+    greeting. They are dropped once the cluster is ready."""
     is_ready: trio.Event = field(factory=trio.Event)
     """Set once all nodes answer, follow the same leader, have a revision and report no errors (`Board.is_stable`)."""
     relays: Mapping[str, Relay] = field(init=False)
     _explanations: Explanations = field(factory=Explanations)
+    _held: deque[str] = field(factory=lambda: deque(maxlen=_HELD_LINES_MAX), init=False)
 
     def __attrs_post_init__(self) -> None:
         names = {node.peer_url: node.name for node in self.nodes}
@@ -142,9 +150,20 @@ class DevCluster:
         for relay in self.relays.values():
             nursery.start_soon(relay.run)
         nursery.start_soon(self._explain)
+        nursery.start_soon(self._show_held_later)
         for node in self.nodes:
             nursery.start_soon(self._poll, node)
             await nursery.start(self._run_node, node)
+
+    def show_held(self) -> None:
+        """Print the log lines that were held back, and hold back no more."""
+        self.is_holding = False
+        while self._held:
+            self.write_line(self._held.popleft())
+
+    async def _show_held_later(self) -> None:
+        await trio.sleep(HOLD_S)
+        self.show_held()
 
     async def do(self, command: KeyCommand, nursery: trio.Nursery) -> None:
         """Apply the command from a key press to its node: start, kill, pause, resume, cut off or heal it."""
@@ -225,6 +244,7 @@ class DevCluster:
         status = await node.process.wait()
         state.condition = Condition.DEAD
         self.board.update(node.name)
+        self.show_held()
         if not node.is_end_expected:
             self.write_line(f"── {node.name} has ended with status {status}")
         self.on_change()
@@ -247,7 +267,11 @@ class DevCluster:
             return
         self._explanations.explainer.feed(record)
         if is_shown(record, self.board.shows_all):
-            self.write_line(format_event(record, color, self.board.names, self.is_colored))
+            text = format_event(record, color, self.board.names, self.is_colored)
+            if self.is_holding and record["level"] != "error":
+                self._held.append(text)
+            else:
+                self.write_line(text)
 
     async def _explain(self) -> None:
         """Periodically print what `coord explain` says about the injected faults.
@@ -284,5 +308,7 @@ class DevCluster:
             errors=status.errors,
         )
         if self.board.is_stable:
+            self.is_holding = False
+            self._held.clear()
             self.is_ready.set()
         self.on_change()

@@ -83,7 +83,9 @@ def _check_ports(nodes: Sequence[DevNode]) -> None:
 
 
 async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_flags: Sequence[str]) -> None:
-    cluster = DevCluster(nodes, board, screen.write_line, screen.refresh, screen.is_colored, extra_flags)
+    # Whoever passes flags to the nodes wants to see their effect, for example a warning about one of them.
+    is_holding = screen.is_terminal and not extra_flags
+    cluster = DevCluster(nodes, board, screen.write_line, screen.refresh, screen.is_colored, extra_flags, is_holding)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
         try:
             async with trio.open_nursery() as nursery:
@@ -94,6 +96,7 @@ async def _run(nodes: Sequence[DevNode], board: Board, screen: Screen, extra_fla
                 nursery.start_soon(_handle_signals, signals, quitting, hurry)
                 await cluster.run(nursery)
                 await quitting.wait()
+                cluster.show_held()
                 screen.write_line("── shutting all nodes down; Ctrl-C kills them")
                 with hurry:
                     await cluster.stop()
@@ -128,6 +131,7 @@ def _own_command() -> str:
 
 async def _handle_keys(cluster: DevCluster, screen: Screen, nursery: trio.Nursery, quitting: trio.Event) -> None:
     async for key in screen.keys():
+        cluster.show_held()
         for command in cluster.board.press(key):
             if command.action is Action.QUIT:
                 quitting.set()
@@ -158,6 +162,9 @@ dev = Command(
     The terminal shows the merged logs of all nodes. Press keys to kill, pause, cut off and restart a node, and h for
     help. Clients reach n1 at --port (7379), n2 at 17379 and n3 at 27379. The two ports after each of these are for
     other members. Flags after '--' go to every node. Ctrl-C stops all nodes and keeps their data.
+
+    Until the cluster serves, a terminal shows only errors. The other lines of the start appear if a node ends, if you
+    press a key, or after 30 s. With flags after '--', or in a pipe, no line is held back.
     """,
     examples="""
     coord dev
