@@ -399,7 +399,8 @@ def all_data_is_lost(hosts: list[Host]) -> None:
     old.kill()
     assert "lose its quorum" in others[0].run("sleep 5; ! coord leave")
     for host in others:
-        host.run("coord leave --force --delete-data --wait 5s")
+        # The package has installed the timer on every host.
+        assert "disable --now coord-backup.timer" in host.run("coord leave --force --delete-data --wait 5s")
         check_no_unit_and_no_key(host)
     join_all(others, new.run(f"{variables} coord init --from {bucket.URL} --ca saved --address {new.address}"))
     check_cluster(hosts)

@@ -22,6 +22,7 @@ from coord.tools.setup.host import Host, make_directory
 from coord.tools.setup.layout import Layout
 from coord.tools.setup.progress import LEAVE, Progress, Stage
 from coord.tools.setup.removal import Outcome, Removal
+from coord.tools.setup.systemd import Systemd
 from coord.tools.wait import Wait
 
 _OWN_END_S: Final = 10.0
@@ -35,6 +36,9 @@ configured the wrong directory."""
 _SAVED: Final = "setup"
 """Unless told to delete the data, `coord leave` moves it to a separate directory. This names the subdirectory there for
 the host's settings, and for the CA if this may be its only copy."""
+_BACKUP_FILES: Final = ("backup.env", "backup.toml")
+_BACKUP_TIMER: Final = "coord-backup.timer"
+_UNIT_PLACES: Final = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 
 
 @define(eq=False)
@@ -71,6 +75,8 @@ class Leaving(Host):
                 _remove_if_empty([self.layout.home, self.layout.members.parent])
         self.say(f"This host has left, and its keys and settings are gone from {self.layout.home}.")
         report_kept(data, [self.config.backup_dir, self.config.archive_dir], self.say)
+        if self.systemd:
+            report_backup_timer(self.layout, self.systemd, self.say)
 
     def _remove_member(self, progress: Progress, *, force: bool) -> bool:
         """Remove this host's member.
@@ -160,6 +166,20 @@ def report_kept(data: Path, backups: Iterable[str | Path], say: Callable[[str], 
     for place in map(Path, filter(None, backups)):
         if any(one.name != LOST_AND_FOUND for one in place.glob("*")):
             say(f"Backups stay in {place}.")
+
+
+def report_backup_timer(layout: Layout, systemd: Systemd, say: Callable[[str], None]) -> None:
+    """Tell the operator about the backup timer and its credentials, with which this host can still read all data.
+
+    They are left as they are, because the host may join again, and may have the only copy of the bucket's key.
+    """
+    if files := [str(layout.home / name) for name in _BACKUP_FILES if (layout.home / name).exists()]:
+        say(
+            f"The credentials for backups are kept in {' and '.join(files)}, and stay valid. To retire this host, "
+            "delete them, and change the password of the timer's user and the bucket's key."
+        )
+    if any((systemd.root / place / "systemd/system" / _BACKUP_TIMER).exists() for place in _UNIT_PLACES):
+        say(f"{_BACKUP_TIMER} is unchanged. If you have enabled it, run 'systemctl disable --now {_BACKUP_TIMER}'.")
 
 
 def _delete(path: Path) -> None:

@@ -32,6 +32,7 @@ from coord.tools.setup.recovery import serving_members
 from coord.tools.setup.saved import Backup
 from coord.transport.tls.context import certificates_in
 
+_ENDS_CLUSTER: Final = "but that ends the cluster if this is the last member"
 _VOTERS: Final = 3
 
 
@@ -106,7 +107,7 @@ class Setup(Host):
         # original CA file, because the CA may have been rotated since the first run. Test for containment, because a
         # file written by an earlier release may also have the CA's issuers.
         if not any("".join(ca[0].split()) in "".join(read_file(str(one)).split()) for one in (own, self.layout.ca)):
-            hint = "leave out --ca to keep it; 'coord leave' frees this host for another"
+            hint = f"leave out --ca to keep it; 'coord leave' frees this host for another, {_ENDS_CLUSTER}"
             raise CommandError(f"this host has another CA than that of --ca: {own}", hint=hint)
 
     def _restore(self, backup: Backup, ca: tuple[str, str] | None) -> None:
@@ -210,13 +211,15 @@ class Setup(Host):
             return
         ca = self.config.ca_files[0]
         if layout.ca.exists() and ca_pin(certificates_in(read_file(str(ca)))) != token.ca_pin:
-            hint = "'coord leave' takes this host out of that cluster"
+            hint = f"'coord leave' takes this host out of that cluster, {_ENDS_CLUSTER}"
             raise CommandError(f"{ca} is the CA of another cluster than the token's, or was replaced", hint=hint)
         if not checks.has_data(self.config):
             self._progress = Progress("join", token_sha256=digest, claim=self._progress.claim)
         elif self._progress.stage is not Stage.MEMBER or self._progress.command != "join":
             command = self._progress.command
-            hint = f"'coord {command}' without a token starts it; to join anew, first run 'coord leave'"
+            hint = (
+                f"'coord {command}' without a token starts it; to join anew, first run 'coord leave', {_ENDS_CLUSTER}"
+            )
             raise CommandError(f"this host is {self.config.name}, with data in {self.config.data_dir}", hint=hint)
 
     def _check_not_removed(self, token: Token | None) -> None:

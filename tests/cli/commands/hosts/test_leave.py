@@ -148,6 +148,34 @@ def test_only_data_and_backups_stay(world: World, answer: Exception | None, caps
     assert world.files() == BACKUP
 
 
+@pytest.mark.parametrize(
+    "name",
+    [
+        "etc/coord/backup.env",
+        "etc/coord/backup.toml",
+        "etc/systemd/system/coord-backup.timer",
+        "usr/lib/systemd/system/coord-backup.timer",
+    ],
+)
+def test_the_backup_timer_and_its_credentials_are_named_and_kept(world: World, name: str, capsys: Capture) -> None:
+    world.set_up()
+    path = world.root / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch()
+    for _ in range(2):
+        assert main(["leave", "--delete-data"]) == 0
+        said = capsys.readouterr().err
+        assert [one for one in ("backup.env", "backup.toml", "coord-backup.timer") if one in said] == [path.name]
+        assert ("systemctl disable --now coord-backup.timer" if path.suffix == ".timer" else "stay valid") in said
+    assert world.files() == BACKUP | {name}
+    assert world.calls == ["stop", "reset-failed", "disable", "daemon-reload"]
+
+
+def test_the_help_says_that_the_last_member_ends_the_cluster(capsys: Capture) -> None:
+    assert main(["leave", "--help"]) == 0
+    assert "If this is the last member, the command ends the cluster." in capsys.readouterr().out
+
+
 def test_files_of_the_operator_are_never_deleted(world: World) -> None:
     world.set_up()
     mine = {"var/lib/coord/mine", "etc/coord/shop.toml", "etc/systemd/system/coord.service.d/mine.conf"}

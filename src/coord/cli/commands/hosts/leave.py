@@ -19,7 +19,8 @@ from coord.tools.setup.progress import LEAVE, read_progress
 
 def _leave(line: Parsed, settings: Settings) -> None:
     refuse_extra_arguments(line)
-    from coord.tools.setup.leaving import Leaving, remove_files, report_kept  # lazy: it loads `cryptography`
+    # This import is lazy, because it loads `cryptography`.
+    from coord.tools.setup.leaving import Leaving, remove_files, report_backup_timer, report_kept
 
     layout = setup.layout_of(line)
     if "dir" not in line.given:
@@ -48,6 +49,8 @@ def _leave(line: Parsed, settings: Settings) -> None:
             shutil.rmtree(layout.data / LEFT_NAME)
         show_message(f"No node is set up in {layout.home}{' any more' if progress else ''}.")
         report_kept(layout.data, [layout.backups], show_message)
+        if "dir" not in line.given:
+            report_backup_timer(layout, setup.SYSTEMD, show_message)
 
 
 def _has_left(data: Path) -> bool:
@@ -62,10 +65,14 @@ leave = Command(
     text="""
     Take this host out of its cluster, or undo 'coord init'.
 
+    If this is the last member, the command ends the cluster.
+
     The cluster removes the member, unless that would cost its quorum. Then the node stops, and its unit, keys and
     settings are deleted. The data moves into left/ in the data directory, so the host can found or join a cluster
     again. The last member also keeps the CA there. Backups always stay. After a failure or Ctrl-C, the same command
     finishes the job. On a copy of a running member's machine, it cleans the copy, and the member stays.
+
+    The backup timer and its credentials, backup.env and backup.toml, are not changed. The command names them.
     """,
     examples="""
     coord leave
