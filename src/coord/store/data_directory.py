@@ -387,6 +387,8 @@ def read_data_directory(disk: Disk, path: Path) -> tuple[Identity, PeerHistory]:
     identity = _read_identity(disk, path, NEWEST) if disk.exists(path / IDENTITY_NAME) else None
     if identity is None:
         why = f"it has no {IDENTITY_NAME} file" if disk.exists(path) else "it is missing"
+        if any(disk.exists(place / "data.mdb") for place in (path, path / STORE_NAME)):
+            why += ". The whole data directory is needed, and data.mdb alone is not enough"
         if disk.exists(path / ETCD_DATABASE):
             why = f"it is etcd's. 'coord snapshot restore --skip-hash-check {path / ETCD_DATABASE}' takes its data"
         raise DataDirError(f"{path} is no data directory of coord: {why}")

@@ -6,6 +6,7 @@ have been committed. Once a majority is lost, nobody can know that any more, so 
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -176,6 +177,8 @@ def open_member(disk: Disk, path: Path) -> Iterator[OfflineMember]:
     Raises `DataDirError` if a node uses the directory, if it holds no cluster, or if it needs another release. Raises
     `DamageError` if it is damaged.
     """
+    if os.path.isfile(path):  # noqa: PTH113 (`Path.is_file` raises if the directory belongs to another user)
+        raise DataDirError(f"{path} is a file, but the whole data directory is needed")
     try:
         with _opened(disk, data_path(path)) as survivor:
             yield survivor

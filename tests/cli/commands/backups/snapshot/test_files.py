@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import bz2
 import gzip
+import lzma
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -22,6 +25,13 @@ from tests.store.offline.test_restore import make_snapshot
     ("data", "message"),
     [
         (gzip.compress(b"x", mtime=0), "it is compressed\ngunzip <"),
+        (lzma.compress(b"x"), "it is compressed by xz\nunpack it"),
+        (bz2.compress(b"x"), "it is compressed by bzip2\nunpack it"),
+        (b"PK\x03\x04", "it is a zip archive\nunpack it"),
+        pytest.param(tarfile.TarInfo("{a}").tobuf(), "it is a tar archive\nunpack it", id="tar"),
+        pytest.param(tarfile.TarInfo("a").tobuf(tarfile.GNU_FORMAT), "it is a tar archive", id="GNU tar"),
+        pytest.param(b"x" * 257 + b"ustar" + bytes(300), "it does not begin like a snapshot", id="no tar"),
+        (bytes(16) + b"\xde\xc0\xef\xbe", "needs the whole data directory"),
         (b"age-encryption.org/v1\n", "it is encrypted\nage -d"),
         (b'{"key":"a","value":"b"}\n', "it has keys as text\ncoord import"),
         (bytes(16) + b"\xde\xc0\xef\xbe", "it is the store of a data directory\ncoord recover --show DIR"),
@@ -40,6 +50,14 @@ def test_a_file_that_is_no_snapshot_is_refused_with_its_type(
         assert error.startswith(f"Error: {file} is no")
         assert message in error
     assert list(tmp_path.iterdir()) == [file]
+
+
+@pytest.mark.parametrize("given", ["", "store", "store/data.mdb"])
+def test_a_copied_store_is_not_enough_to_recover(given: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "store").mkdir()
+    (tmp_path / "store/data.mdb").touch()
+    assert main(["recover", "--show", str(tmp_path / given)]) == 1
+    assert "whole data directory is needed" in "".join(capfd.readouterr())
 
 
 def test_a_data_directory_is_recovered_and_not_restored(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:

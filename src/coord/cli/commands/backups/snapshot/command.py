@@ -15,7 +15,14 @@ from coord.cli.commands.backups.snapshot.destination import destination_of, keep
 from coord.cli.commands.backups.snapshot.diff import diff
 from coord.cli.commands.backups.snapshot.download import fetch, new_file, to_file, to_pipe
 from coord.cli.commands.backups.snapshot.expectation import EXPECT_EVERY, report_backup
-from coord.cli.commands.backups.snapshot.files import PIPE, file_of, inspect, open_snapshot, read_etcd
+from coord.cli.commands.backups.snapshot.files import (
+    PIPE,
+    file_of,
+    inspect,
+    open_snapshot,
+    read_etcd,
+    refuse_foreign_file,
+)
 from coord.cli.commands.backups.snapshot.listing import list_
 from coord.cli.commands.backups.snapshot.restore import restore
 from coord.cli.commands.backups.snapshot.upload import remove_old, to_bucket
@@ -81,7 +88,7 @@ def _fetch(line: Parsed, settings: Settings) -> None:
     try:
         with interruptible(), file_errors(), new_file(path) as file, stored.open() as pipe:
             shutil.copyfileobj(pipe, file)
-            file.seek(0)
+            refuse_foreign_file(file, str(stored), "FILE")
             contents = inspect(read_etcd(file, str(stored), is_checked=True) or file.read, str(stored))
     except Interrupted:
         raise CommandError(f"interrupted: {path} was not written") from None

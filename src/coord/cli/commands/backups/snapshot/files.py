@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import random
 import sys
+import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext
@@ -45,13 +46,23 @@ def locate(name: str | Stored) -> str | Stored:
     return Stored.find(name) if isinstance(name, str) and is_url(name) else name
 
 
-_TEXT_BYTES: Final = 32
+_START_BYTES: Final = 512
+"""How much of a file is read to tell its kind. A tar archive begins with a header of this size."""
 _SPARE_BYTES: Final = 256 * MIB
 _FOREIGN: Final = (
     (0, b"\x1f\x8b", "it is compressed", "gunzip < {0} | coord snapshot verify -"),
+    (0, b"\xfd7zXZ\0", "it is compressed by xz", "unpack it first: xzcat {0} | coord snapshot verify -"),
+    (0, b"BZh", "it is compressed by bzip2", "unpack it first: bzcat {0} | coord snapshot verify -"),
+    (0, b"\x28\xb5\x2f\xfd", "it is compressed by zstd", "unpack it first: zstdcat {0} | coord snapshot verify -"),
+    (0, b"PK\x03\x04", "it is a zip archive", "unpack it first: unzip {0}"),
     (0, b"age-encryption.org", "it is encrypted", "age -d -i KEY {0} | coord snapshot verify -"),
     (0, b"{", "it has keys as text", "coord import {0}"),
-    (16, b"\xde\xc0\xef\xbe", "it is the store of a data directory", "coord recover --show DIR"),
+    (
+        16,
+        b"\xde\xc0\xef\xbe",
+        "it is the store of a data directory",
+        "coord recover --show DIR needs the whole data directory. This file alone is not enough",
+    ),
 )
 """Kinds of files that are often mistaken for snapshots. Each entry has the offset of the magic bytes, those bytes, a
 description for the error, and the command to suggest instead."""
@@ -82,8 +93,7 @@ def open_snapshot(name: str | Stored, *, is_checked: bool = True) -> Iterator[tu
             with _piped(file, name, is_checked) as read:
                 yield read, name
             return
-        _refuse_foreign(name, file.read(_TEXT_BYTES), name)
-        file.seek(0)
+        refuse_foreign_file(file, name, name)
         yield read_etcd(file, name, is_checked=is_checked) or file.read, name
 
 
@@ -93,7 +103,7 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
 
     An etcd snapshot needs random access, so it is first copied to a temporary file.
     """
-    start = pipe.read(_TEXT_BYTES)
+    start = pipe.read(_START_BYTES)
     _refuse_foreign(name, start, "FILE")
     if not is_like_meta(start):
         first = io.BytesIO(start)
@@ -118,7 +128,26 @@ def _piped(pipe: BinaryIO, name: str, is_checked: bool) -> Iterator[Read]:
         yield read_etcd(file, name, is_checked=is_checked) or file.read
 
 
+def refuse_foreign_file(file: BinaryIO, name: str, name_in_hint: str) -> None:
+    """Raise `CommandError` if a seekable file is of a kind that is often mistaken for a snapshot. Else rewind it."""
+    file.seek(0)
+    _refuse_foreign(name, file.read(_START_BYTES), name_in_hint)
+    file.seek(0)
+
+
+def _is_tar(start: bytes) -> bool:
+    # Check the header's checksum. The word that marks a tar archive comes so late that a snapshot can have it there.
+    try:
+        tarfile.TarInfo.frombuf(start, "utf-8", "surrogateescape")
+    except tarfile.HeaderError:
+        return False
+    return True
+
+
 def _refuse_foreign(name: str, start: bytes, file: str) -> None:
+    # Test for tar first, because such an archive begins with a file's name, which can look like other magic bytes.
+    if _is_tar(start):
+        raise CommandError(f"{name} is no snapshot: it is a tar archive", hint=f"unpack it first: tar -xf {file}")
     for offset, magic, what, remedy in _FOREIGN:
         if start.startswith(magic, offset):
             raise CommandError(f"{name} is no snapshot: {what}", hint=remedy.format(file))
