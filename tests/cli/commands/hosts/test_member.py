@@ -49,3 +49,20 @@ def test_nobody_is_removed_if_one_word_is_not_clear(client, word, hint, capsys):
 
 def test_a_hint_has_the_name_only_if_the_command_would_take_it():
     assert [word_for(MEMBERS, one) for one in MEMBERS] == ["n1", "cafe", "c3", "d4", "e5", "f6", "17"]
+
+
+@pytest.mark.parametrize("flags", [[], ["--learner"], ["-w", "json"], ["-w", "jsonl"]])
+@pytest.mark.parametrize("name", ["n1", " n1", "", "a,b", "a=b", "a\tb", "n4 "])
+def test_an_unusable_name_is_refused_if_the_settings_would_have_it(client, name, flags, capsys):
+    status = main(["member", "add", name, "--peer-urls=http://127.0.0.1:1", *flags])
+    assert (status, client.member_add.called) == ((0, True) if flags else (1, False))
+    said = capsys.readouterr().err
+    assert said.startswith("Warning: " if flags else "Error: ")
+    assert ("is taken by member a1" if name.endswith("n1") else "cannot be called") in said
+
+
+@pytest.mark.parametrize("name", ["n1", "n4", " n4", "a1", "my host"])
+def test_a_free_name_and_a_repeated_add_are_left_to_the_cluster(client, name, capsys):
+    client.member_list().members = [Member(0xA1, "n1", ("http://a:1", "http://b:1"), ())]
+    assert main(["member", "add", name, "--peer-urls=http://b:1,http://a:1"]) == 0
+    assert "Warning" not in capsys.readouterr().err

@@ -9,7 +9,7 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show, show_message
-from coord.tools.errors import bad_arguments
+from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.member_names import find_member, members_called, names_hint
 from coord.tools.setup.keys import STAYS_OPEN, requires_keys
 
@@ -55,6 +55,24 @@ def _list(line: Parsed, settings: Settings) -> None:
     show(printer.member_list(response))
 
 
+def _why_unusable(name: str, peer_urls: Sequence[str], members: Sequence[Member]) -> str:
+    """Return why `coord serve` would refuse the settings for a new member of this name, or an empty string."""
+    from coord.config.parse import member_name  # imported lazily: no other subcommand needs the node's settings
+
+    try:
+        member_name(name)
+    except ValueError as error:
+        return f"a node cannot be called {name!r}: it needs {error}"
+    if name != name.rstrip():
+        # A node strips the blanks from COORD_NAME, and would then not find that name in its list of members.
+        return f"a node cannot be called {name!r}: it needs a name that does not end in a blank"
+    for other in members:
+        # If the URLs are the same too, the cluster refuses the member by itself, with the error that scripts expect.
+        if other.name == name.strip() and set(peer_urls) not in (set(other.peer_urls), set(other.given_urls)):
+            return f"the name {name} is taken by member {other.id:x}, at {','.join(other.peer_urls)}"
+    return ""
+
+
 def _add(line: Parsed, settings: Settings) -> None:
     if not line.words:
         raise bad_arguments("member name not provided", "coord member add <name> --peer-urls=<url>")
@@ -64,6 +82,11 @@ def _add(line: Parsed, settings: Settings) -> None:
     peer_urls = _peer_urls(line)
     printer = settings.printer("member_add")
     with settings.client() as client:
+        if why := _why_unusable(line.words[0], peer_urls, client.member_list().members):
+            # The cluster never gets the name. Scripts that add a learner, or read JSON, often pass a placeholder.
+            if settings.format == "simple" and not line.on("learner"):
+                raise CommandError(why, hint="choose another name. To replace a member, first remove it")
+            show_message(f"Warning: {why}. Start the new node with another name.")
         response = client.member_add(peer_urls, is_learner=line.on("learner"))
         needs_token = requires_keys(client)
     show(printer.member_add(line.words[0], response))
@@ -137,6 +160,9 @@ member = Group(
             Start it at once, with an empty data directory. It receives all data as a learner, and gets its vote when
             it has caught up. With --learner it stays a learner until 'coord member promote'. Without that flag, the
             cluster refuses while a voter cannot be reached: remove a dead member first.
+
+            The command refuses a name that a node cannot have, or that another member has. With --learner, or a
+            format that prints no settings, it only warns.
             """,
             examples="""
             coord member add n4 --peer-urls=http://10.0.0.4:7380
