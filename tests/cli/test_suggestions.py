@@ -10,7 +10,7 @@ from coord.cli.command import Command
 from coord.cli.flags import parse
 from coord.cli.global_flags import GLOBAL_FLAGS
 from coord.cli.main import COMMANDS, TASKS
-from coord.cli.suggestions import ELSEWHERE, suggest
+from coord.cli.suggestions import ELSEWHERE, Advice, suggest
 from docs.make.commands import page
 from tests.cli.test_command import commands, coord
 
@@ -20,6 +20,7 @@ MEANT = {
     "backup": ["snapshot save"],
     "restore": ["snapshot restore", "init --from FILE"],
     "delete a": ["del"],
+    "remove n3": ["del", "member remove"],
     "ls": ["get --prefix --keys-only PREFIX", "du"],
     "lokc a": ["lock"],
     "dle a": ["del"],
@@ -69,6 +70,20 @@ def test_an_unknown_command_gets_a_suggestion_and_runs_nothing(line: str) -> Non
         assert hint.startswith("Run 'coord ")
 
 
+@pytest.mark.parametrize(
+    ("word", "hint"),
+    [
+        ("defrag", "coord needs no defragmentation: free space comes back by itself."),
+        ("restart", "To restart a node, run 'systemctl restart coord' on its host."),
+        ("stop", "To stop a node, run 'systemctl stop coord' on its host."),
+        ("stp", "To stop a node, run 'systemctl stop coord' on its host."),
+        ("sop", "Did you mean 'coord top'? To stop a node, run 'systemctl stop coord' on its host."),
+    ],
+)
+def test_a_task_that_no_command_does_gets_advice(word: str, hint: str) -> None:
+    assert coord(word)[2].splitlines()[1:] == [hint]
+
+
 def test_suggestions_are_a_sentence() -> None:
     assert coord("health")[2].endswith("\nDid you mean 'coord endpoint health'?\n")
     assert coord("add")[2].endswith(" 'coord put', 'coord member add', 'coord user add' or 'coord role add'?\n")
@@ -88,7 +103,7 @@ def test_each_swap_of_two_letters_leads_to_its_command() -> None:
 
 def test_each_suggested_line_is_one_that_coord_takes() -> None:
     known = dict(commands())
-    for line in {line for lines in ELSEWHERE.values() for line in lines}:
+    for line in {line for lines in ELSEWHERE.values() for line in lines if not isinstance(line, Advice)}:
         path, dashes, flags = line.partition(" --")
         command = known[f"coord {path}"]
         assert isinstance(command, Command)

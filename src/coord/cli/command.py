@@ -13,7 +13,7 @@ import click
 from coord.cli.flags import HELP, Flag, Parsed, list_value, parse, refuse_secrets, repeated
 from coord.cli.global_flags import GLOBAL_FLAGS, Settings, settings_of
 from coord.cli.stdio import report_ignored
-from coord.cli.suggestions import suggest
+from coord.cli.suggestions import Advice, suggest
 from coord.helpers.redaction import hide_login
 from coord.tools.errors import CommandError
 from coord.tools.quoting import quote
@@ -168,8 +168,11 @@ class Group(click.Group):
         group = ctx.command_path.partition(" ")[2]
         if not (meant := suggest(word, group, self.list_commands(ctx))):
             return f"Run '{ctx.command_path} --help' for usage."
-        *others, last = [f"'coord {line}'" for line in meant]
-        return f"Did you mean {', '.join(others)}{' or ' if others else ''}{last}?"
+        sentences: list[str] = [line for line in meant if isinstance(line, Advice)]
+        if commands := [f"'coord {line}'" for line in meant if not isinstance(line, Advice)]:
+            *others, last = commands
+            sentences.insert(0, f"Did you mean {', '.join(others)}{' or ' if others else ''}{last}?")
+        return " ".join(sentences)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the subcommand that the command line names. If it names none, show the group's help."""

@@ -2,24 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Final
 
-ELSEWHERE: Final = {
+
+class Advice(str):
+    """A sentence that is shown in place of a command line, for a task that no command of coord does."""
+
+    __slots__ = ()
+
+
+ELSEWHERE: Final[Mapping[tuple[str, ...], tuple[str, ...]]] = {
     ("status", "info", "cluster", "leader"): ("endpoint status", "top"),
     ("health", "ping"): ("endpoint health",),
     ("backup", "save"): ("snapshot save",),
     ("restore",): ("snapshot restore", "init --from FILE"),
-    ("delete", "remove", "rm"): ("del",),
+    ("delete", "rm"): ("del",),
+    ("remove",): ("del", "member remove"),
     ("ls", "list", "keys"): ("get --prefix --keys-only PREFIX", "du"),
     ("set", "write", "create"): ("put",),
     ("cat", "read"): ("get",),
     ("start",): ("serve", "dev"),
+    ("restart",): (Advice("To restart a node, run 'systemctl restart coord' on its host."),),
+    ("stop",): (Advice("To stop a node, run 'systemctl stop coord' on its host."),),
     ("logs",): ("explain",),
     ("unlock",): ("locks",),
     ("cron",): ("once",),
-    ("defrag",): ("compaction",),
+    ("defrag",): (Advice("coord needs no defragmentation: free space comes back by itself."),),
     ("make-mirror",): ("mirror",),
     ("downgrade",): ("upgrade lower",),
     ("add",): ("put", "member add", "user add", "role add"),
@@ -55,7 +65,7 @@ _TYPOS_MAX: Final = 2
 def suggest(word: str, group: str, names: Sequence[str]) -> list[str]:
     """Return the command lines, without `coord`, that `word` may mean in a `group` that has the commands `names`.
 
-    The top group has the empty name.
+    The top group has the empty name. An `Advice` can take the place of a command line.
     """
     word = word.lower()
     meanings = _meanings(group, names)
