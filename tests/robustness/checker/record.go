@@ -104,8 +104,29 @@ func startLoops(
 	return errors.Join(
 		traffic.SimulateKeyValueTraffic(ctx, loops, &profile, endpoints, callers, kind, calling),
 		traffic.SimulateWatchTraffic(ctx, loops, &traffic.WatchDefault, endpoints, callers, kind, watching),
-		traffic.SimulateCompactionTraffic(ctx, loops, &traffic.CompactionDefault, endpoints, callers, kind, compacting),
+		traffic.SimulateCompactionTraffic(ctx, loops, &traffic.CompactionDefault, endpoints, callers, restarting{kind}, compacting),
 	)
+}
+
+// restarting is traffic whose compactions survive a member that starts again from an earlier revision.
+//
+// etcd's loop draws a revision between its last compaction and the revision in the status of the first endpoint. A
+// status is local, in etcd too, so a new or restarted member may report less than was compacted. The range is then
+// empty, and the draw panics. No call is open at that moment, so the history stays complete.
+type restarting struct{ traffic.Traffic }
+
+func (r restarting) RunCompactLoop(ctx context.Context, c *client.RecordingClient, param traffic.RunCompactLoopParam) {
+	for hasEnded := false; !hasEnded; {
+		func() {
+			defer func() {
+				if cause := recover(); cause != nil && cause != "invalid argument to Int63n" {
+					panic(cause)
+				}
+			}()
+			r.Traffic.RunCompactLoop(ctx, c, param)
+			hasEnded = true
+		}()
+	}
 }
 
 // putLastKey ends the history with a write that was answered, which the validator requires.
