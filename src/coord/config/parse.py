@@ -36,13 +36,6 @@ def path(text: str) -> str:
     return text
 
 
-def member_name(text: str) -> str:
-    """Read the name of a member."""
-    if not text or not text.isprintable() or "," in text or "=" in text:
-        raise ValueError("a name, not empty, without comma, equals sign or control character")
-    return text
-
-
 def token(text: str) -> str:
     """Validate the value of `--initial-cluster-token`."""
     if not text or not text.isprintable():

@@ -25,6 +25,7 @@ from coord.config.addresses import (
 from coord.config.options import Option, option, optional_list, optional_path, options_in, switch
 from coord.config.quantities import duration_text
 from coord.helpers.host_files import HostFiles
+from coord.helpers.member_name import member_name
 from coord.helpers.sizes import size_text
 from coord.limits import (
     BACKUP_INTERVAL_S_DEFAULT,
@@ -87,7 +88,7 @@ class ServeConfig:
         "TOML file with these settings, under the names of the flags. An empty one founds no cluster, unless a flag or "
         "a variable names the data directory.",
     )  # fmt: skip
-    name: str = option("Member", "TEXT", "default", parse.member_name, "Name of this member, unique in the cluster.")
+    name: str = option("Member", "TEXT", "default", member_name, "Name of this member, unique in the cluster.")
     data_dir: str = option(
         "Member", "DIR", "./coord.data", parse.path,
         "Directory of the log and the store, created if missing. Never start a member on a copy of another one's.",

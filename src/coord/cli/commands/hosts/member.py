@@ -9,6 +9,7 @@ from coord.cli.command import Command, Group
 from coord.cli.flags import Flag, Parsed, list_value, plain_uint, refuse_extra_arguments
 from coord.cli.global_flags import Settings
 from coord.cli.stdio import show, show_message
+from coord.helpers.member_name import member_name
 from coord.tools.errors import CommandError, bad_arguments
 from coord.tools.member_names import find_member, members_called, names_hint
 from coord.tools.setup.keys import STAYS_OPEN, requires_keys
@@ -57,8 +58,6 @@ def _list(line: Parsed, settings: Settings) -> None:
 
 def _why_unusable(name: str, peer_urls: Sequence[str], members: Sequence[Member]) -> str:
     """Return why `coord serve` would refuse the settings for a new member of this name, or an empty string."""
-    from coord.config.parse import member_name  # imported lazily: no other subcommand needs the node's settings
-
     try:
         member_name(name)
     except ValueError as error:
