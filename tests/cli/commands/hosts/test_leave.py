@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import nullcontext
+from functools import partial
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,14 +18,14 @@ from attrs import define, evolve, field
 
 from coord.cli.commands.hosts import setup
 from coord.cli.main import main
-from coord.config import Url
+from coord.config import Url, load, read_file
 from coord.errors import ConnectionFailed, OutcomeUnknown, Unavailable
 from coord.helpers.members_file import MemberUrls, render_members
 from coord.mvcc.auth.store import unregistered_key
 from coord.protocol.entries import Member
 from coord.tools.certs.cluster_ca import new_ca, new_host_key
-from coord.tools.errors import NotYetError
-from coord.tools.setup import checks, exchange, keys, process, systemd
+from coord.tools.errors import CommandError, NotYetError
+from coord.tools.setup import checks, exchange, keys, process, steps, systemd
 from coord.tools.setup.host import Host
 from coord.tools.setup.layout import Layout, render_settings
 from coord.tools.setup.progress import Progress, Stage
@@ -439,3 +440,22 @@ def test_only_the_process_with_the_lock_is_stopped(tmp_path: Path) -> None:
         process.ask_to_stop(tmp_path)
         other.communicate(b"\n")
     assert other.returncode == (0 if sys.platform == "linux" else -15)
+
+
+def test_hints_that_lead_to_leave_warn_the_last_member(world: World) -> None:
+    world.set_up("init")
+    host = SimpleNamespace(
+        layout=world.layout,
+        config=load({"config-file": str(world.layout.settings)}, {}, read_file),
+        _progress=Progress("init", Stage.DONE),
+    )
+    (world.layout.data / "identity").touch()
+    (world.layout.data / "wal").mkdir()
+    (world.layout.data / "wal/1.wal").touch()
+    pins = [steps.ca_pin(steps.certificates_in(CA[0])), b"another"]
+    calls = [partial(steps.Setup._take, host, SimpleNamespace(text=str, ca_pin=pin)) for pin in pins]
+    for call in (*calls, partial(steps.Setup._check_ca, host, new_ca())):
+        with pytest.raises(CommandError) as refused:
+            call()
+        assert "'coord leave'" in refused.value.hint
+        assert refused.value.hint.endswith("ends the cluster if this is the last member")
