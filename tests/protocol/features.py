@@ -319,4 +319,5 @@ FEATURES = (
     Change("revisions-in-evidence", 1, ("coord.cddl evidence",)),
     Change("backup-reports", 1, ("coord.cddl backup-report",)),
     gated(features.ADDS, ("coord.cddl put", "file store meta")),
+    Change("facts-of-incidents", 1, ("coord.cddl incident",)),
 )

@@ -50,11 +50,11 @@ async def fill(client, count, lease=0):
 @pytest.mark.parametrize(
     ("write", "count", "says"),
     [
-        ((Op.DELETE_RANGE, APP), 1_000, "The user root at 10.0.0.1:1 deleted 1,000 keys with the prefix app/ (revis"),
+        ((Op.DELETE_RANGE, APP), 1_000, "(user root) at 10.0.0.1:1 deleted 1,000 keys with the prefix app/ (revis"),
         ((Op.DELETE_RANGE, [b"\0", b"\0"]), 999, "deleted 1,000 keys with no common prefix (revision 1002)."),
         ((Op.TXN, [[], [[2, APP], [1, [b"z", b""]]], []]), 1_000, "1,000 keys with the prefix app/ in a transaction"),
         ((Op.TXN, [[], [[2, APP], [1, [b"z", b""]]], []]), 999, ""),
-        ((Op.LEASE_REVOKE, [255]), 1_000, "root at 10.0.0.1:1 revoked the lease ff, which deleted 1,000 keys"),
+        ((Op.LEASE_REVOKE, [255]), 1_000, "root) at 10.0.0.1:1 revoked the lease ff, which deleted 1,000 keys"),
     ],
 )
 def test_a_large_delete(write, count, says):
@@ -83,7 +83,10 @@ def test_many_keys_that_expire_are_an_incident_only_if_their_lease_was_renewed(i
         await fill(root, LARGE_DELETE_KEYS, 255)
         await trio.sleep(5)
 
-    found = [(kind, summary.startswith("The lease ff of a client (")) for kind, summary in play(scene)]
+    found = [
+        (kind, summary.startswith("The lease ff expired") and "The holder was app at" in summary)
+        for kind, summary in play(scene)
+    ]
     assert found == [("large_delete", True)] * is_renewed
 
 

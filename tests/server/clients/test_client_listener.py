@@ -217,6 +217,7 @@ def test_a_connection_that_the_kernel_cannot_poll_is_refused(monkeypatch: pytest
     async def main() -> None:
         async with served() as made, await made.connect() as first:
             await first.recv()
+            await works(first)  # so that the node already reads from this connection
 
             async def refuse(poller: Poller, fd: int, on_readable: object) -> None:
                 raise OSError(errno.ENOSPC, "No space left on device")
